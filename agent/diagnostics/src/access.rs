@@ -1,4 +1,4 @@
-//! Checks of access control: tokens, permissions, and the audit log.
+//! Diagnostic checks for access control: tokens, permissions and the audit log.
 
 pub(crate) mod namespaces;
 
@@ -13,12 +13,12 @@ use super::facts::{ACL_TOKENS, AUTH_METHOD, AUTH_METHODS, AgentCheck, CheckFacts
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
-/// Time before its expiry from which a token is reported.
+/// Tokens that expire within this period are reported.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(1);
-/// Refused requests in a minute, below which nothing is reported: single mistakes are normal.
+/// Minimum number of denied requests per minute that triggers a warning. Occasional denials are normal.
 const REFUSED_MIN: u64 = 10;
 
-/// Checks of tokens and settings that all agents share.
+/// Checks for cluster-wide tokens and ACL settings.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "acl.default_policy",
@@ -83,7 +83,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Skips a check without ACLs.
+/// Returns the agent's `DebugConfig`, or skips the check if ACLs are disabled.
 fn require_acls(facts: &CheckFacts) -> Result<&Value, CheckVerdict> {
     let config = &facts.response(SELF)?["DebugConfig"];
     if config["ACLsEnabled"] == true {
@@ -123,7 +123,7 @@ fn login_keys(facts: &CheckFacts) -> CheckResult {
     let names = methods
         .filter(|method| method["Type"] == "jwt")
         .map(|method| field_text(method, "Name"));
-    // All are requested at once.
+    // Collect before using `?`, so that all auth methods are requested concurrently.
     let methods: Vec<_> = names
         .map(|name| facts.response(&format!("{AUTH_METHOD}{name}")))
         .collect();
@@ -144,7 +144,8 @@ fn login_keys(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(open, CheckVerdict::Warning)
 }
 
-/// Tokens of logins expire as intended, and their owners log in again.
+/// Warns about tokens that expire soon. Login tokens are ignored, because they are expected to expire and their owners
+/// log in again.
 fn expiring_tokens(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
     let soon = facts.time_after(EXPIRY_NOTICE);
@@ -163,7 +164,8 @@ fn expiring_tokens(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(ending.collect(), CheckVerdict::Warning)
 }
 
-/// Finds HTTPS listeners beyond loopback that serve every client. Listeners without TLS have the check `agent.exposed`.
+/// Warns about non-loopback HTTPS listeners that accept unauthenticated clients. Plaintext listeners are covered by the
+/// `agent.exposed` check.
 fn open_api(facts: &CheckFacts) -> CheckResult {
     let config = &facts.response(SELF)?["DebugConfig"];
     let is_protected =
@@ -178,7 +180,7 @@ fn open_api(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(open.collect(), CheckVerdict::Warning)
 }
 
-/// Warns about requests that are refused continuously.
+/// Warns if the counter `name` shows a sustained rate of denied requests.
 fn refusals(facts: &CheckFacts, name: &str, start: &str) -> CheckResult {
     require_acls(facts)?;
     let refused = facts

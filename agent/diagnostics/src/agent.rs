@@ -1,4 +1,4 @@
-//! Checks of the queried agent and its machine.
+//! Diagnostic checks for the queried agent and its host.
 
 pub(crate) mod limits;
 
@@ -25,17 +25,17 @@ use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
 const FREE_MIN_PERCENT: f64 = 5.0;
-/// Health checks that wait for their turn, above which they are late.
+/// Maximum number of queued health checks before they are reported as overdue.
 const WAITING_CHECKS_MAX: f64 = 16.0;
-/// Consecutive failed attempts, below which nothing is reported.
+/// Minimum number of consecutive failures that triggers a warning.
 const FAILED_ATTEMPTS_MIN: u64 = 3;
 
-/// Id of the check that all others depend on.
+/// ID of the check that the agent responds. All other checks depend on it.
 pub const ANSWERS: &str = "agent.answers";
-/// Ids of the checks that matter if the agent does not accept the token.
+/// IDs of the checks that are still meaningful when the agent rejects the token.
 pub(crate) const WITHOUT_ACCESS: [&str; 2] = ["agent.permissions", "agent.own_findings"];
 
-/// Checks of the request and of the program that sends it.
+/// Checks specific to a `weft check` invocation: agent reachability, token permissions and CLI version.
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: ANSWERS,
@@ -254,7 +254,8 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// With a token, this run does the same checks, and has more details.
+/// Reports the agent's own findings if the token is rejected. With a valid token, this run performs the same checks in
+/// more detail.
 fn own_findings(facts: &CheckFacts) -> CheckResult {
     if facts.access_error().is_none() {
         return facts.response(SELF).map(|_| CheckVerdict::passed());
@@ -327,7 +328,8 @@ fn address(facts: &CheckFacts) -> CheckResult {
     Ok(CheckVerdict::Failed(vec![problem]))
 }
 
-/// The text has no number, so that the findings of several machines are equal.
+/// Warns about unencrypted secrets in `data_dir`. The message omits the count, so that findings from different machines
+/// are identical.
 fn secrets(facts: &CheckFacts) -> CheckResult {
     Ok(match facts.metric("weft_agent_clear_text_secrets")? {
         0.0 => CheckVerdict::passed(),
@@ -338,7 +340,7 @@ fn secrets(facts: &CheckFacts) -> CheckResult {
 fn in_sync(facts: &CheckFacts) -> CheckResult {
     Ok(match facts.metric("weft_agent_out_of_sync")? {
         0.0 => CheckVerdict::passed(),
-        // Every change differs from the catalog while it is being written.
+        // Pass if syncing works, because every change is briefly out of sync while it is written to the catalog.
         _ if facts.history().is_ok_and(|history| history.is_sync_working) => CheckVerdict::passed(),
         count => {
             let problem = CheckProblem::new(format!(
@@ -360,8 +362,8 @@ fn lost_registrations(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Ids of the agent's instances that are not expected to be healthy: they are starting, draining or in maintenance. The empty
-/// id stands for the whole node.
+/// Returns the IDs of local instances that are starting, draining or in maintenance, and therefore not expected to be
+/// healthy. An empty ID represents the whole node.
 pub(crate) fn inactive_instances(facts: &CheckFacts) -> Result<BTreeSet<String>, CheckVerdict> {
     let mut inactive = facts.history().unwrap_or_default().starting_instances;
     let checks = HealthCheckRow::read_all(facts, CHECKS_PATH)?.into_iter();
@@ -373,8 +375,8 @@ pub(crate) fn inactive_instances(facts: &CheckFacts) -> Result<BTreeSet<String>,
     Ok(inactive)
 }
 
-/// Ids of the starting instances, from a further request. Call it once an instance looks faulty: it may have been registered
-/// after the first history was read.
+/// Fetches the history again and returns the IDs of the instances that are starting. Call this when an instance appears
+/// unhealthy, because it may have been registered after the first history request.
 pub(crate) fn later_starting_instances(facts: &CheckFacts) -> Option<BTreeSet<String>> {
     let history = facts
         .response(LATER_HISTORY)
@@ -390,7 +392,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
     if inactive.contains("") {
         return Err(CheckVerdict::skipped("the node is in maintenance"));
     }
-    // The alias check of a sidecar repeats the checks of its service.
+    // Ignore a sidecar's alias check, which only mirrors the checks of its service.
     let is_repetition = |check: &HealthCheckRow| {
         check.is_alias()
             && services.iter().any(|service| {
@@ -421,8 +423,11 @@ fn checks(facts: &CheckFacts) -> CheckResult {
     pass_without(problems, CheckVerdict::Warning)
 }
 
-/// Checks and history come from concurrent requests, so an instance may have been registered, or have first passed, between
-/// them. A history is accurate for a check that fails both before and after it.
+/// Removes health checks from `failing` that belong to starting instances or have since passed.
+///
+/// The health checks and the history are fetched concurrently, so an instance may register or become healthy between
+/// the two requests. This function fetches the history again and keeps only checks that fail both before and after that
+/// request.
 fn drop_checks_of_starts(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) {
     if failing.is_empty() {
         return;
@@ -447,7 +452,8 @@ fn inodes(facts: &CheckFacts) -> CheckResult {
     free_share("Inodes", disk, ("inodesFree", "inodesTotal"))
 }
 
-/// Warns if too little is free. `names`: the fields with the free amount and with the total.
+/// Warns if less than `FREE_MIN_PERCENT` of a resource is free. `names` contains the field names of the free amount and
+/// the total.
 fn free_share(what: &str, all: &Value, names: (&str, &str)) -> CheckResult {
     let number = |name: &str| all[name].as_f64().unwrap_or_default();
     let free = number(names.0);
@@ -466,7 +472,7 @@ fn free_share(what: &str, all: &Value, names: (&str, &str)) -> CheckResult {
     })
 }
 
-/// Warns if a large part of a limit is in use.
+/// Warns if usage exceeds `USED_MAX_PERCENT` of the limit.
 fn used_share(what: &str, used: f64, limit: f64) -> CheckVerdict {
     if used * 100.0 > limit * USED_MAX_PERCENT {
         CheckVerdict::warning(format!("the agent has {used} {what}; the limit is {limit}"))
@@ -500,7 +506,8 @@ fn waiting_checks(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Warns until an attempt succeeds again. `name`: a counter by `outcome` and `kind`.
+/// Warns about an operation that fails repeatedly, until it succeeds again. `name` is a counter with the label
+/// `outcome` and the label given by `kind`.
 fn keeps_failing(facts: &CheckFacts, name: &str, kind: &str, action: &str) -> CheckResult {
     let mut problems = Vec::new();
     for (value, failures) in facts
@@ -512,7 +519,7 @@ fn keeps_failing(facts: &CheckFacts, name: &str, kind: &str, action: &str) -> Ch
             .events(name)?
             .with(kind, |other| other == value)
             .with("outcome", |outcome| outcome != "failed");
-        // One watch may fail while others succeed.
+        // Compare the counts as well, because one watch may keep failing while other watches succeed.
         let mostly_fails = failures.count() >= successes.count().max(FAILED_ATTEMPTS_MIN)
             && failures.occurred_within(Duration::from_mins(1));
         if mostly_fails || failures.count_after(&successes) >= FAILED_ATTEMPTS_MIN {
@@ -525,15 +532,15 @@ fn keeps_failing(facts: &CheckFacts, name: &str, kind: &str, action: &str) -> Ch
     pass_if_empty(problems, CheckVerdict::Warning)
 }
 
-/// Whether the field `Addr` or `Address` of a row is an address of 127.0.0.0/8 or ::1.
+/// Returns `true` if the given field of `row` (`Addr` or `Address`) is a loopback address (127.0.0.0/8 or ::1).
 pub(crate) fn is_loopback(row: &Value, field: &str) -> bool {
     let address = row[field].as_str().unwrap_or_default();
     let address: Result<IpAddr, _> = address.parse();
     address.is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Services with a loopback address in a cluster of several machines. With a sidecar that others can reach, only local
-/// programs need the service's own address.
+/// Warns about services registered with a loopback address in a multi-machine cluster. Services with a reachable
+/// sidecar are exempt, because only local programs connect to them directly.
 fn loopback_services(facts: &CheckFacts) -> CheckResult {
     let services = facts.rows(SERVICES);
     let members = facts.rows(MEMBERS);

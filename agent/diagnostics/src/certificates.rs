@@ -1,4 +1,4 @@
-//! Checks of certificates and their validity.
+//! Diagnostic checks for certificates and their expiry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,21 +17,22 @@ use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Minimum remaining validity of the active root certificate in days.
 const ROOT_MIN_DAYS: u64 = 60;
-/// Notice of the end of a Vault token that cannot be renewed, in days.
+/// Number of days before a non-renewable Vault token expires at which to warn.
 const TOKEN_MIN_DAYS: u64 = 7;
 /// Minimum remaining validity of the agent's own certificate in seconds.
 const AGENT_MIN_SECONDS: f64 = 86_400.0;
-/// Part of its validity that a certificate file must have left, and an upper limit.
+/// A certificate file is reported when its remaining validity is less than both 1/`FILE_MIN_PART` of its lifetime and
+/// `FILE_MIN_DAYS`.
 const FILE_MIN_PART: i64 = 10;
 const FILE_MIN_DAYS: i64 = 30;
-/// Notice of the end of the CA of servers and agents, in days.
+/// Number of days before the cluster CA (used by servers and agents) expires at which to warn.
 const CLUSTER_CA_MIN_DAYS: i64 = 90;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 const CERTIFICATE_EXPIRES: &str = "weft_tls_certificate_expires_seconds";
 const CA_EXPIRES: &str = "weft_tls_ca_expires_seconds";
 
-/// Checks of the root certificate, which all services share.
+/// Checks for the mesh's root certificate, which all services share.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.root",
@@ -110,7 +111,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// `(NotBefore, NotAfter)` of the active root certificate, if there is one.
+/// Returns `(NotBefore, NotAfter)` of the active root certificate, if there is one.
 fn active_root_validity(facts: &CheckFacts) -> Result<Option<(String, String)>, CheckVerdict> {
     let answer = facts.response(ROOTS)?;
     let roots = answer["Roots"].as_array().into_iter().flatten();
@@ -119,7 +120,7 @@ fn active_root_validity(facts: &CheckFacts) -> Result<Option<(String, String)>, 
     Ok(active.next().map(times))
 }
 
-/// `(NotBefore, NotAfter)` of the active root certificate. Without one, the check is skipped.
+/// Returns `(NotBefore, NotAfter)` of the active root certificate, or skips the check if there is no such certificate.
 fn require_active_root(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
     active_root_validity(facts)?
         .ok_or_else(|| CheckVerdict::skipped("there is no root certificate"))
@@ -171,7 +172,8 @@ fn provider(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// A certificate that is not issued yet, or has expired, is not served.
+/// Reports failed conditions of ACME certificates. A certificate that is not issued or has expired is a failure rather
+/// than a warning, because it cannot be served.
 fn acme(facts: &CheckFacts) -> CheckResult {
     let entries = facts.rows(ENTRIES)?.into_iter();
     let entries: Vec<_> = entries
@@ -231,13 +233,14 @@ fn leaves(facts: &CheckFacts) -> CheckResult {
     let seconds = facts.metric("weft_agent_leaf_expires_seconds")?;
     let is_failing = facts.metric("weft_agent_leaves_not_renewed")? > 0.0;
     Ok(match (is_failing, seconds > 0.0) {
-        // Renewals begin when at least half of the lifetime is left, so there is time to act.
+        // Only warn, because renewal starts while at least half of the lifetime remains, which leaves time to fix the
+        // problem.
         (true, true) => CheckVerdict::warning(format!(
             "the last renewal of a certificate failed; the next certificate expires in {}",
             rounded_duration(Duration::from_secs(seconds as u64))
         )),
         (true, false) | (false, true) => remaining_validity(seconds, 0.0),
-        // The certificate of a removed service expires without being renewed, which is no problem.
+        // The certificate of a deregistered service is expected to expire without being renewed.
         (false, false) => CheckVerdict::passed(),
     })
 }
@@ -251,13 +254,14 @@ fn agent(facts: &CheckFacts) -> CheckResult {
     Ok(remaining_validity(ends - now, AGENT_MIN_SECONDS))
 }
 
-/// The value of a metric for one TLS interface.
+/// Returns the value of a metric for one TLS interface.
 fn of_interface(facts: &CheckFacts, metric: &str, interface: &str) -> Result<i64, CheckVerdict> {
     Ok(facts.metric_with_labels(metric, |labels| labels["interface"] == interface)? as i64)
 }
 
 fn server_renewal(facts: &CheckFacts) -> CheckResult {
-    // As with the Helm chart: no renewal could last longer.
+    // Do not warn if the certificate is valid for as long as its CA, as in Helm chart installations. Renewal could not
+    // extend its validity.
     let [own, ca] = [CERTIFICATE_EXPIRES, CA_EXPIRES]
         .map(|metric| of_interface(facts, metric, "internal_rpc").ok());
     let ends_with_ca = own.zip(ca).is_some_and(|(own, ca)| own >= ca);
@@ -288,11 +292,12 @@ fn cluster_ca(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Certificates and CAs of the agent's configuration. Automatically renewed ones have a short validity, so the minimum is
-/// a part of it.
+/// Reports certificate and CA files in the agent's configuration that have expired or expire soon. The threshold is a
+/// fraction of the lifetime, because automatically renewed certificates are short-lived.
 fn files(facts: &CheckFacts) -> CheckResult {
     let tls = &facts.response(SELF)?["DebugConfig"]["TLS"];
-    // By path: the end of what is in use. Servers keep renewed certificates and new CAs elsewhere.
+    // Map each path to the expiry time of the certificate in use. It can differ from the file, because servers store
+    // renewed certificates and new CAs elsewhere.
     let mut paths = BTreeMap::new();
     for (listener, interface) in [
         ("InternalRPC", "internal_rpc"),
@@ -316,7 +321,7 @@ fn files(facts: &CheckFacts) -> CheckResult {
     let mut expired = Vec::new();
     let mut ending = Vec::new();
     for ((path, in_use), validity) in facts.test_all(tests)? {
-        // A file that cannot be read here may be readable for the agent.
+        // Skip files that this process cannot read, because the agent may still be able to read them.
         let Ok(validity) = validity else { continue };
         let time = |name: &str| validity[name].as_i64().unwrap_or_default();
         let begin = time("NotBefore");
@@ -337,7 +342,8 @@ fn files(facts: &CheckFacts) -> CheckResult {
     }
 }
 
-/// As for files, the minimum is a part of the validity.
+/// Reports gateway certificates that have expired or expire soon. The threshold is a fraction of the lifetime, as for
+/// certificate files.
 fn gateways(facts: &CheckFacts) -> CheckResult {
     let proxies = facts.rows(PROXIES)?.into_iter();
     let served = proxies.flat_map(|proxy| {

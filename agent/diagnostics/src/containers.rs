@@ -1,4 +1,4 @@
-//! Checks of the containers that this agent follows.
+//! Diagnostic checks for the containers that the agent watches.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     evaluate: labels,
 }];
 
-/// Skips advice for clusters on a mesh for the containers of one host, which no other machine can join.
+/// Skips the calling check if the mesh only covers the containers of a single host. No other machine can join such a
+/// mesh, so advice for clusters does not apply.
 pub(crate) fn skip_on_single_host(facts: &CheckFacts) -> Result<(), CheckVerdict> {
     let about = facts.response(SELF);
     let report = facts.response(CONTAINERS);

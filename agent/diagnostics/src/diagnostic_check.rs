@@ -1,14 +1,14 @@
-//! A check, and its result with the remedy.
+//! Types for diagnostic checks and their results.
 
 use weft_proto::v1;
 
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, NodeFinding};
 
-/// A check of one possible problem. `F`: the facts that it evaluates.
+/// A check that detects one kind of problem by evaluating facts of type `F`.
 pub struct DiagnosticCheck<F> {
-    /// Stable id, `group.name`.
+    /// Stable ID in the form `group.name`.
     pub id: &'static str,
-    /// The condition that should hold. Shown if it does; otherwise the verdict describes the problem.
+    /// Description of the expected condition, shown when the check passes.
     pub condition: &'static str,
     /// Remedy if the condition does not hold.
     pub hint: &'static str,
@@ -25,7 +25,7 @@ pub struct CheckOutcome {
 }
 
 impl CheckOutcome {
-    /// What removes one of its problems.
+    /// Returns the remedy for `problem`, falling back to the check's generic hint.
     #[must_use]
     pub fn remedy<'a>(&'a self, problem: &'a CheckProblem) -> &'a str {
         if problem.remedy.is_empty() {
@@ -45,7 +45,7 @@ pub struct CheckGroupReport {
 }
 
 impl CheckGroupReport {
-    /// One finding for each problem.
+    /// Returns one finding for each problem in the group.
     pub fn findings(&self) -> impl Iterator<Item = NodeFinding> {
         let problems = self.outcomes.iter().flat_map(|outcome| {
             outcome
@@ -82,13 +82,13 @@ impl CheckGroupReport {
 }
 
 impl<F> DiagnosticCheck<F> {
-    /// Evaluates the check. Missing input is a verdict like any other.
+    /// Evaluates the check. If an input is missing, returns the early-exit verdict (usually "skipped").
     #[must_use]
     pub fn verdict(&self, facts: &F) -> CheckVerdict {
         (self.evaluate)(facts).unwrap_or_else(|missing| missing)
     }
 
-    /// The result with this verdict.
+    /// Builds the outcome of this check from `verdict`.
     #[must_use]
     pub fn outcome(&self, verdict: CheckVerdict) -> CheckOutcome {
         CheckOutcome {

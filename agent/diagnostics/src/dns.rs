@@ -1,4 +1,4 @@
-//! Checks of DNS.
+//! Diagnostic checks for the agent's DNS server.
 
 use serde_json::Value;
 
@@ -9,9 +9,9 @@ use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::facts::OWN_TOKENS;
 
-/// Queries that failed, below which nothing is reported.
+/// Minimum number of failed queries that triggers a warning.
 const FAILURES_MIN: u64 = 10;
-/// Maximum share of queries that fail, in percent.
+/// Percentage of failed queries above which a warning is reported.
 const FAILURES_MAX_PERCENT: u64 = 5;
 
 pub(crate) const CHECKS: &[AgentCheck] = &[
@@ -50,7 +50,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Address of the agent's DNS server, and the name of its own node there.
+/// Returns the address of the agent's DNS server and the DNS name of the agent's node.
 fn own_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
     let config = &facts.response(SELF)?["DebugConfig"];
     let node = field_text(config, "NodeName");
@@ -82,7 +82,7 @@ fn answers(facts: &CheckFacts) -> CheckResult {
     };
     let autonomy = facts.metric("weft_autonomy_seconds");
     Ok(if autonomy.is_ok_and(|seconds| seconds > 0.0) {
-        // This agent's own name may never have been requested.
+        // The agent cannot reach a server and its node name may never have been cached, so only warn.
         CheckVerdict::warning(format!(
             "{why}; without a server, only names that were requested before are answered"
         ))
@@ -118,9 +118,10 @@ fn failures(facts: &CheckFacts) -> CheckResult {
     )))
 }
 
-/// Forwarding is optional, so only a resolver that has stopped doing it is a problem.
+/// Warns if the system resolver has stopped forwarding to the agent. Forwarding is optional, so a resolver that never
+/// forwarded is not reported.
 fn resolver(facts: &CheckFacts) -> CheckResult {
-    // Containers get their answers from the proxy.
+    // Containers resolve names through the proxy rather than the system resolver.
     crate::containers::skip_on_single_host(facts)?;
     let has_forwarded = facts
         .history()

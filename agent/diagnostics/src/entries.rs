@@ -1,4 +1,4 @@
-//! Checks of config entries against the services that they name.
+//! Diagnostic checks that validate config entries against the services they reference.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_without};
 use crate::verdict::{CheckProblem, fail_if_marked};
 
-/// Maximum number of services whose routes are checked.
+/// Maximum number of services for which routes are checked.
 const CHAINS_MAX: usize = 100;
-/// Metadata of an entry whose intentions only record what they would deny.
+/// Metadata key that puts an entry in audit mode, in which intentions log denials instead of enforcing them.
 const MODE_KEY: &str = "weft-mode";
 const AUDIT_MODE: &str = "audit";
 
@@ -59,7 +59,7 @@ pub(crate) fn items<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'
     value[name].as_array().into_iter().flatten()
 }
 
-/// `kind/name`.
+/// Formats the identity of a config entry as `kind/name`.
 pub(crate) fn entry_name(entry: &Value) -> String {
     format!(
         "{}/{}",
@@ -76,7 +76,7 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
     let known = KnownServices::read(facts)?;
     let entries = facts.rows(ENTRIES)?.into_iter();
     let entries = entries.filter(|entry| entry["Kind"] == "service-intentions");
-    // A job is registered only while it runs.
+    // Treat recently removed services as known, because a job is registered only while it runs.
     let removed = removals(facts).unwrap_or_default();
     let is_unknown = |name: &str| {
         !is_wildcard(name)
@@ -86,11 +86,13 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
     let mut unknown = Vec::new();
     for entry in entries {
         let destination = field_text(entry, "Name");
-        // A service of a peer is not in this catalog.
+        // Skip sources from peers, because their services are not in the local catalog.
         let sources = items(entry, "Sources").filter(|source| is_absent(source, "Peer"));
-        // What labels have written outlives the containers, so that the service is closed when they return.
+        // Intentions created from container labels outlive the containers, so that the service is already protected
+        // when they restart. Check these intentions only while the destination is running.
         let is_running = known.has_instances(&destination);
-        // A label also names jobs, which are registered only while they run.
+        // A label may name a job, which is registered only while it runs. Report an unknown source only if it looks
+        // like a typo.
         let is_misspelt = |source| known.most_similar(&field_text(source, "Name")).is_some();
         let sources = sources.filter(|source| {
             source["Description"] != LABELS_MARK || (is_running && is_misspelt(*source))
@@ -131,7 +133,8 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
     pass_without(unknown, CheckVerdict::Warning)
 }
 
-/// Services to which a router, splitter or resolver leads requests. Targets in other datacenters are left out.
+/// Returns the services that a router, splitter or resolver routes to. Targets in other datacenters or peers are
+/// omitted.
 pub(crate) fn targets(entry: &Value) -> BTreeSet<String> {
     let is_here = |target: &&Value| {
         let mut places = ["Datacenter", "Datacenters", "Peer"].into_iter();
@@ -153,7 +156,7 @@ pub(crate) fn targets(entry: &Value) -> BTreeSet<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Services to which a gateway or one of its routes leads requests, and the gateways of a route.
+/// Returns the services that a gateway or route entry routes to, and the parent gateways of a route.
 pub(crate) fn gateway_targets(entry: &Value) -> impl Iterator<Item = String> {
     let lists = items(entry, "Rules")
         .chain(items(entry, "Listeners"))
@@ -185,7 +188,8 @@ fn references(facts: &CheckFacts) -> CheckResult {
     pass_without(unknown, CheckVerdict::Warning)
 }
 
-/// Services without any healthy instance have a check of their own.
+/// Warns about subsets that receive traffic but have no instances. Services without any healthy instance are reported
+/// by a separate check.
 fn subsets(facts: &CheckFacts) -> CheckResult {
     const KINDS: [&str; 3] = ["service-resolver", "service-router", "service-splitter"];
     let down = services_without_instances(facts);
@@ -193,7 +197,7 @@ fn subsets(facts: &CheckFacts) -> CheckResult {
     let entries = entries.filter(|entry| KINDS.iter().any(|kind| entry["Kind"] == *kind));
     let names: BTreeSet<String> = entries.map(|entry| field_text(entry, "Name")).collect();
     let chains = names.iter().take(CHAINS_MAX);
-    // Notes all requests before the first missing one ends the check.
+    // Collect before using `?`, so that all missing responses are requested in the same round.
     let chains: Vec<_> = chains
         .map(|name| (name, facts.response(&format!("{CHAIN}{name}"))))
         .collect();
@@ -242,7 +246,7 @@ fn audit_mode(facts: &CheckFacts) -> CheckResult {
     pass_without(audited, CheckVerdict::Warning)
 }
 
-/// Certificates from certificate authorities have a check of their own.
+/// Reports failed status conditions of gateways and routes. ACME certificates are covered by a separate check.
 fn status(facts: &CheckFacts) -> CheckResult {
     let entries = facts
         .rows(ENTRIES)?

@@ -1,7 +1,6 @@
-//! Input of the checks: the agent's responses, and results of tests on its machine.
+//! Collects the facts that checks evaluate: responses from the agent's API and results of tests on its host.
 //!
-//! Owns: the requests, their timeouts, and which facts are still missing.
-//! Never: evaluates the facts.
+//! Tracks which facts are still missing, and fetches them with a timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +21,8 @@ use super::source::FactSource;
 use super::text::field_text;
 use super::verdict::CheckVerdict;
 
-/// A check may read each of thousands of policies, and the agent limits the connections of a client.
+/// Maximum number of concurrent requests to the agent. A check may read thousands of policies, and the agent limits the
+/// connections per client.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Timeout of a request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,7 +38,7 @@ pub(crate) const CONTAINERS: &str = "/v1/agent/containers";
 pub(crate) const PROXIES: &str = "/v1/agent/connect/proxies";
 pub(crate) const OWN_TOKENS: &str = "/v1/agent/own-tokens";
 pub(crate) const HISTORY: &str = "/v1/agent/history";
-/// What the agent finds itself. It needs neither a token nor a server.
+/// Findings of the agent's self-checks. This endpoint needs neither a token nor a reachable server.
 pub(crate) const OWN_FINDINGS: &str = "/v1/agent/findings";
 /// Config entries of all kinds.
 pub(crate) const ENTRIES: &str = "/v1/config/";
@@ -49,81 +49,84 @@ pub(crate) const KEYRING: &str = "/v1/operator/keyring";
 pub(crate) const ROOTS: &str = "/v1/connect/ca/roots";
 pub(crate) const CA_PROVIDER: &str = "/v1/operator/ca/provider";
 pub(crate) const AUTH_METHODS: &str = "/v1/acl/auth-methods";
-/// One auth method; its name follows.
+/// Path prefix for reading an auth method by name.
 pub(crate) const AUTH_METHOD: &str = "/v1/acl/auth-method/";
 pub(crate) const BINDING_RULES: &str = "/v1/acl/binding-rules";
 pub(crate) const POLICIES: &str = "/v1/acl/policies";
-/// One policy with its rules; its id follows.
+/// Path prefix for reading a policy, including its rules, by ID.
 pub(crate) const POLICY: &str = "/v1/acl/policy/";
 pub(crate) const NAMESPACES: &str = "/v1/namespaces";
-/// A small read that the leader must confirm; there is no such node.
+/// A cheap consistent read that the leader must confirm. The node in the path does not exist.
 pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
 /// Number of instances by service and status.
 pub(crate) const OVERVIEW: &str = "/v1/internal/ui/catalog-overview";
-/// The overview once more, after the instances were read. The part after `?` only makes the key unique.
+/// Second read of the catalog overview, made after the instances were read. The `?later` suffix only makes the cache
+/// key unique.
 pub(crate) const LATER_OVERVIEW: &str = "/v1/internal/ui/catalog-overview?later";
-/// The history and the agent's checks once more, in this order, after an instance looked faulty.
+/// Second reads of the history and then the agent's health checks, made when an instance appears unhealthy.
 pub(crate) const LATER_HISTORY: &str = "/v1/agent/history?later";
 pub(crate) const LATER_CHECKS: &str = "/v1/agent/checks?later";
 pub(crate) const CRITICAL_CHECKS: &str = "/v1/health/state/critical";
-/// Recent changes of the status of checks.
+/// Recent status changes of health checks.
 pub(crate) const CHECK_CHANGES: &str = "/v1/internal/ui/changes";
-/// Recent registrations and removals of instances. The part after `?` only makes the key unique.
+/// Recent registrations and deregistrations of instances. The query string only makes the cache key unique.
 pub(crate) const SERVICE_CHANGES: &str = "/v1/internal/ui/changes?kind=service";
-/// Instances of a service with their checks; its name follows.
+/// Path prefix for reading the instances and health checks of a service by name.
 pub(crate) const INSTANCES: &str = "/v1/health/service/";
 pub(crate) const SESSIONS: &str = "/v1/session/list";
 pub(crate) const ACL_TOKENS: &str = "/v1/acl/tokens";
-/// Routes of a service; its name follows.
+/// Path prefix for reading the routes of a service by name.
 pub(crate) const CHAIN: &str = "/v1/internal/ui/chain/";
-/// Calls of the last minute in the whole mesh.
+/// Mesh-wide traffic during the last minute.
 pub(crate) const TRAFFIC: &str = "/v1/internal/ui/traffic";
 /// Failed and refused requests in the whole mesh.
 pub(crate) const REFUSALS: &str = "/v1/internal/ui/refusals";
-/// Calls that differ from the minutes before.
+/// Traffic anomalies compared with the preceding minutes.
 pub(crate) const ANOMALIES: &str = "/v1/internal/ui/anomalies";
-/// Proxies of the whole mesh.
+/// All proxies in the mesh.
 pub(crate) const MESH_PROXIES: &str = "/v1/internal/ui/proxies";
 /// Findings of all agents.
 pub(crate) const FINDINGS: &str = "/v1/internal/ui/diagnostics";
 
-/// Requests that make all agents report.
+/// Endpoints that collect a report from every agent.
 const REPORTS: [&str; 5] = [ANOMALIES, TRAFFIC, REFUSALS, MESH_PROXIES, FINDINGS];
-/// Pause before such a request is repeated because reports are missing.
+/// Delay before retrying a request when some agents' reports are missing.
 const REPORTS_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of repetitions. Some agents may not report at all.
+/// Maximum number of retries for missing reports. Some agents may never report.
 const REPORTS_REPEATED_MAX: usize = 6;
-/// Maximum number of repetitions while agents that report have not finished their checks.
+/// Maximum number of retries while reporting agents are still running their checks.
 const PENDING_REPEATED_MAX: usize = 20;
 
-/// In the error of a request whose token no server can resolve.
+/// Substring of the error message returned when no server can resolve the request's token.
 pub(crate) const UNRESOLVED: &str = "the token could not be checked";
 
 /// A check of a running agent.
 pub(crate) type AgentCheck = DiagnosticCheck<CheckFacts>;
 
-/// Where a check runs. Requests of a later scope than that of the run are not sent.
+/// The context in which a check runs, ordered from narrowest to widest. A run does not send requests that require a
+/// wider scope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CheckScope {
-    /// On every agent, also for the web UI: it needs only what the agent knows itself.
+    /// Runs on every agent, also for the web UI. Uses only the agent's local state.
     Agent,
-    /// For the web UI, on one server: every agent would find the same problem.
+    /// Runs on a single server for the web UI, because every agent would find the same problem.
     Cluster,
-    /// For the web UI, on one server, and it makes all agents report.
+    /// Runs on a single server for the web UI, and collects reports from all agents.
     Mesh,
-    /// Only in `weft check`: it concerns the user's request, or finds what lasts for moments.
+    /// Runs only in `weft check`, because the check concerns the user's invocation or detects short-lived conditions.
     #[default]
     Command,
 }
 
-/// A request with parameters, or one that not every agent sends.
+/// A request that has query parameters or a non-default scope.
 struct FactRequest {
     path: &'static str,
     query: &'static [(&'static str, &'static str)],
     scope: CheckScope,
 }
 
-/// All others have no parameters, and the scope of [`scope_of`].
+/// Requests with special handling. Requests not listed here have no parameters, and [`scope_of`] determines their
+/// scope.
 const REQUESTS: &[FactRequest] = &[
     FactRequest {
         path: FINDINGS,
@@ -169,31 +172,32 @@ pub(crate) struct CheckFacts {
     pub(crate) responses: BTreeMap<String, Result<Value, String>>,
     pub(crate) tests: BTreeMap<LocalTest, LocalTestResult>,
     pub(crate) now: UnixMillis,
-    /// All facts are there that other checks need.
+    /// True if all facts that the other checks depend on were collected.
     pub(crate) is_complete: bool,
     /// Ids of the checks with the scope [`CheckScope::Cluster`].
     pub(crate) cluster_checks: BTreeSet<&'static str>,
-    /// Ids of the checks with the scope [`CheckScope::Agent`]. By default, their problems are about the agent's node.
+    /// IDs of the checks with the scope [`CheckScope::Agent`]. Their problems are attributed to the agent's node by
+    /// default.
     pub(crate) machine_checks: BTreeSet<&'static str>,
-    /// Tests that another program would notice are skipped.
+    /// Whether to skip tests that other programs can observe.
     pub(crate) is_passive: bool,
     pub(crate) scope: CheckScope,
-    /// Nothing can be tested here, because the agent runs on another machine or does not answer.
+    /// True if local tests cannot run, because the agent is on another machine or does not respond.
     is_remote: bool,
     missing: Mutex<MissingFacts>,
 }
 
-/// Facts that checks needed and did not find.
+/// Facts that checks have requested but that have not been fetched yet.
 #[derive(Default)]
 struct MissingFacts {
     paths: BTreeSet<String>,
     tests: BTreeSet<LocalTest>,
-    /// The last evaluated check needs more facts.
+    /// True if the most recently evaluated check requested a missing fact.
     is_noted: bool,
 }
 
 impl CheckFacts {
-    /// No facts yet, for checks of this scope.
+    /// Creates an empty set of facts for checks with the given scope.
     pub(crate) fn new(scope: CheckScope) -> Self {
         Self {
             scope,
@@ -201,7 +205,7 @@ impl CheckFacts {
         }
     }
 
-    /// The verdict of a check; `None` if it needs facts that [`CheckFacts::fetch_missing`] has to fetch first.
+    /// Evaluates a check. Returns `None` if the check needs facts that [`CheckFacts::fetch_missing`] must fetch first.
     pub(crate) fn evaluate(&self, check: &AgentCheck) -> Option<CheckVerdict> {
         self.missing.lock().is_noted = false;
         let mut verdict = check.verdict(self);
@@ -219,7 +223,7 @@ impl CheckFacts {
         (!self.missing.lock().is_noted).then_some(verdict)
     }
 
-    /// Fetches the facts that checks needed and did not find.
+    /// Fetches the missing facts that checks have requested.
     pub(crate) async fn fetch_missing(&mut self, source: &dyn FactSource, clock: &dyn Clock) {
         let missing = std::mem::take(self.missing.get_mut());
         self.now = clock.wall();
@@ -228,7 +232,8 @@ impl CheckFacts {
         let locked = self.access_error().cloned();
         let scope = self.scope;
         let responses = missing.paths.into_iter().map(|path| {
-            // Without a usable token, lists would be empty instead of refused.
+            // Skip requests if the token is unusable, because list endpoints would return misleading empty results
+            // instead of an error.
             let silence = silence
                 .clone()
                 .or_else(|| locked.clone().filter(|_| path != OWN_FINDINGS));
@@ -256,19 +261,20 @@ impl CheckFacts {
         }
     }
 
-    /// Why the agent does not answer; `None` if it does.
+    /// Returns the error if the agent is unreachable, or `None` if it responds.
     pub(crate) fn silence(&self) -> Option<String> {
         let why = self.responses.get(SELF)?.as_ref().err()?;
         self.access_error().is_none().then(|| why.clone())
     }
 
-    /// Why the agent does not accept the token: it is refused, or no server can resolve it.
+    /// Returns the error if the token is denied or no server can resolve it.
     pub(crate) fn access_error(&self) -> Option<&String> {
         let why = self.responses.get(SELF)?.as_ref().err();
         why.filter(|why| is_denied(why) || why.contains(UNRESOLVED))
     }
 
-    /// The agent's response to `path`. Without one, the check is skipped.
+    /// Returns the agent's response for `path`. If the response is unavailable, returns a "skipped" verdict as the
+    /// error.
     pub(crate) fn response(&self, path: &str) -> Result<&Value, CheckVerdict> {
         match self.responses.get(path) {
             Some(Ok(answer)) => Ok(answer),
@@ -286,7 +292,7 @@ impl CheckFacts {
         Ok(field_text(&self.response(SELF)?["Config"], "NodeName"))
     }
 
-    /// The items of a list, or the values of an object.
+    /// Returns the response for `path` as a list of array items or object values.
     pub(crate) fn rows(&self, path: &str) -> Result<Vec<&Value>, CheckVerdict> {
         Ok(match self.response(path)? {
             Value::Object(rows) => rows.values().collect(),
@@ -294,7 +300,7 @@ impl CheckFacts {
         })
     }
 
-    /// The result of a test on this machine. On another machine than the agent's, the check is skipped.
+    /// Returns the result of a local test. Skips the check if the agent runs on another machine.
     pub(crate) fn test(&self, test: LocalTest) -> Result<&LocalTestResult, CheckVerdict> {
         if let Some(result) = self.tests.get(&test) {
             return Ok(result);
@@ -312,18 +318,18 @@ impl CheckFacts {
         Err(CheckVerdict::skipped("the agent is on another machine"))
     }
 
-    /// The results of several tests, each with the value beside it.
+    /// Returns the results of several tests, each paired with its associated value.
     pub(crate) fn test_all<T>(
         &self,
         tests: impl Iterator<Item = (T, LocalTest)>,
     ) -> Result<Vec<(T, &LocalTestResult)>, CheckVerdict> {
-        // Notes all of them before the first one ends the check.
+        // Collect before using `?`, so that all missing tests are scheduled in the same round.
         let results: Vec<_> = tests.map(|(of, test)| (of, self.test(test))).collect();
         let results = results.into_iter();
         results.map(|(of, result)| Ok((of, result?))).collect()
     }
 
-    /// Ends a check until all facts are there that other checks need.
+    /// Defers the calling check until the facts for all other checks have been collected.
     pub(crate) fn wait_for_others(&self) -> Result<(), CheckVerdict> {
         if self.is_complete {
             return Ok(());
@@ -332,25 +338,26 @@ impl CheckFacts {
         Err(CheckVerdict::skipped("other checks were not complete"))
     }
 
-    /// The time in `days` days, in the agent's format, which sorts like the times.
+    /// Returns the time `days` days from now as an RFC 3339 string. The agent uses the same format, which sorts
+    /// chronologically.
     pub(crate) fn in_days(&self, days: u64) -> String {
         self.time_after(Duration::from_hours(24 * days))
     }
 
-    /// The time after this duration, in the same format.
+    /// Returns the time `duration` from now as an RFC 3339 string.
     pub(crate) fn time_after(&self, duration: Duration) -> String {
         let millis = saturating_millis(duration);
         rfc3339(UnixMillis(self.now.get().saturating_add(millis)))
     }
 
-    /// Unix time in milliseconds, this duration ago.
+    /// Returns the current time minus `duration`, as Unix time in milliseconds.
     pub(crate) fn millis_before(&self, duration: Duration) -> u64 {
         let millis = saturating_millis(duration);
         self.now.get().saturating_sub(millis)
     }
 }
 
-/// Whether the agent answered, but refused to show something.
+/// Returns `true` if `error` reports an HTTP 403 response.
 pub(crate) fn is_denied(error: &str) -> bool {
     error.contains(" 403")
 }
@@ -362,7 +369,8 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
     }
     let query = known.map_or(&[][..], |one| one.query);
     let mut answer = send(source, path, query).await?;
-    // The first request makes agents report, and most reports arrive within a second.
+    // Poll until the reports are complete. The first request triggers the agents' reports, and most arrive within a
+    // second.
     for round in 0..PENDING_REPEATED_MAX {
         let lacks = |list: &str| {
             answer["Nodes"][list]
@@ -377,14 +385,14 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
         tokio::time::sleep(REPORTS_INTERVAL).await;
         answer = send(source, path, query).await?;
     }
-    // An agent is always a member of its own pool.
+    // An agent always lists itself as a member, so an empty list means that ACLs filtered the result.
     if path == MEMBERS && answer.as_array().is_some_and(Vec::is_empty) {
         return Err("the agent lists no members, which is treated as status 403".to_owned());
     }
     Ok(answer)
 }
 
-/// The scope of a request that is not in [`REQUESTS`].
+/// Returns the scope of a request that is not listed in [`REQUESTS`].
 fn scope_of(path: &str) -> CheckScope {
     if path.starts_with("/v1/agent/") {
         CheckScope::Agent
@@ -395,7 +403,7 @@ fn scope_of(path: &str) -> CheckScope {
     }
 }
 
-/// Sends a request, for all namespaces if it has any.
+/// Sends a request. List endpoints that support namespaces are queried across all namespaces.
 async fn send(
     source: &dyn FactSource,
     path: &str,
@@ -416,7 +424,7 @@ async fn send(
             namespaces::use_keys(path, &mut answer);
             Ok(answer)
         }
-        // Older agents and servers refuse the parameter.
+        // Retry without the `ns` parameter, which older agents and servers reject.
         Err(why) if why.contains(" 400") => send_unchanged(source, path, query).await,
         Err(why) => Err(why),
     }

@@ -1,4 +1,4 @@
-//! Checks of the gossip pool: failed members, connectivity and clocks.
+//! Diagnostic checks for the gossip pool: failed members, connectivity and clock skew.
 
 mod senders;
 
@@ -23,19 +23,21 @@ use crate::verdict::{CheckProblem, pass_without};
 
 /// Maximum clock difference that certificates and sessions tolerate (reason `clock.skew`).
 const SKEW_MAX: Duration = Duration::from_secs(2);
-/// Maximum health score of 8; above it, an agent is slow to answer probes and to detect failures.
+/// Highest acceptable gossip health score, on a scale from 0 to 8. An agent with a higher score is slow to respond to
+/// probes and to detect failures.
 const HEALTH_SCORE_MAX: f64 = 2.0;
-/// Failures or suspicions of one member, below which restarts can explain them.
+/// Minimum number of failures or suspicions of a member that counts as flapping. Lower counts can be caused by
+/// restarts.
 const FLAPS_MIN: u32 = 4;
 /// Values of a member's `Status`.
 const ALIVE: u64 = 1;
 const FAILED: u64 = 4;
-/// Consecutive failed state exchanges, below which nothing is reported.
+/// Minimum number of consecutive failed state exchanges that triggers a warning.
 const FAILED_EXCHANGES_MIN: u64 = 5;
-/// Time in which an agent exchanges its state with a live member, also in a large cluster.
+/// Period within which an agent is expected to exchange state with a live member, even in a large cluster.
 const EXCHANGE_TIME: Duration = Duration::from_mins(5);
 
-/// Checks of the members, which all agents see in the same way.
+/// Heading of the group of gossip membership checks.
 pub(crate) const MEMBERSHIP: &str = "Membership";
 const CLOCKS: &str = "gossip.clocks";
 const CLOCKS_AGREE: &str = "the clocks of all members agree";
@@ -157,12 +159,13 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// A duration in the details of a member.
+/// Parses a duration field from a member's `Why` details.
 pub(crate) fn time_in(member: &Value, field: &str) -> Option<Duration> {
     duration::parse(member["Why"][field].as_str()?).ok()
 }
 
-/// Gossip cannot distinguish a stopped agent from one that is unreachable, so the remedy assumes neither.
+/// Warns about failed members. Gossip cannot distinguish a stopped agent from an unreachable agent, so the remedy
+/// covers both cases.
 fn failed(facts: &CheckFacts) -> CheckResult {
     let failed = facts
         .rows(MEMBERS)?
@@ -186,19 +189,21 @@ fn failed(facts: &CheckFacts) -> CheckResult {
     pass_without(problems, CheckVerdict::Warning)
 }
 
-/// A first suspicion ends within seconds: the member has restarted, or `gossip.failed` reports it.
+/// Describes the problem if a member is repeatedly suspected. A first suspicion is ignored, because within seconds the
+/// member either restarts or is reported by `gossip.failed`.
 fn suspicion(member: &Value) -> Option<String> {
     let is_repeated = member["Why"]["Refutations"].as_u64()? >= u64::from(FLAPS_MIN);
     (member["Status"] == ALIVE && member["Why"]["Suspected"] == true && is_repeated)
         .then(|| "is again suspected of having failed".to_owned())
 }
 
-/// Finds members that others can reach. The last probe may be from before a restart.
+/// Describes the problem if a member does not respond to this agent's probes although other members can reach it.
+/// Probes from before the member's last restart are ignored.
 fn unanswered_probe(member: &Value) -> Option<String> {
     let is_current = time_in(member, "ProbedAgo") < time_in(member, "Since");
     let is_reachable = member["Status"] == ALIVE && member["Why"]["Suspected"] != true;
-    // A short pause costs one probe, and in a large pool the next one is half an hour later.
-    // Agents of 0.1 lack the field, so one missed probe is reported for them.
+    // Ignore a single missed probe. A short pause can cause it, and in a large pool the next probe may be half an hour
+    // later. Agents of version 0.1 lack this field, so a single miss is still reported for them.
     let is_repeated = member["Why"]["MissedProbes"] != 1;
     (is_reachable && is_current && is_repeated && member["Why"]["Answered"] == false)
         .then(|| "does not respond to probes".to_owned())
@@ -221,7 +226,7 @@ fn members(facts: &CheckFacts, problem: impl Fn(&Value) -> Option<String>) -> Ch
     pass_without(found, CheckVerdict::Warning)
 }
 
-/// The finding of an agent whose own clock differs from that of its server.
+/// Builds the finding for an agent with a clock that is skewed relative to its server.
 #[must_use]
 pub fn clock_finding(node: &str, detail: String) -> weft_proto::v1::ObservedFinding {
     weft_proto::v1::ObservedFinding {
@@ -260,7 +265,8 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
     pass_without(skewed, CheckVerdict::Failed)
 }
 
-/// Without a key, the request would fail and be logged as an error.
+/// Returns the gossip keyrings. Skips the check if gossip is unencrypted, because the request would fail and be logged
+/// as an error.
 fn keyrings(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     if facts.response(SELF)?["Stats"]["serf_lan"]["encrypted"] == "false" {
         Err(CheckVerdict::skipped("gossip is not encrypted"))
@@ -276,7 +282,7 @@ fn keys(facts: &CheckFacts) -> CheckResult {
         let keys = ring["Keys"].as_object().into_iter().flatten();
         keys.filter_map(move |(key, count)| {
             let lacking = nodes.saturating_sub(count.as_u64()?);
-            // The key is a secret: its beginning is enough to identify it.
+            // Show only a prefix of the key, which identifies it without revealing the secret.
             let begin: String = key.chars().take(4).collect();
             (lacking > 0).then(|| {
                 format!("the gossip key {begin}… is missing on {lacking} of {nodes} members")
@@ -327,7 +333,8 @@ fn protections(facts: &CheckFacts) -> CheckResult {
     pass_without(problems, CheckVerdict::Failed)
 }
 
-/// Servers with different versions have a check of their own.
+/// Warns about client agents that run a different version than the servers. Version differences between servers are
+/// covered by a separate check.
 fn versions(facts: &CheckFacts) -> CheckResult {
     let members = facts.rows(MEMBERS)?.into_iter();
     let alive = members.filter(|member| member["Status"] == ALIVE);
@@ -354,7 +361,8 @@ fn versions(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(others.collect(), CheckVerdict::Warning)
 }
 
-/// Finds loopback addresses among others. On a single machine, all members have one.
+/// Warns about members that advertise a loopback address. Skipped if all members use loopback, as in a single-machine
+/// cluster.
 fn addresses(facts: &CheckFacts) -> CheckResult {
     let members = facts.rows(MEMBERS)?.into_iter();
     let alive = members.filter(|member| member["Status"] == ALIVE);
@@ -375,7 +383,8 @@ fn addresses(facts: &CheckFacts) -> CheckResult {
     pass_without(hidden, CheckVerdict::Warning)
 }
 
-/// Counts for each member, because a rolling restart makes many of them fail once.
+/// Warns about flapping members. Failures are counted per member, because a rolling restart makes many members fail
+/// once.
 fn flapping(facts: &CheckFacts) -> CheckResult {
     let timelines = CheckTimelines::read(facts)?;
     let members = timelines
@@ -398,7 +407,7 @@ fn tcp(facts: &CheckFacts) -> CheckResult {
         .events("weft_gossip_syncs_total")?
         .only_if(|successes| !successes.occurred_within(EXCHANGE_TIME))?;
     let failed = failures.count_after(&successes);
-    // Attempts to reach failed members count too.
+    // Require another live member, because attempts to reach failed members also count as failed exchanges.
     let has_peers = members
         .iter()
         .filter(|member| {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::gossip::MEMBERSHIP;
 
-/// Checks with a common heading.
+/// A set of checks that are displayed under the same heading.
 pub(crate) struct CheckGroup {
     pub(crate) heading: &'static str,
     pub(crate) scope: CheckScope,
@@ -35,7 +35,7 @@ const ACCESS: &str = "Access control";
 const DNS: &str = "DNS";
 const PROXIES: &str = "Proxies";
 
-/// Order of the output. Neighbours with the same heading are one group for users.
+/// All check groups in output order. Adjacent groups with the same heading are displayed as one group.
 pub(crate) static GROUPS: &[CheckGroup] = &[
     group(THE_AGENT, CheckScope::Command, agent::COMMAND_CHECKS),
     group(THE_AGENT, CheckScope::Agent, agent::CHECKS),
@@ -95,7 +95,7 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     ),
 ];
 
-/// Ids of the checks that every agent runs for its own machine.
+/// Returns the IDs of the checks that every agent runs for its own machine.
 pub(crate) fn machine_checks() -> BTreeSet<&'static str> {
     let groups = GROUPS
         .iter()
@@ -106,17 +106,17 @@ pub(crate) fn machine_checks() -> BTreeSet<&'static str> {
         .collect()
 }
 
-/// Describes a check without running it.
+/// Static description of a check, available without running the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckDescription {
-    /// Heading of its group.
+    /// Heading of the group that the check belongs to.
     pub group: &'static str,
     pub id: &'static str,
     pub condition: &'static str,
     pub hint: &'static str,
 }
 
-/// All checks of a running agent, in the order of the output.
+/// Returns the descriptions of all checks for a running agent, in output order.
 pub fn check_descriptions() -> impl Iterator<Item = CheckDescription> {
     GROUPS.iter().flat_map(|group| {
         let checks = group.checks.iter();

@@ -1,4 +1,4 @@
-//! Names of services, to find names that lead nowhere.
+//! The set of known service names, used to detect references to nonexistent services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::services::changes::{MISSING_TIME, removals};
 use super::text::field_text;
 use super::verdict::CheckVerdict;
 
-/// Kinds of config entries that make a name known, also without instances.
+/// Kinds of config entries that define a service name even if the service has no instances.
 const NAMING_KINDS: [&str; 4] = [
     "service-defaults",
     "service-resolver",
@@ -18,16 +18,17 @@ const NAMING_KINDS: [&str; 4] = [
     "service-splitter",
 ];
 
-/// Services that have instances or had some minutes ago, and names that config entries give to others.
+/// Names of services that have instances, had instances in the last few minutes, or are defined by a config entry.
 pub(crate) struct KnownServices {
-    /// By name in lower case.
+    /// Service names in their original case, keyed by the lower-case name.
     names: BTreeMap<String, String>,
-    /// In lower case.
+    /// Lower-case names of the services that have instances.
     with_instances: BTreeSet<String>,
 }
 
 impl KnownServices {
-    /// Reads the names. The overview has all services, also those that the token may not read.
+    /// Collects the known service names. The catalog overview lists all services, including services that the token may
+    /// not read.
     pub(crate) fn read(facts: &CheckFacts) -> Result<Self, CheckVerdict> {
         let overview = facts.response(OVERVIEW);
         let entries = facts.rows(ENTRIES);
@@ -63,7 +64,7 @@ impl KnownServices {
         self.with_instances.contains(&name.to_ascii_lowercase())
     }
 
-    /// A plausible correction: this name in another namespace, or a similar one in its own.
+    /// Suggests a correction for `name`: the same name in another namespace, or a similar name in the same namespace.
     pub(crate) fn most_similar(&self, name: &str) -> Option<&str> {
         let wanted = name.to_ascii_lowercase();
         let wanted = ServiceName::parse(&wanted);
@@ -84,7 +85,8 @@ impl KnownServices {
             .map(String::as_str)
     }
 
-    /// The name and, if it is unknown, what may be meant: `dbb (there is no such service; perhaps db)`.
+    /// Formats `name` for a message. If the service is unknown, appends a note such as `dbb (there is no such service;
+    /// perhaps db)`.
     pub(crate) fn with_correction(&self, name: &str) -> String {
         match self.most_similar(name) {
             _ if self.contains(name) => name.to_owned(),
@@ -94,7 +96,8 @@ impl KnownServices {
     }
 }
 
-/// A name and, for a sidecar, that of its service. A program without a port registers only its sidecar.
+/// Returns `name` both without and with its sidecar suffix. A sidecar implies that its service exists, because a
+/// program without a port registers only the sidecar.
 fn with_owner(name: String) -> [String; 2] {
     [name.trim_end_matches(SIDECAR_SUFFIX).to_owned(), name]
 }

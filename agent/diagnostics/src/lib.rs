@@ -1,13 +1,13 @@
-//! Checks of an agent, its servers and its mesh, with remedies.
+//! Diagnostic checks for an agent, its servers and its mesh, with suggested remedies.
 //!
-//! A [`DiagnosticCheck`] evaluates facts: responses of the agent's API, and tests on its machine. It reads them from
-//! `CheckFacts`, which notes what is missing. [`run_checks`] fetches that and evaluates the check again, so that only
-//! necessary requests are sent.
+//! A [`DiagnosticCheck`] evaluates facts, which are responses from the agent's API and results of tests on its host.
+//! The check reads them from `CheckFacts`, which records any missing facts. [`run_checks`] fetches the missing facts
+//! and evaluates the check again, so that only necessary requests are sent.
 //!
-//! To add a check, add it to the list of its group, and a fault that it must find to `tests`.
+//! To add a check, add it to its group's list and add a fault that it must detect to `tests`.
 //!
-//! Owns: the checks by group, and the facts that they need.
-//! Never: changes anything, or prints; `weft check`, the agent's reports and the web UI do.
+//! Checks are read-only and print nothing. The results are presented by `weft check`, the agent's reports and the web
+//! UI.
 #![forbid(unsafe_code)]
 
 mod access;

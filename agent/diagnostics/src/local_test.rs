@@ -1,7 +1,5 @@
-//! Tests on the agent's machine: connections, DNS and files.
-//!
-//! Owns: how each test is done, and its timeout.
-//! Never: chooses what is tested; the checks do.
+//! Tests that checks run on the agent's host: TCP connections, DNS lookups and file inspection. Each test has a
+//! timeout.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,30 +17,31 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a DNS response.
 const DNS_MAX_BYTES: usize = 4_096;
 
-/// A value, or why the test failed.
+/// The value produced by a test, or an error message.
 pub(crate) type LocalTestResult = Result<Value, String>;
 
-/// A test on the agent's machine. The result is null unless the variant describes another one.
+/// A test that runs on the agent's host. The result is JSON null unless the variant documents a different value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LocalTest {
-    /// Something accepts connections at this address.
+    /// Tests that a TCP connection to this address succeeds.
     Connect(String),
-    /// Connects to the port of a server, which no application notices.
+    /// Tests that a TCP connection to a weft server succeeds. Applications cannot observe this test.
     ConnectServer(String),
-    /// The DNS server at this address finds a name.
+    /// Tests that the DNS server at `server` resolves `name`.
     DnsQuery { server: String, name: String },
-    /// The machine's own resolver finds a name.
+    /// Tests that the system resolver resolves this name.
     Resolve(String),
-    /// The DNS server at this address answers, whatever it does.
+    /// Tests that the DNS server at this address responds, with any response code.
     DnsServer(String),
-    /// Unix time in milliseconds of the last change of the newest file with this suffix; null if there is none.
+    /// Returns the modification time of the newest file with this suffix as Unix time in milliseconds, or null if there
+    /// is no such file.
     NewestFile { directory: String, suffix: String },
-    /// `NotBefore` and `NotAfter` of the first certificate in a PEM file, Unix time in seconds.
+    /// Returns `NotBefore` and `NotAfter` of the first certificate in a PEM file, as Unix time in seconds.
     Certificate(String),
 }
 
 impl LocalTest {
-    /// Whether another program notices the test, or a metric counts it.
+    /// Returns `true` if another program can observe the test or the test affects a metric.
     pub(crate) const fn is_noticeable(&self) -> bool {
         matches!(
             self,
@@ -50,7 +49,7 @@ impl LocalTest {
         )
     }
 
-    /// Runs the test. Errors: a text for the user.
+    /// Runs the test. On failure, returns a human-readable error message.
     pub(crate) async fn run(&self) -> LocalTestResult {
         let tested = async {
             match self {
@@ -88,13 +87,14 @@ async fn find_by_dns(server: &str, name: &str) -> LocalTestResult {
     }
 }
 
-/// What a DNS server has answered.
+/// Summary of a DNS response.
 pub struct DnsResponse {
     pub code: ResponseCode,
     pub answers: usize,
 }
 
-/// Queries a DNS server for the records of a type, such as `SRV`. It has no timeout. Errors: a text for the user.
+/// Queries a DNS server for records of the given type, such as `SRV`. Does not apply a timeout. On failure, returns a
+/// human-readable error message.
 pub async fn query_dns(server: &str, name: &str, kind: &str) -> Result<DnsResponse, String> {
     let at: SocketAddr = server
         .parse()

@@ -1,4 +1,4 @@
-//! Checks of sessions, which hold locks.
+//! Diagnostic checks for sessions and the locks they hold.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::facts::{AgentCheck, CRITICAL_CHECKS, CheckFacts, SESSIONS};
 use super::text::field_text;
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
 
-/// Check of a node that the leader writes when the member fails.
+/// ID of the node health check that the leader updates when a member fails.
 const MEMBER_CHECK: &str = "serfHealth";
-/// TTL after which locks of a failed node may remain without being reported.
+/// Sessions of a failed node are not reported if their TTL is at most this long, because they expire soon enough.
 const TTL_MAX: Duration = Duration::from_mins(10);
 
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
@@ -32,7 +32,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Sessions with whether their node has failed.
+/// Returns all sessions, each with a flag that is true if the session's node has failed.
 fn sessions(facts: &CheckFacts) -> Result<Vec<(&Value, bool)>, CheckVerdict> {
     let sessions = facts.rows(SESSIONS);
     let checks = facts.rows(CRITICAL_CHECKS);
@@ -46,7 +46,7 @@ fn sessions(facts: &CheckFacts) -> Result<Vec<(&Value, bool)>, CheckVerdict> {
     Ok(sessions.collect())
 }
 
-/// The TTL; zero: none.
+/// Returns the session's TTL, or zero if it has no TTL.
 fn ttl(session: &Value) -> Duration {
     duration::parse(&field_text(session, "TTL")).unwrap_or_default()
 }
@@ -59,7 +59,8 @@ fn describe_session(session: &Value) -> String {
     }
 }
 
-/// A session that depends on the health of its node ends when that fails, so the others are left.
+/// Warns about sessions that still hold locks after their node has failed. This only affects sessions that are not tied
+/// to the node's health check.
 fn failed_nodes(facts: &CheckFacts) -> CheckResult {
     let left = sessions(facts)?
         .into_iter()

@@ -1,4 +1,4 @@
-//! Checks of the agent's proxies, and of all config entries.
+//! Diagnostic checks for the agent's proxies and for config entries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,12 +20,13 @@ use crate::metrics::RecentEvents;
 use crate::services::is_being_deployed;
 use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
-/// Restarts of the proxy process from which it is crashing. An operator may have caused fewer.
+/// Minimum number of proxy process restarts that counts as a crash loop. Fewer restarts may have been triggered by an
+/// operator.
 const RESTARTS_MIN: u64 = 3;
 /// Time without a restart after which the proxy process is stable again.
 const STABLE_TIME: Duration = Duration::from_mins(5);
 
-/// Counts the clients of the gRPC port that have rejected the agent's certificate.
+/// Metric that counts gRPC clients that rejected the agent's certificate.
 pub(crate) const GRPC_REJECTIONS: &str = "weft_xds_certificate_rejections_total";
 const GRPC_CA_HINT: &str = "give the client the agent's current CA: run weft connect envoy again with that -grpc-ca-file, and restart Envoy; the log has its address (grpc.certificate_rejected)";
 
@@ -37,7 +38,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     evaluate: settings,
 }];
 
-/// Checks of conditions that change within moments.
+/// Checks for short-lived conditions, which only `weft check` runs.
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "mesh.applied",
     condition: "the proxies use the newest configuration",
@@ -93,7 +94,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         evaluate: |facts| {
             let now = facts.in_days(0);
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
-                // Mesh gateways need none.
+                // Mesh gateways do not need a leaf certificate.
                 let ends = proxy["LeafExpires"].as_str()?;
                 Some(match ends {
                     "" => "has no certificate".to_owned(),
@@ -109,7 +110,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         hint: "the proxy refuses all callers until a server has sent the intentions: see servers.leader",
         evaluate: |facts| {
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
-                // A container without a port has no callers.
+                // A container without a port has no callers, so it does not need intentions.
                 let has_no_callers = proxy["Listen"] == ""
                     && proxy["Problems"].as_array().is_some_and(Vec::is_empty);
                 let is_known = proxy["IntentionsKnown"] != false || has_no_callers;
@@ -175,7 +176,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// The proxies that this agent runs. Without any, the check is skipped.
+/// Returns the proxies that this agent runs, or skips the check if there are no such proxies.
 fn own_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     let mut proxies = facts.rows(PROXIES)?;
     proxies.retain(|proxy| field_text(proxy, "CarriedBy").is_empty());
@@ -191,7 +192,8 @@ fn proxy_problem(proxy: &Value, text: &str) -> CheckProblem {
         .about("service", &field_text(proxy, "Service"))
 }
 
-/// Reports the problem of each proxy that this agent runs; an empty text means that there is none.
+/// Calls `problem` for each proxy that this agent runs and reports the returned descriptions. An empty string or `None`
+/// means that the proxy has no problem.
 fn for_each_proxy(
     facts: &CheckFacts,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
@@ -205,7 +207,8 @@ fn for_each_proxy(
     pass_without(found, otherwise)
 }
 
-/// Only callers that present a certificate count, so that probes and scans do not. Gateways have checks of their own.
+/// Warns about sidecars that keep rejecting client certificates. Callers without a certificate, such as probes and port
+/// scans, are ignored. Gateways are covered by separate checks.
 fn turned_away(facts: &CheckFacts) -> CheckResult {
     let refused = facts.events("weft_proxy_handshakes_refused_total");
     let proxies = own_proxies(facts);
@@ -259,14 +262,15 @@ fn replaced(facts: &CheckFacts) -> CheckResult {
             "the proxy process runs {version}, but the agent runs {own}"
         )));
     }
-    // Two builds can have the same version.
+    // Also check for failed replacements, because two different builds can have the same version.
     let uptime = Duration::from_secs(process["UptimeSeconds"].as_u64().unwrap_or_default());
     Ok(failures?
         .only_if(|failures| failures.occurred_within(uptime))?
         .warn("the agent failed to replace the proxy process", "time"))
 }
 
-/// Settings without effect are a warning; problems that block traffic are failures.
+/// Reports the problems that the proxies list. Ineffective settings are warnings, and problems that block traffic are
+/// failures.
 fn problems(facts: &CheckFacts) -> CheckResult {
     let proxies = facts.rows(PROXIES)?;
     if proxies.is_empty() {
@@ -327,15 +331,16 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     }))
 }
 
-/// An Envoy that cannot connect keeps its ports, so the agent fails to run the proxy in its place.
+/// Returns `true` if a listener error is probably caused by an Envoy that rejects the agent's certificate. Such an
+/// Envoy keeps its ports open, so the agent cannot start the proxy in its place.
 fn is_left_to_envoy(facts: &CheckFacts, problem: &Value) -> bool {
     problem["Reason"] == "proxy.listen"
         && field_text(problem, "Detail").contains("in use")
         && (facts.events(GRPC_REJECTIONS)).is_ok_and(|events| events.count() > 0)
 }
 
-/// Lists all settings without effect, because no other check covers config entries that concern none of this agent's
-/// proxies.
+/// Warns about all config entry settings that have no effect. No other check covers entries that are unrelated to this
+/// agent's proxies.
 fn settings(facts: &CheckFacts) -> CheckResult {
     let entries = facts.response(ENTRIES)?;
     let datacenter = field_text(&facts.response(SELF)?["Config"], "Datacenter");
@@ -352,12 +357,12 @@ fn settings(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Whether the addresses of a proxy can be tested from the agent's network.
+/// Returns `true` if the proxy's addresses can be tested from the agent's network.
 fn is_in_host_network(proxy: &&Value) -> bool {
     !weft_catalog::mesh::is_of_nomad(ServiceName::parse(&field_text(proxy, "ID")).name())
 }
 
-/// Address of the service behind a registered sidecar.
+/// Returns the address of the application behind a registered sidecar.
 fn application_address(service: &Value) -> Option<String> {
     let proxy = &service["Proxy"];
     let port = proxy["LocalServicePort"]
@@ -378,7 +383,7 @@ fn services(facts: &CheckFacts) -> CheckResult {
     };
     let services = facts.rows(SERVICES)?.into_iter().filter(is_in_host_network);
     let checks = facts.response(crate::facts::CHECKS)?;
-    // Its ports refuse every connection from here.
+    // Skip containers, because their ports refuse connections from the agent's network.
     let is_container = |proxy: &Value| {
         let key = field_text(&proxy["Proxy"], "DestinationServiceID");
         let instance = ServiceName::parse(&key);
@@ -415,7 +420,7 @@ fn listens(facts: &CheckFacts) -> CheckResult {
     let node = &facts.node_name()?;
     let proxies = facts.rows(PROXIES)?.into_iter().filter(is_in_host_network);
     let tests = proxies.flat_map(|proxy| {
-        // A gateway has several ports.
+        // Test all addresses, because a gateway listens on several ports.
         let ports = proxy["GatewayAddresses"].as_array().into_iter().flatten();
         let addresses: BTreeSet<&str> = ports
             .chain([&proxy["Listen"]])
@@ -432,20 +437,21 @@ fn listens(facts: &CheckFacts) -> CheckResult {
     pass_without(failed_tests(facts, tests)?, CheckVerdict::Failed)
 }
 
-/// Names of the services for which a proxy has an upstream without endpoints.
+/// Returns the names of the proxy's upstream services that have no endpoints.
 pub(crate) fn empty_upstreams(proxy: &Value) -> impl Iterator<Item = String> {
     let empty = items(proxy, "Upstreams")
         .filter(|one| one["Endpoints"].as_array().is_some_and(Vec::is_empty));
-    // Further upstreams of one service have a number.
+    // Strip the `#<number>` suffix that distinguishes multiple upstreams for the same service.
     empty.filter_map(|one| Some(one["Name"].as_str()?.split('#').next()?.to_owned()))
 }
 
-/// Upstreams without a healthy instance. A misspelled name is the most frequent cause.
+/// Warns about upstreams without a healthy instance. A misspelled name is the most frequent cause.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
     upstreams_of(facts, &own_proxies(facts)?)
 }
 
-/// One problem for each service with an upstream without endpoints, however many proxies it has.
+/// Warns about upstreams without endpoints. Each pair of calling service and upstream is reported once, even if the
+/// service has several proxies.
 pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResult {
     let mut problems = Vec::new();
     let mut seen = BTreeSet::new();
@@ -477,7 +483,7 @@ pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResul
     pass_without(problems, CheckVerdict::Warning)
 }
 
-/// Sidecars whose service was removed, or was never there.
+/// Warns about sidecars that belong to a service that is not registered.
 fn sidecars(facts: &CheckFacts) -> CheckResult {
     let services = facts.rows(SERVICES)?;
     let ids: BTreeSet<&str> = services
@@ -505,7 +511,7 @@ fn sidecars(facts: &CheckFacts) -> CheckResult {
     pass_without(lost, CheckVerdict::Warning)
 }
 
-/// Descriptions of the tests that fail.
+/// Runs `tests` and returns the values associated with the failed tests.
 fn failed_tests<T>(
     facts: &CheckFacts,
     tests: impl Iterator<Item = (T, LocalTest)>,

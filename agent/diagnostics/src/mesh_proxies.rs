@@ -12,9 +12,9 @@ use super::mesh::upstreams_of;
 use super::text::{field_text, rounded_duration};
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty, pass_without};
 
-/// Time that a change of the configuration may take to arrive in a proxy.
+/// Maximum acceptable delay for a configuration change to reach a proxy.
 const DELAY_MAX: Duration = Duration::from_secs(10);
-/// Minimum remaining validity of a leaf certificate. It is renewed long before.
+/// Minimum remaining validity of a leaf certificate. Renewal normally happens long before this threshold.
 const LEAF_MIN: Duration = Duration::from_mins(10);
 
 pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
@@ -52,7 +52,7 @@ fn proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     }
 }
 
-/// Proxy and node.
+/// Formats a proxy as `<id> on <node>`.
 fn describe_proxy(proxy: &Value) -> String {
     format!(
         "{} on {}",
@@ -77,7 +77,8 @@ fn behind(facts: &CheckFacts) -> CheckResult {
     pass_without(behind, CheckVerdict::Warning)
 }
 
-/// Expired and missing certificates have the check `mesh.certificates`.
+/// Warns about leaf certificates that expire soon. Expired and missing certificates are covered by the
+/// `mesh.certificates` check.
 fn expiring(facts: &CheckFacts) -> CheckResult {
     let expiring = proxies(facts)?.into_iter().filter_map(|proxy| {
         let end = proxy["LeafExpiresMillis"].as_u64()?;
@@ -89,7 +90,8 @@ fn expiring(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(expiring.collect(), CheckVerdict::Warning)
 }
 
-/// Upstreams without an endpoint. In `weft check`, those of this agent have the check `mesh.upstreams`.
+/// Warns about upstreams without endpoints. In `weft check`, the local agent's proxies are skipped because
+/// `mesh.upstreams` covers them.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
     let node = facts.node_name()?;
     let mut proxies = proxies(facts)?;
@@ -97,7 +99,7 @@ fn upstreams(facts: &CheckFacts) -> CheckResult {
     upstreams_of(facts, &proxies)
 }
 
-/// Finds endpoints on loopback that no proxy on the calling machine serves.
+/// Warns about loopback endpoints that no proxy on the caller's machine listens on.
 fn loopback(facts: &CheckFacts) -> CheckResult {
     let about = facts.response(SELF);
     let proxies = proxies(facts);

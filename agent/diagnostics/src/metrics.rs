@@ -1,7 +1,7 @@
-//! Reads the agent's metrics for checks.
+//! Gives checks access to the agent's metrics: current gauge values and recent counter increases.
 //!
-//! Owns: current values of gauges, and recent increases of counters.
-//! Never: returns the total of a counter, because a finding from it would outlast its cause.
+//! Counter totals are deliberately not exposed, because a finding based on a total would persist after its cause is
+//! fixed.
 
 pub(crate) mod history;
 
@@ -16,7 +16,8 @@ use self::history::{AgentHistory, RecentCounter, intervals, retention};
 use super::facts::{CheckFacts, HISTORY, METRICS};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
-/// Number of intervals with events from which they have lasted longer than a restart or an election.
+/// Minimum number of sample intervals with events for the events to count as sustained. This is longer than a restart
+/// or an election takes.
 const SUSTAINED_INTERVALS: usize = 3;
 
 /// The recent increases of one counter.
@@ -26,7 +27,7 @@ pub(crate) struct RecentEvents {
 }
 
 impl RecentEvents {
-    /// The increase in each interval, newest first.
+    /// Returns the increase in each sample interval, newest first.
     fn increases(&self) -> impl Iterator<Item = f64> {
         (0..intervals(self.period)).map(|age| {
             self.counters
@@ -44,12 +45,12 @@ impl RecentEvents {
         self.sum() as u64
     }
 
-    /// The share of these events in `all`.
+    /// Returns the number of these events as a percentage of `all`.
     pub(crate) fn percent_of(&self, all: &Self) -> u64 {
         (self.count().saturating_mul(100) / all.count().max(1)).min(100)
     }
 
-    /// Whether they are more than a single burst.
+    /// Returns `true` if the events span at least `SUSTAINED_INTERVALS` intervals, rather than being a single burst.
     pub(crate) fn is_sustained(&self) -> bool {
         self.increases().filter(|increase| *increase > 0.0).count() >= SUSTAINED_INTERVALS
     }
@@ -60,7 +61,7 @@ impl RecentEvents {
             .any(|increase| increase > 0.0)
     }
 
-    /// Number of events after the last one of `other`.
+    /// Returns the number of events that occurred after the most recent event in `other`.
     pub(crate) fn count_after(&self, other: &Self) -> u64 {
         let later = other
             .increases()
@@ -69,7 +70,7 @@ impl RecentEvents {
         self.increases().take(later).sum::<f64>() as u64
     }
 
-    /// The events for which a label has one of the wanted values.
+    /// Retains only the series in which the value of `label` satisfies `is_wanted`.
     pub(crate) fn with(mut self, label: &str, is_wanted: impl Fn(&str) -> bool) -> Self {
         self.counters.retain(|counter| {
             counter
@@ -81,7 +82,7 @@ impl RecentEvents {
         self
     }
 
-    /// The events by the value of a label.
+    /// Groups the events by the value of `label`.
     pub(crate) fn by(self, label: &str) -> BTreeMap<String, Self> {
         let mut groups = BTreeMap::new();
         for counter in self.counters {
@@ -100,7 +101,7 @@ impl RecentEvents {
         groups
     }
 
-    /// Number and period: `3 connections in the last minute`.
+    /// Formats the event count and the period, such as `3 connections in the last minute`.
     pub(crate) fn describe(&self, noun: &str) -> String {
         let events = counted(self.count(), noun);
         match self.period.as_secs() / 60 {
@@ -109,7 +110,7 @@ impl RecentEvents {
         }
     }
 
-    /// Warns if there are any, with a sentence that begins with `start`.
+    /// Returns a warning with a message that begins with `start` if any events occurred.
     pub(crate) fn warn(&self, start: &str, noun: &str) -> CheckVerdict {
         match self.count() {
             0 => CheckVerdict::passed(),
@@ -117,7 +118,7 @@ impl RecentEvents {
         }
     }
 
-    /// Warns with a problem for each value of the label, which is the reason.
+    /// Returns a warning with one problem per value of `label`. The label value is shown as the reason.
     pub(crate) fn warn_by(self, label: &str, start: &str, noun: &str) -> CheckResult {
         let groups = self.by(label).into_iter();
         let problems =
@@ -125,7 +126,8 @@ impl RecentEvents {
         pass_if_empty(problems.collect(), CheckVerdict::Warning)
     }
 
-    /// Ends a check as passed unless the events fulfil a condition.
+    /// Returns `self` if `condition` is true. Otherwise returns a "passed" verdict as the error, so that `?` ends the
+    /// check early.
     pub(crate) fn only_if(self, condition: impl Fn(&Self) -> bool) -> Result<Self, CheckVerdict> {
         condition(&self)
             .then_some(self)
@@ -134,12 +136,12 @@ impl RecentEvents {
 }
 
 impl CheckFacts {
-    /// Value of one of the agent's gauges, summed over all labels.
+    /// Returns the value of a gauge, summed across all labels.
     pub(crate) fn metric(&self, name: &str) -> Result<f64, CheckVerdict> {
         self.metric_with_labels(name, |_| true)
     }
 
-    /// Like [`CheckFacts::metric`], but only for some labels.
+    /// Like [`CheckFacts::metric`], but sums only the series with labels that satisfy the predicate.
     pub(crate) fn metric_with_labels(
         &self,
         name: &str,
@@ -154,7 +156,7 @@ impl CheckFacts {
             .ok_or_else(|| missing(name))
     }
 
-    /// All series of a gauge.
+    /// Returns all series of a gauge.
     pub(crate) fn gauges(&self, name: &str) -> Result<impl Iterator<Item = &Value>, CheckVerdict> {
         let gauges = self.response(METRICS)?["Gauges"]
             .as_array()
@@ -163,13 +165,13 @@ impl CheckFacts {
         Ok(gauges.filter(move |one| one["Name"] == name))
     }
 
-    /// Agents of earlier versions have none.
+    /// Returns the agent's recorded history. Skips the check on older agents that do not provide it.
     pub(crate) fn history(&self) -> Result<AgentHistory, CheckVerdict> {
         AgentHistory::deserialize(self.response(HISTORY)?)
             .map_err(|error| CheckVerdict::skipped(format!("cannot read {HISTORY}: {error}")))
     }
 
-    /// The recent events of a counter.
+    /// Returns the recent increases of a counter.
     pub(crate) fn events(&self, name: &str) -> Result<RecentEvents, CheckVerdict> {
         let period = retention(name).ok_or_else(|| missing(name))?;
         let mut counters = self.history()?.counters;
@@ -177,7 +179,7 @@ impl CheckFacts {
         Ok(RecentEvents { counters, period })
     }
 
-    /// Like [`CheckFacts::events`], but skips the check on agents that lack the component with this counter.
+    /// Like [`CheckFacts::events`], but skips the check if the agent does not export the counter.
     pub(crate) fn events_if_counted(&self, name: &str) -> Result<RecentEvents, CheckVerdict> {
         let events = self.events(name);
         let mut counters = self.response(METRICS)?["Counters"]

@@ -1,7 +1,7 @@
-//! Responses about all namespaces.
+//! Normalizes API responses that span all namespaces.
 //!
-//! Owns: which requests ask for all, and the conversion of Consul's names with a `Namespace` to keys, such as `shop/db`.
-//! Checks therefore compare and print names without knowing about namespaces.
+//! Lists the requests that are sent for all namespaces, and converts Consul's separate name and `Namespace` fields to
+//! qualified keys such as `shop/db`. Checks can then compare and print names without handling namespaces.
 
 use serde_json::Value;
 use weft_catalog::config_entry::ParsedConfigEntry;
@@ -13,7 +13,7 @@ use super::facts::{
 };
 use super::text::field_text;
 
-/// Lists that have only the rows of `default`, unless the request names a namespace.
+/// List endpoints that return only rows from the `default` namespace unless the request specifies a namespace.
 pub(crate) const LISTS: [&str; 11] = [
     ANOMALIES,
     CHECK_CHANGES,
@@ -28,7 +28,7 @@ pub(crate) const LISTS: [&str; 11] = [
     TRAFFIC,
 ];
 
-/// Replaces the names and ids in the response to `path` by their keys.
+/// Replaces the names and IDs in the response for `path` with namespace-qualified keys.
 pub(crate) fn use_keys(path: &str, response: &mut Value) {
     let (rows, fields): (_, &[&str]) = match path {
         SERVICES => (
@@ -64,7 +64,7 @@ fn rows_of(list: &mut Value) -> Vec<&mut Value> {
     }
 }
 
-/// The stored form of an entry has keys wherever it names a service.
+/// Converts a config entry to its stored form, in which all service names are namespace-qualified keys.
 fn use_stored_form(entry: &mut Value) {
     if !entry.to_string().contains("\"Namespace\"") {
         return;
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_a_namespace_become_keys() {
+    fn namespaced_names_are_converted_to_qualified_keys() {
         let sidecar =
             json!({"ID": "p", "Namespace": "shop", "Proxy": {"DestinationServiceID": "db"}});
         let mut services = json!({"shop/p": sidecar, "team/api": {"ID": "team/api"}});

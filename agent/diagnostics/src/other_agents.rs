@@ -1,4 +1,4 @@
-//! Findings of the other agents, which run the same checks.
+//! Reports the findings of other agents, which run the same checks.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::verdict::{
     CheckProblem, CheckResult, CheckVerdict, NodeFinding, fail_if_marked, pass_without,
 };
 
-/// Checks with a counterpart for the whole mesh.
+/// IDs of checks that are ignored in other agents' findings, because an equivalent mesh-wide check exists.
 const COVERED: [&str; 1] = ["mesh.upstreams"];
 
 pub(crate) const MESH_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -76,7 +76,7 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
     let rows = facts.response(FINDINGS)?["Findings"].as_array();
     let is_new = |finding: &&Value| {
         let id = finding["ID"].as_str().unwrap_or_default();
-        // A leader of an earlier version also reports what this run has found itself.
+        // Drop cluster-wide findings, which an older leader also reports and which would duplicate this run's results.
         let is_of_own_node =
             finding["Subject"]["Kind"] == "node" && finding["Subject"]["Name"] == finding["Node"];
         (is_of_own_node || !facts.cluster_checks.contains(id)) && !COVERED.contains(&id)

@@ -1,4 +1,4 @@
-//! Checks of the tokens that the agent uses: its own, and those with which its services are registered.
+//! Diagnostic checks for the tokens that the agent uses, including the tokens that registered its services.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::facts::{AgentCheck, CheckFacts, OWN_TOKENS, SELF};
 use crate::text::field_text;
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
 
-/// Time before its expiry from which a token in use is reported.
+/// Tokens in use are reported if they expire within this period.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(24);
 
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -35,7 +35,7 @@ fn own_tokens(facts: &CheckFacts) -> CheckResult {
             .filter(|end| *end < soon.as_str());
         let (is_failure, fault) = match (token["State"].as_str()?, expires) {
             ("gone", _) => (true, "no longer exists".to_owned()),
-            // The check `dns.answers` has this one.
+            // Insufficient permissions of the `dns` token are reported by the `dns.answers` check.
             ("insufficient", _) if token["Use"] != "dns" => {
                 (true, "lacks the required permission".to_owned())
             }
@@ -46,7 +46,7 @@ fn own_tokens(facts: &CheckFacts) -> CheckResult {
     }))
 }
 
-/// The problem of a row of [`OWN_TOKENS`], with the command that replaces the token.
+/// Builds the problem for a row of [`OWN_TOKENS`]. The remedy is a command that replaces the token.
 pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
     let usage = field_text(token, "Use");
     let service = field_text(token, "Service");

@@ -1,4 +1,4 @@
-//! Runs the checks: for the command line, and for an agent's reports.
+//! Runs the checks, either for the command line or for an agent's reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,12 +15,15 @@ use super::source::FactSource;
 use super::verdict::CheckVerdict;
 use crate::agent::WITHOUT_ACCESS;
 
-/// Maximum number of times that missing facts are fetched. One response can show that another one is needed.
+/// Maximum number of rounds of fetching missing facts. Several rounds are needed when one response reveals the need for
+/// another request.
 const ROUNDS_MAX: usize = 8;
-/// Time after which a problem must still be there to be reported: a registration or an election takes moments.
+/// Delay before a failed check is repeated for confirmation. Filters out transient failures, such as during a
+/// registration or an election.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
-/// Runs the checks whose id is wanted, by group. If the agent does not answer, or refuses the token, this is always reported.
+/// Runs the checks selected by `is_wanted` and returns the results by group. An unreachable agent or a rejected token
+/// is always reported.
 pub fn run_checks<'a>(
     source: &'a dyn FactSource,
     clock: &'a dyn Clock,
@@ -37,18 +40,21 @@ pub fn run_checks<'a>(
     })
 }
 
-/// Which findings an agent looks for.
+/// Selects the findings that an agent collects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FindingScope {
-    /// Those of its own machine, for its reports.
+    /// Findings about the agent's own machine, for the agent's reports.
     Machine,
-    /// Those of the cluster and the whole mesh, on the server that is queried. It makes all agents report.
+    /// Findings about the cluster and the whole mesh, computed on the queried server. Requests a report from every
+    /// agent.
     Cluster,
-    /// Those of its machine, and on the leader's those of the cluster, as far as no other program notices the tests.
+    /// Findings about the agent's own machine and, on the leader, about the cluster. Skips tests that other programs
+    /// can observe.
     Passive,
 }
 
-/// One finding for each problem. Except for [`FindingScope::Passive`], failures count only if they last for some seconds.
+/// Runs the checks in the `wanted` scope and returns one finding per problem. Unless the scope is
+/// [`FindingScope::Passive`], failed checks are repeated after a short delay for confirmation.
 pub fn findings<'a>(
     source: &'a dyn FactSource,
     clock: &'a dyn Clock,
@@ -89,7 +95,7 @@ pub fn findings<'a>(
     })
 }
 
-/// Whether the agent's server leads the cluster.
+/// Returns `true` if the agent is the Raft leader.
 async fn is_leader(source: &dyn FactSource, clock: &dyn Clock) -> bool {
     let mut facts = CheckFacts::new(CheckScope::Agent);
     if facts.response(METRICS).is_err() {
@@ -99,7 +105,7 @@ async fn is_leader(source: &dyn FactSource, clock: &dyn Clock) -> bool {
     leads.is_ok_and(|leads| leads > 0.0)
 }
 
-/// Ids of the checks of the whole cluster.
+/// Returns the IDs of the cluster-wide checks.
 fn cluster_checks() -> BTreeSet<&'static str> {
     let groups = GROUPS.iter();
     let groups = groups.filter(|group| group.scope == CheckScope::Cluster);
@@ -116,7 +122,7 @@ async fn run(
     let scope = facts.scope;
     facts.cluster_checks = cluster_checks();
     facts.machine_checks = super::groups::machine_checks();
-    // The other requests make sense only if the agent answers this one.
+    // Fetch `/v1/agent/self` first, because the other requests are pointless if the agent does not respond.
     if facts.response(SELF).is_err() {
         facts.fetch_missing(source, clock).await;
     }

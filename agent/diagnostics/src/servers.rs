@@ -1,4 +1,4 @@
-//! Checks of the servers, as the queried agent and the leader see them.
+//! Diagnostic checks for the servers, based on data from the queried agent and the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -15,33 +15,35 @@ use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::gossip::time_in;
 use crate::verdict::{CheckProblem, pass_without};
 
-/// Minimum free disk space as a multiple of the reserve, below which writes are refused.
+/// Free disk space that triggers a warning, as a multiple of the disk reserve. Writes are rejected once free space
+/// falls below the reserve.
 const RESERVES_MIN: f64 = 1.5;
-/// Time after which a running server must be a Raft peer.
+/// Grace period for a running server to become a Raft peer.
 const ADMISSION_TIME: Duration = Duration::from_secs(30);
 /// Minimum number of log writes or calls for a meaningful average.
 const SAMPLES_MIN: u64 = 10;
-/// Maximum mean time until a log entry is on disk, in seconds.
+/// Maximum mean latency of writing a log entry to disk, in seconds.
 const LOG_WRITE_MAX_SECONDS: f64 = 0.25;
-/// Maximum mean time until a majority has a write, in seconds.
+/// Maximum mean latency of replicating a write to a majority of the servers, in seconds.
 const COMMIT_MAX_SECONDS: f64 = 0.5;
-/// Changes of the leader that the start of a cluster and an upgrade may need.
+/// Minimum number of leader changes that triggers a warning. Fewer changes are normal during cluster startup or an
+/// upgrade.
 const LEADER_CHANGES_MIN: u64 = 6;
 /// Time without an election after which the leader is stable again.
 const STABLE_LEADER_TIME: Duration = Duration::from_mins(3);
-/// Maximum share of calls to the servers without a response, in percent.
+/// Maximum percentage of requests to the servers that receive no response.
 const UNANSWERED_MAX_PERCENT: u64 = 5;
-/// Maximum share of reads by lease that find the lease expired, in percent.
+/// Maximum percentage of lease reads that find the leader lease expired.
 const LEASES_EXPIRED_MAX_PERCENT: u64 = 10;
-/// Maximum number of records about deleted keys. They are removed after some minutes.
+/// Maximum number of tombstones for deleted keys. Tombstones are removed after a few minutes.
 const TOMBSTONES_MAX: f64 = 500_000.0;
-/// Data directory of the packages, whose timer saves a snapshot every night.
+/// Data directory of packaged installations, which include a timer that saves a snapshot every night.
 const PACKAGED_DATA_DIR: &str = "/var/lib/weft";
 const BACKUP_DIR: &str = "/var/backups/weft";
-/// Maximum age of the newest snapshot there.
+/// Maximum age of the newest snapshot in `BACKUP_DIR`.
 const BACKUP_MAX_AGE: Duration = Duration::from_hours(48);
 
-/// Checks of all servers, as the queried agent and the leader see them.
+/// Cluster-wide checks for the servers, based on data from the queried agent and the leader.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.known",
@@ -105,7 +107,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Checks of the queried agent's own server.
+/// Per-agent checks for the local server and for connectivity to the servers.
 pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.reachable",
@@ -214,9 +216,10 @@ fn live_servers(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// The live servers to which a client agent without a server cannot connect, and whether these are all.
+/// Tests connectivity to the live servers if the agent has lost its server connection. Returns a problem for each
+/// unreachable server, and `true` if all servers are unreachable.
 fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVerdict> {
-    // A server logs a connection without a handshake, so this is only tested after a failure.
+    // Test only after a failure, because a server logs every connection that closes without a handshake.
     let is_cut_off = facts.metric("weft_autonomy_seconds").unwrap_or_default() > 0.0;
     let has_no_answer = facts.response(LEADER).is_err() && facts.response(SELF).is_ok();
     if !is_cut_off && !has_no_answer {
@@ -259,7 +262,8 @@ fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVer
     Ok((problems, is_all))
 }
 
-/// Skips a check of the servers if the agent cannot reach any of them, since it would blame them.
+/// Skips the calling check if the agent cannot reach any server, so that a local connectivity problem is not reported
+/// as a server problem.
 fn require_connection(facts: &CheckFacts) -> Result<(), CheckVerdict> {
     match unreachable(facts) {
         Ok((_, true)) => Err(CheckVerdict::skipped("the agent cannot reach any server")),
@@ -268,7 +272,7 @@ fn require_connection(facts: &CheckFacts) -> Result<(), CheckVerdict> {
 }
 
 fn leader(facts: &CheckFacts) -> CheckResult {
-    // Not while the request is still to be sent.
+    // Test connectivity only after the leader request has been sent and has failed.
     if facts.responses.get(LEADER).is_some_and(Result::is_err) {
         require_connection(facts)?;
     }
@@ -277,7 +281,7 @@ fn leader(facts: &CheckFacts) -> CheckResult {
             Ok(CheckVerdict::Passed(address.clone()))
         }
         Ok(_) => Ok(CheckVerdict::failed("no leader is known")),
-        // An agent that does not answer at all has a check of its own.
+        // Fail only if the agent itself responds. An unreachable agent is reported by a separate check.
         Err(CheckVerdict::Skipped(why)) if facts.response(SELF).is_ok() => {
             Ok(CheckVerdict::failed(format!("no leader is known: {why}")))
         }
@@ -335,7 +339,7 @@ fn voters(facts: &CheckFacts) -> Result<usize, CheckVerdict> {
     Ok(voters.filter(|server| has_vote(server)).count())
 }
 
-/// Whether this is a `-dev` agent, for which a single server is intended.
+/// Returns `true` if the agent runs with `-dev`, where a single server is expected.
 fn is_dev_agent(facts: &CheckFacts) -> bool {
     let about = facts.response(SELF);
     about.is_ok_and(|about| about["DebugConfig"]["DevMode"] == true)
@@ -378,7 +382,7 @@ fn odd_voters(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Whether a member has had its status for long enough to be a Raft peer with a vote.
+/// Returns `true` if a member's status has been unchanged for long enough that it should be a Raft voter by now.
 fn is_settled(member: &Value) -> bool {
     time_in(member, "Since").is_some_and(|since| since > ADMISSION_TIME)
 }
@@ -418,7 +422,8 @@ fn version(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// The weft version of a member. In its tag, it follows the compatible Consul version: `1.22.0:weft-0.1.0`.
+/// Returns the weft version of a member, parsed from a `build` tag such as `1.22.0:weft-0.1.0`. The first part is the
+/// compatible Consul version.
 pub(crate) fn program_version(member: &Value) -> Option<&str> {
     let (_, version) = member["Tags"]["build"].as_str()?.split_once(":weft-")?;
     Some(version)
@@ -444,7 +449,7 @@ fn disk(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Names of servers that run, but are no Raft peers.
+/// Warns about running servers that are not Raft peers.
 fn admitted(facts: &CheckFacts) -> CheckResult {
     let peers = servers(facts);
     let members = facts.rows(MEMBERS);
@@ -471,7 +476,7 @@ fn spread(facts: &CheckFacts) -> CheckResult {
     for server in servers(facts)? {
         let address: Result<SocketAddr, _> = field_text(server, "Address").parse();
         let ip = address.map(|address| address.ip().to_canonical());
-        // Servers on loopback are meant for tests.
+        // Ignore servers on loopback addresses, which are test setups.
         if let Some(ip) = ip.ok().filter(|ip| !ip.is_loopback()) {
             let names = machines.entry(ip).or_default();
             names.push(field_text(server, "Name"));
@@ -483,7 +488,7 @@ fn spread(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(shared.collect(), CheckVerdict::Warning)
 }
 
-/// Mean duration of a step of the writes of the last minute, in seconds. `step`: `log_write` or `commit`.
+/// Returns the mean duration of a Raft write step over the last minute, in seconds. `step` is `log_write` or `commit`.
 fn mean_seconds(facts: &CheckFacts, step: &str) -> Result<f64, CheckVerdict> {
     let events = |part: &str| facts.events(&format!("weft_raft_{step}_duration_seconds_{part}"));
     let writes = events("count")?;
@@ -512,7 +517,7 @@ fn slow_disk(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// A slow disk has a check of its own.
+/// Warns about slow replication. Disk latency is subtracted, because a separate check covers slow disks.
 fn slow_network(facts: &CheckFacts) -> CheckResult {
     let disk = mean_seconds(facts, "log_write");
     let mean = mean_seconds(facts, "commit")?;

@@ -1,4 +1,4 @@
-//! Checks of the services in the catalog, on all machines.
+//! Diagnostic checks for the services in the catalog, across all machines.
 
 pub(crate) mod changes;
 
@@ -15,19 +15,20 @@ use super::facts::{
 };
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
 
-/// Texts in the output of a check that was too slow, before the timeout.
+/// Substrings that indicate a timeout in a health check's output. Each is followed by the timeout value.
 const TIMEOUT_MARKS: [&str; 3] = [
     "no answer within the timeout of ",
     "i/o timeout after ",
     "Timed out (",
 ];
-/// Maximum number of unhealthy services for which the instances are read. Further ones are reported without that.
+/// Maximum number of unhealthy services for which the instances are fetched. Additional services are reported without
+/// instance details.
 const EXAMINED_MAX: usize = 50;
 /// Maximum number of nodes that are named as possible causes of one problem.
 const SUSPECTS_MAX: usize = 10;
-/// Number of recoveries from which a check is flapping.
+/// Minimum number of recoveries for a health check to count as flapping.
 const RECOVERIES_MIN: u32 = 3;
-/// End of the name of most sidecars.
+/// Name suffix of most sidecar proxies.
 pub(crate) const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
 
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
@@ -57,7 +58,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Names of services without a healthy instance. A sidecar fails with its service, and is not named.
+/// Returns the names of services without a healthy instance. A sidecar is omitted if its service is also unhealthy.
 pub(crate) fn services_without_instances(
     facts: &CheckFacts,
 ) -> Result<BTreeSet<&str>, CheckVerdict> {
@@ -86,9 +87,9 @@ fn unhealthy_names(overview: &serde_json::Value) -> BTreeSet<&str> {
 /// A service without a healthy instance.
 struct UnhealthyService<'a> {
     name: &'a str,
-    /// The critical checks of each instance and its node; empty if they are not known.
+    /// For each instance, the critical checks of the instance and its node. Empty if the instances could not be read.
     instances: Vec<Vec<HealthCheckRow>>,
-    /// Its last instance was removed after the overview was read.
+    /// True if the service's last instance was deregistered after the catalog overview was read.
     is_removed: bool,
 }
 
@@ -117,7 +118,8 @@ impl<'a> UnhealthyService<'a> {
         Ok(services.collect())
     }
 
-    /// Whether all instances are starting or draining, or are healthy or gone since the overview was read.
+    /// Returns `true` if every instance is starting or draining, or has recovered or been deregistered since the
+    /// catalog overview was read.
     fn is_being_deployed(&self, facts: &CheckFacts, timelines: &CheckTimelines) -> bool {
         (self.is_removed || !self.instances.is_empty())
             && self.instances.iter().all(|checks| {
@@ -130,7 +132,7 @@ impl<'a> UnhealthyService<'a> {
             })
     }
 
-    /// The check by which an operator has put an instance into maintenance, if that applies to all instances.
+    /// Returns one of the maintenance checks if an operator has put all instances into maintenance mode.
     fn maintenance(&self) -> Option<&HealthCheckRow> {
         let found = self.instances.iter().map(|checks| {
             checks
@@ -141,7 +143,7 @@ impl<'a> UnhealthyService<'a> {
     }
 }
 
-/// Whether a start, stop or restart explains that a service has no endpoints at the moment.
+/// Returns `true` if the service temporarily has no endpoints because it is starting, stopping or restarting.
 pub(crate) fn is_being_deployed(facts: &CheckFacts, name: &str) -> bool {
     let timelines = CheckTimelines::read(facts).unwrap_or_default();
     let removals = removals(facts).unwrap_or_default();
@@ -165,7 +167,8 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
     down.retain(|service| {
         service.maintenance().is_none() && !service.is_being_deployed(facts, &timelines)
     });
-    // Nothing counts the requests that a gateway misses.
+    // Treat an unhealthy gateway as a failure rather than a warning, because no metric counts the client requests that
+    // it misses.
     let entries = facts.rows(ENTRIES).unwrap_or_default();
     let is_gateway = |name: &str| {
         entries.iter().any(|entry| {
@@ -194,7 +197,8 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
     fail_if_marked(problems)
 }
 
-/// Maintenance is intended, so it is a problem only if no other instance takes over.
+/// Warns if maintenance mode leaves a service without any healthy instance. Maintenance alone is intentional and is not
+/// reported.
 fn maintenance(facts: &CheckFacts) -> CheckResult {
     let down = UnhealthyService::read_all(facts)?;
     let problems = down.iter().filter_map(|service| {
@@ -223,7 +227,7 @@ fn maintenance(facts: &CheckFacts) -> CheckResult {
     pass_without(problems, CheckVerdict::Warning)
 }
 
-/// The timeout that a check has exceeded, as its output shows it.
+/// Extracts the timeout value from the output of a health check that timed out.
 fn exceeded_timeout(output: &str) -> Option<&str> {
     let mut after = TIMEOUT_MARKS
         .iter()
@@ -248,7 +252,7 @@ fn timeouts(facts: &CheckFacts) -> CheckResult {
     pass_without(late, CheckVerdict::Warning)
 }
 
-/// A problem of a check of `service`, or of a node.
+/// Builds the problem for a health check that belongs to `service` or to a node.
 fn check_problem(check: &HealthCheckRow, service: &str, text: &str) -> CheckProblem {
     let name = &check.name;
     let node = &check.node;
@@ -262,7 +266,7 @@ fn check_problem(check: &HealthCheckRow, service: &str, text: &str) -> CheckProb
     problem.suspecting("node", node)
 }
 
-/// Members have the check `gossip.flapping`.
+/// Warns about flapping health checks. Flapping gossip members are covered by the `gossip.flapping` check.
 fn flapping(facts: &CheckFacts) -> CheckResult {
     let timelines = CheckTimelines::read(facts)?;
     let checks = timelines
@@ -279,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_output_of_a_slow_check_names_its_timeout() {
+    fn timeout_is_extracted_from_health_check_output() {
         for (output, timeout) in [
             (
                 "Get \"http://a/\": no answer within the timeout of 10s",

@@ -1,7 +1,6 @@
-//! Settings without effect in all config entries, for `weft check` and `weft proxy status`.
+//! Collects config entry settings that have no effect, for `weft check` and `weft proxy status`.
 //!
-//! Owns: collecting them from the agent's list of entries.
-//! Never: decides whether a setting has an effect; `weft_catalog` and `weft_mesh` do.
+//! The rules that determine whether a setting has an effect are in `weft_catalog` and `weft_mesh`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,9 +8,10 @@ use std::sync::Arc;
 use serde_json::Value;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
-/// Describes every setting without effect in the entries that `GET /v1/config/` lists. `datacenter` is the agent's.
+/// Describes every ineffective setting in the entries returned by `GET /v1/config/`. `datacenter` is the agent's
+/// datacenter.
 ///
-/// The response header `X-Weft-Warnings` contains only the first few of them.
+/// The `X-Weft-Warnings` response header contains only the first few of these descriptions.
 #[must_use]
 pub fn settings_without_effect(entries: &Value, datacenter: &str) -> BTreeSet<String> {
     entries_by_problem(entries, datacenter)
@@ -19,10 +19,10 @@ pub fn settings_without_effect(entries: &Value, datacenter: &str) -> BTreeSet<St
         .collect()
 }
 
-/// The descriptions of [`settings_without_effect`], each with its entry as `kind/name`.
+/// Maps each description returned by [`settings_without_effect`] to the `kind/name` of its config entry.
 pub(crate) fn entries_by_problem(entries: &Value, datacenter: &str) -> BTreeMap<String, String> {
     let entries = entries.as_array().into_iter().flatten();
-    // Entries of a kind that only a newer server knows cannot be checked.
+    // Skip entries that cannot be parsed, such as kinds introduced by a newer server.
     let entries = entries.filter_map(|entry| ParsedConfigEntry::from_response(entry).ok());
     let entries: BTreeMap<(Kind, String), Arc<ParsedConfigEntry>> = entries
         .map(|entry| {

@@ -1,4 +1,4 @@
-//! Access to the agent that is checked.
+//! Interface to the agent that is being checked.
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -6,12 +6,12 @@ use serde_json::Value;
 /// The HTTP API of an agent.
 #[async_trait]
 pub trait FactSource: Send + Sync {
-    /// Sends a GET request. Path and parameters are not escaped yet.
+    /// Sends a GET request. `path` and `query` are passed unescaped.
     ///
-    /// Errors: a text for the user, for every status except success. It names the status, as in
-    /// `the agent answered 403: Permission denied`.
+    /// Returns a human-readable error for any non-success status. The message includes the status code, as in `the
+    /// agent answered 403: Permission denied`.
     async fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, String>;
 
-    /// Whether the agent runs on this machine, so that its addresses can be tested from here.
+    /// Returns `true` if the agent runs on this machine, so that its addresses can be tested locally.
     fn is_local(&self) -> bool;
 }

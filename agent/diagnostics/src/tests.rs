@@ -1,4 +1,5 @@
-//! Every check passes on a healthy cluster, and each fault makes exactly the intended checks report it.
+//! Tests that every check passes on a healthy cluster, and that each injected fault triggers exactly the expected
+//! checks.
 
 mod access;
 mod agent;
@@ -26,10 +27,10 @@ use super::groups::{GROUPS, check_descriptions};
 use super::local_test::LocalTest;
 use super::verdict::CheckVerdict;
 
-/// 2026-06-01T00:00:00Z.
+/// Fixed current time for the tests: 2026-06-01T00:00:00Z.
 const NOW: UnixMillis = UnixMillis(1_780_272_000_000);
 
-/// The ids of the checks that a fault must trigger, the intended one first, and a function that creates the fault.
+/// A test case: the IDs of the checks that must trigger (primary check first), and a function that injects the fault.
 type Fault = (&'static [&'static str], fn(&mut CheckFacts));
 
 const FAULTS: &[&[Fault]] = &[
@@ -47,8 +48,8 @@ const FAULTS: &[&[Fault]] = &[
     traffic::FAULTS,
 ];
 
-/// An agent in a cluster of three servers, with a service in the mesh. It is a server, and has the metrics of client
-/// agents too, so that every check applies.
+/// Returns the facts of a healthy agent in a three-server cluster with one mesh service. The agent is a server but also
+/// exports client metrics, so that every check applies.
 fn well() -> CheckFacts {
     let mut facts = CheckFacts::new(CheckScope::Command);
     facts.now = NOW;
@@ -69,32 +70,32 @@ fn verdicts(facts: &CheckFacts) -> Vec<(&'static str, CheckVerdict)> {
         .collect()
 }
 
-/// Ids of the checks that report a warning or a failure.
+/// Returns the IDs of the checks that report a warning or a failure.
 fn reporting(facts: &CheckFacts) -> Vec<&'static str> {
     let mut verdicts = verdicts(facts);
     verdicts.retain(|(_, verdict)| !verdict.problems().is_empty());
     verdicts.into_iter().map(|(id, _)| id).collect()
 }
 
-/// The response to a request, to change it.
+/// Returns a mutable reference to the response for `path`.
 fn at<'a>(facts: &'a mut CheckFacts, path: &str) -> &'a mut Value {
     facts.responses.get_mut(path).unwrap().as_mut().unwrap()
 }
 
-/// Gives a later request the response that an earlier one has now.
+/// Copies the current response for `earlier` to the path `later`.
 fn repeat(facts: &mut CheckFacts, earlier: &str, later: &str) {
     let response = at(facts, earlier).clone();
     facts.responses.insert(later.to_owned(), Ok(response));
 }
 
-/// Sets a metric.
+/// Sets the value of a gauge.
 fn measured(facts: &mut CheckFacts, name: &str, value: i64) {
     let gauges = at(facts, facts::METRICS)["Gauges"].as_array_mut().unwrap();
     let gauge = gauges.iter_mut().find(|one| one["Name"] == name).unwrap();
     gauge["Value"] = value.into();
 }
 
-/// Adds events of a counter, in each of the last three intervals.
+/// Adds `count` events to a counter in each of the last three intervals.
 fn counted(facts: &mut CheckFacts, name: &str, labels: Value, count: u32) {
     increased(facts, name, labels, &[count; 3]);
 }
@@ -108,12 +109,12 @@ fn increased(facts: &mut CheckFacts, name: &str, labels: Value, increases: &[u32
         .push(counter);
 }
 
-/// Adds to the sum of a histogram with 1,000 samples in each interval, in seconds.
+/// Adds `seconds` per interval to the sum of a histogram that has 1,000 samples per interval.
 fn sampled(facts: &mut CheckFacts, name: &str, seconds: u32) {
     counted(facts, &format!("{name}_sum"), json!({}), seconds);
 }
 
-/// Counts gossip messages that the agent has just dropped.
+/// Records recently dropped gossip messages with the given cause.
 fn refused_lately(facts: &mut CheckFacts, cause: &str) {
     counted(
         facts,
@@ -123,7 +124,7 @@ fn refused_lately(facts: &mut CheckFacts, cause: &str) {
     );
 }
 
-/// Makes tests on the agent's machine fail.
+/// Marks the local tests that match the predicate as failed.
 fn fails(facts: &mut CheckFacts, is_meant: impl Fn(&LocalTest) -> bool) {
     let tests = facts.tests.iter_mut().filter(|(test, _)| is_meant(test));
     let mut failed = 0;
@@ -142,14 +143,14 @@ fn every_check_passes_on_a_healthy_cluster() {
 }
 
 #[test]
-fn each_fault_is_found_by_its_check() {
+fn each_fault_triggers_exactly_the_expected_checks() {
     let faults = || FAULTS.iter().flat_map(|faults| faults.iter());
     for (expected, plant) in faults() {
         let mut facts = well();
         plant(&mut facts);
         assert_eq!(reporting(&facts), *expected);
     }
-    // A test in `runs` has the check that needs a refused token.
+    // `agent.own_findings` requires a rejected token and is tested in the `runs` module.
     let meant: BTreeSet<&str> = faults()
         .map(|(ids, _)| ids[0])
         .chain(["agent.own_findings"])
@@ -160,7 +161,7 @@ fn each_fault_is_found_by_its_check() {
     assert!(all.len() >= 90);
 }
 
-/// The problems of all planted faults, with their checks.
+/// Injects each fault in turn and returns all resulting problems with the checks that found them.
 fn planted_problems() -> Vec<(&'static facts::AgentCheck, crate::CheckProblem)> {
     let mut problems = Vec::new();
     for (_, plant) in FAULTS.iter().copied().flatten() {
@@ -183,7 +184,7 @@ fn planted_problems() -> Vec<(&'static facts::AgentCheck, crate::CheckProblem)> 
 }
 
 #[test]
-fn remedies_have_real_names() {
+fn remedies_contain_no_uppercase_placeholders() {
     const ACRONYMS: &str =
         "ACL ACME API CA CPU DNS HTTP HTTPS JWT NAT PEM PROXY RES SNI SSD TCP TLS TTL UDP UI URL";
     for (check, problem) in planted_problems() {
@@ -202,7 +203,7 @@ fn remedies_have_real_names() {
 }
 
 #[test]
-fn problems_of_machines_services_and_entries_have_a_subject() {
+fn node_service_and_config_problems_have_subject() {
     for (check, problem) in planted_problems() {
         let groups = ["config.", "dns.", "locks.", "mesh.", "services.", "views."];
         assert!(
@@ -213,7 +214,7 @@ fn problems_of_machines_services_and_entries_have_a_subject() {
 }
 
 #[test]
-fn each_setting_without_effect_is_named() {
+fn every_ineffective_setting_is_reported() {
     let mut facts = well();
     let mut entries: Vec<Value> = (0..9)
         .map(|n| {
@@ -244,7 +245,7 @@ fn each_setting_without_effect_is_named() {
 }
 
 #[test]
-fn a_call_fails_its_check_once_no_request_succeeds() {
+fn calls_check_is_critical_when_no_request_succeeds() {
     let verdict = |last_success_ago: u64| {
         let mut facts = well();
         let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];

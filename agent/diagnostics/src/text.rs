@@ -1,11 +1,11 @@
-//! Texts for users.
+//! Formatting helpers for user-facing messages.
 
 use std::fmt::Display;
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// The text of a field: strings without quotes, other values as JSON, and nothing if absent or null.
+/// Formats a JSON field: strings without quotes, other values as JSON, and a missing or null field as an empty string.
 pub(crate) fn field_text(value: &Value, name: &str) -> String {
     match value.get(name) {
         Some(Value::String(text)) => text.clone(),
@@ -14,7 +14,7 @@ pub(crate) fn field_text(value: &Value, name: &str) -> String {
     }
 }
 
-/// A duration in its largest unit, rounded down: `40 s`, `12 min`, `3 h`, `5 days`.
+/// Formats a duration in its largest unit, rounded down: `40 s`, `12 min`, `3 h`, `5 days`.
 pub(crate) fn rounded_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
@@ -25,7 +25,7 @@ pub(crate) fn rounded_duration(time: Duration) -> String {
     }
 }
 
-/// The first names of a list: `a, b, c and 2 more`.
+/// Formats the first three names and summarizes the rest: `a, b, c and 2 more`.
 pub(crate) fn listed(names: impl IntoIterator<Item = impl Display>) -> String {
     let mut names = names.into_iter().map(|name| name.to_string());
     let first = names.by_ref().take(3).collect::<Vec<_>>().join(", ");
@@ -35,7 +35,7 @@ pub(crate) fn listed(names: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
-/// A size in its largest unit: `12 KiB`, `1.5 GiB`.
+/// Formats a byte size in its largest unit: `12 KiB`, `1.5 GiB`.
 pub(crate) fn rounded_size(bytes: f64) -> String {
     match bytes / f64::from(1 << 20) {
         mib if mib < 1.0 => format!("{:.0} KiB", mib * 1_024.0),
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_get_a_fitting_noun_or_unit() {
+    fn formats_counts_sizes_and_lists() {
         assert_eq!(
             [4e3, 3e7, 2e9].map(rounded_size),
             ["4 KiB", "29 MiB", "1.9 GiB"]
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_rounded_to_their_largest_unit() {
+    fn durations_are_rounded_down_to_largest_unit() {
         for (seconds, text) in [
             (0, "0 s"),
             (59, "59 s"),
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_shown_without_quotes() {
+    fn field_text_formats_strings_without_quotes() {
         let value = serde_json::json!({"a": "x", "b": 3, "c": null});
         let texts = ["a", "b", "c", "d"].map(|name| field_text(&value, name));
         assert_eq!(texts, ["x", "3", "", ""]);

@@ -1,5 +1,5 @@
-//! Checks of the calls between services in the last minute, in the whole mesh. A call has at most one finding about its
-//! failures.
+//! Diagnostic checks for mesh-wide traffic between services during the last minute. Each pair of source and destination
+//! produces at most one finding about its failures.
 
 pub(crate) mod anomalies;
 pub(crate) mod gone_services;
@@ -14,13 +14,13 @@ use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
 
-/// Share of failed requests from which a call is reported, in percent.
+/// Minimum percentage of failed requests for a call to be reported.
 const FAILED_MIN_PERCENT: u64 = 1;
-/// Share of repeated requests from which a call is reported, in percent.
+/// Minimum percentage of retried requests for a call to be reported.
 const RETRIED_MIN_PERCENT: u64 = 10;
-/// Fewer refused requests in a minute are not reported.
+/// Minimum number of rejected requests per minute for a call to be reported.
 const REFUSED_MIN: u64 = 3;
-/// The called service speaks another protocol than its settings say.
+/// Reason ID for a destination service that uses a different protocol than configured.
 const WRONG_PROTOCOL: &str = "proxy.wrong_protocol";
 
 pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
@@ -56,7 +56,7 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Such as `web to db`.
+/// Formats a call for messages, such as `web to db`.
 fn describe_call(call: &RecentCall) -> String {
     let destination = match &*call.destination {
         OUTSIDE => "hosts outside the mesh",
@@ -72,7 +72,7 @@ fn is_failing(call: &RecentCall) -> bool {
         || (call.is_notable(call.failures, FAILED_MIN_PERCENT) && !call.has_recovered())
 }
 
-/// A problem of a call, with the findings that could explain `sample`.
+/// Builds the problem for a call. Its suspected causes are derived from the failure reason in `sample`.
 fn call_problem(
     call: &RecentCall,
     sample: Option<&FailedRequest>,
@@ -106,10 +106,10 @@ fn call_problem(
         })
     };
     match reason.split_once('.').unwrap_or_default() {
-        // The application has the request. It fails or waits if its own calls do.
+        // The request reached the application, which may be failing or slow because of its own upstream calls.
         ("", _) | ("proxy", "timeout" | "client_gone" | "application_gone") => {
             let problem = calls_of(problem, destination).suspecting("service", destination);
-            // All callers of a failing application are one finding.
+            // Group all callers of a failing application under a single finding.
             let is_alike = |other: &&RecentCall| {
                 other.destination == destination
                     && other
@@ -177,7 +177,8 @@ fn failing(facts: &CheckFacts) -> CheckResult {
     }))
 }
 
-/// An explicit deny is no finding, but a new one can explain why `service` answers with errors. Empty: there is none.
+/// Returns a message suffix if a new deny intention blocks one of the upstream calls of `service`, or an empty string
+/// otherwise. An explicit deny is not a finding, but it can explain why `service` returns errors.
 fn denied_dependency(service: &str, calls: &[RecentCall], anomalies: &[ReportedAnomaly]) -> String {
     let mut denied = calls
         .iter()
@@ -214,8 +215,10 @@ fn retried(facts: &CheckFacts) -> CheckResult {
     pass_without(retried, CheckVerdict::Warning)
 }
 
-/// Warns about the calls that `calls.failing` does not report. `describe` gets a call, the number of its refusals that are
-/// meant, and one of them.
+/// Warns about rejected requests in calls that `calls.failing` does not report.
+///
+/// `is_meant` selects the relevant samples. `describe` receives the call's description, the number of selected requests
+/// and one sample.
 fn refusals(
     facts: &CheckFacts,
     is_meant: fn(&FailedRequest) -> bool,
@@ -227,7 +230,7 @@ fn refusals(
         .filter(|call| !is_failing(call) && !call.has_recovered())
         .filter_map(|call| {
             let meant = call.samples.iter().filter(|sample| is_meant(sample));
-            // Of the two proxies, only the one that has refused knows the details.
+            // Prefer a sample with details, which only the proxy that rejected the request records.
             let sample = meant
                 .clone()
                 .min_by_key(|sample| sample.detail.is_empty())?;

@@ -2,37 +2,37 @@
 
 use weft_proto::v1;
 
-/// Problems of one check that are listed; the others are counted.
+/// Maximum number of problems listed per check. Additional problems are only counted.
 const SHOWN_PROBLEMS: usize = 100;
 
 /// One problem that a check has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckProblem {
-    /// One sentence.
+    /// Description of the problem, in one sentence.
     pub text: String,
-    /// What removes its cause; empty: the hint of the check.
+    /// Suggested fix. If empty, the check's hint is used.
     pub remedy: String,
     pub(crate) subject: Option<v1::FindingSubject>,
-    /// A finding about one of these would explain this problem.
+    /// Possible root causes. A finding about any of these subjects would explain this problem.
     pub(crate) suspects: Vec<v1::FindingSubject>,
-    /// It is a warning even if its check fails for another problem.
+    /// True if this problem is only a warning, even when its check fails because of another problem.
     pub(crate) is_only_warning: bool,
-    /// The original, if other agents have found the problem.
+    /// The original finding, if this problem was reported by other agents.
     pub(crate) reported: Option<Box<NodeFinding>>,
 }
 
-/// A finding, with the other agents that report it.
+/// A finding and the nodes that reported it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeFinding {
     pub finding: v1::ObservedFinding,
-    /// Empty: it was found here.
+    /// Names of the nodes that reported the finding. Empty if it was found locally.
     pub nodes: Vec<String>,
 }
 
 impl Eq for NodeFinding {}
 
 impl CheckProblem {
-    /// A problem for which the hint of its check is the remedy.
+    /// Creates a problem that uses the check's hint as its remedy.
     pub fn new(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
@@ -47,7 +47,7 @@ impl CheckProblem {
         }
     }
 
-    /// `kind`: `service`, `node` or `entry`.
+    /// Sets the subject of the problem. `kind` is `service`, `node` or `entry`.
     pub(crate) fn about(self, kind: &str, name: &str) -> Self {
         let subject = v1::FindingSubject {
             kind: kind.to_owned(),
@@ -60,7 +60,8 @@ impl CheckProblem {
         }
     }
 
-    /// Makes it a consequence of a finding about this `service`, `node` or `entry`, or of any finding of this `check`.
+    /// Adds a possible root cause. `kind` is `service`, `node` or `entry` to match findings about that subject, or
+    /// `check` to match any finding of that check.
     pub(crate) fn suspecting(mut self, kind: &str, name: &str) -> Self {
         self.suspects
             .extend(Self::default().about(kind, name).subject);
@@ -91,42 +92,43 @@ impl CheckProblem {
 /// Result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckVerdict {
-    /// The condition holds. The text has details, or is empty.
+    /// The check passed. The string contains optional details.
     Passed(String),
-    /// The cluster tolerates these problems for a while. One sentence each.
+    /// The check found problems that the cluster can tolerate for a while.
     Warning(Vec<CheckProblem>),
-    /// Something does not work. One sentence for each problem.
+    /// The check found problems that break functionality.
     Failed(Vec<CheckProblem>),
     /// The check does not apply, or its input is missing.
     Skipped(String),
 }
 
-/// Missing input is also a verdict, so that `?` can end a check.
+/// Return type of a check function. The error is also a verdict, so that `?` can end a check early, for example when an
+/// input is missing.
 pub type CheckResult = Result<CheckVerdict, CheckVerdict>;
 
 impl CheckVerdict {
-    /// A passed check without details.
+    /// Creates a passing verdict without details.
     #[must_use]
     pub const fn passed() -> Self {
         Self::Passed(String::new())
     }
 
-    /// A warning about a single problem.
+    /// Creates a warning with a single problem.
     pub fn warning(problem: impl Into<String>) -> Self {
         Self::Warning(vec![CheckProblem::new(problem)])
     }
 
-    /// A failure with a single problem.
+    /// Creates a failure with a single problem.
     pub fn failed(problem: impl Into<String>) -> Self {
         Self::Failed(vec![CheckProblem::new(problem)])
     }
 
-    /// A check that cannot be evaluated.
+    /// Creates the verdict for a check that cannot be evaluated.
     pub fn skipped(why: impl Into<String>) -> Self {
         Self::Skipped(why.into())
     }
 
-    /// The status in the HTTP API and in JSON output.
+    /// Returns the status string used in the HTTP API and in JSON output.
     #[must_use]
     pub const fn status(&self) -> &'static str {
         match self {
@@ -137,7 +139,7 @@ impl CheckVerdict {
         }
     }
 
-    /// The problems; empty if there are none.
+    /// Returns the problems found. The slice is empty for passed and skipped checks.
     #[must_use]
     pub fn problems(&self) -> &[CheckProblem] {
         match self {
@@ -146,7 +148,7 @@ impl CheckVerdict {
         }
     }
 
-    /// Problems, details or reason in one text.
+    /// Returns the problems, the details or the skip reason as a single string.
     #[must_use]
     pub fn detail(&self) -> String {
         match self {
@@ -160,7 +162,8 @@ impl CheckVerdict {
     }
 }
 
-/// Passes if `found` is empty; otherwise returns `otherwise` with the problems. Long lists are shortened.
+/// Returns a passing verdict if `found` is empty. If not, builds the verdict by passing the problems to `otherwise`.
+/// Long lists are truncated.
 pub fn pass_if_empty(
     found: Vec<String>,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
@@ -168,7 +171,7 @@ pub fn pass_if_empty(
     pass_without(found.into_iter().map(CheckProblem::new), otherwise)
 }
 
-/// As [`pass_if_empty`], for problems with their own remedies.
+/// Like [`pass_if_empty`], but accepts `CheckProblem` values, which can carry individual remedies.
 pub(crate) fn pass_without(
     found: impl IntoIterator<Item = CheckProblem>,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
@@ -185,7 +188,8 @@ pub(crate) fn pass_without(
     Ok(otherwise(found))
 }
 
-/// Fails if one of the problems is marked as a failure, and lists these first; otherwise warns.
+/// Builds a verdict from `(is_failure, problem)` pairs. The check fails if any problem is a failure, warns if all
+/// problems are warnings, and passes if there are no problems. Failures are listed first.
 pub(crate) fn fail_if_marked(found: impl IntoIterator<Item = (bool, CheckProblem)>) -> CheckResult {
     let mut found: Vec<_> = found.into_iter().collect();
     found.sort_by_key(|(is_failure, _)| !is_failure);

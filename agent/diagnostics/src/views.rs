@@ -1,4 +1,4 @@
-//! Checks of the cached catalog views, from which client agents answer DNS and cached reads.
+//! Diagnostic checks for the cached catalog views that client agents use to serve DNS queries and cached reads.
 
 use weft_base::counted;
 
@@ -78,7 +78,7 @@ fn served(facts: &CheckFacts) -> CheckResult {
     ]))
 }
 
-/// All stale views are one problem, because they have one cause.
+/// Warns about stale views. They are reported as a single problem, because they share a cause.
 fn current(facts: &CheckFacts) -> CheckResult {
     let stale = facts
         .rows(VIEWS)?
@@ -93,7 +93,7 @@ fn current(facts: &CheckFacts) -> CheckResult {
     if stale.is_empty() {
         return Ok(CheckVerdict::passed());
     }
-    // `views.served` reports it if that lasts.
+    // Skip the check while the agent is connecting to a server. `views.served` reports a lasting disconnect.
     if facts
         .history()
         .is_ok_and(|history| history.has_just_started)

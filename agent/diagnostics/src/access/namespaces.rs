@@ -1,4 +1,4 @@
-//! Checks for ACL records that were meant to limit access by namespace, but do not.
+//! Checks for ACL records that are intended to restrict access by namespace but have no such effect.
 
 use serde_json::Value;
 use weft_config::acl_rules;
@@ -13,10 +13,11 @@ use crate::facts::{
 use crate::text::field_text;
 use crate::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
-/// Usual names of the variable from which Consul's `NamespaceRules` take a namespace. Nomad's setup uses the first.
+/// Common names of the variable that provides the namespace in Consul's `NamespaceRules`. Nomad's setup uses
+/// `consul_namespace`.
 const NAMESPACE_VARIABLES: [&str; 3] = ["consul_namespace", "namespace", "ns"];
 
-/// They read every auth method and policy, so only `weft check` runs them.
+/// These checks read every auth method and policy, so only `weft check` runs them.
 pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "acl.login_namespace",
@@ -32,12 +33,15 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// An auth method that was written with `NamespaceRules` is stored without them, but still has their claim mapping.
+/// Warns if an auth method maps a claim to a namespace variable that no binding rule uses.
+///
+/// This happens when an auth method is written with `NamespaceRules`, because those rules are dropped while the claim
+/// mapping is stored.
 fn login_namespace(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
     let rules = facts.rows(BINDING_RULES);
     let methods = facts.rows(AUTH_METHODS)?.into_iter();
-    // All are requested at once.
+    // Collect before using `?`, so that all auth methods are requested concurrently.
     let methods: Vec<_> = methods
         .map(|method| facts.response(&format!("{AUTH_METHOD}{}", field_text(method, "Name"))))
         .collect();
@@ -79,7 +83,10 @@ fn uses_variable(rule: &Value, variable: &str) -> bool {
     words.any(|word| word.strip_prefix("value.") == Some(variable))
 }
 
-/// Outside a block, `service "shop/db"` is about a name in `default`, which cannot exist beside the namespace `shop`.
+/// Warns about rules such as `service "shop/db"` outside a `namespace` block.
+///
+/// Such a rule has no effect. It refers to a service in the `default` namespace, where that name cannot exist while
+/// there is a namespace `shop`.
 fn namespace_rules(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
     let namespaces = facts.rows(NAMESPACES)?;

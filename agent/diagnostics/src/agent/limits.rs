@@ -1,4 +1,4 @@
-//! The check of all limits whose use the agent reports in `weft_limit_used`.
+//! Checks the usage of all limits that the agent reports in the `weft_limit_used` metric.
 
 use weft_cluster::CapacityLimit;
 
@@ -7,7 +7,7 @@ use crate::facts::{AgentCheck, CheckFacts};
 use crate::text::rounded_size;
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
 
-/// Share of a limit from which its use is reported.
+/// Usage of a limit, in percent, that triggers a warning.
 pub(super) const USED_MAX_PERCENT: f64 = 80.0;
 
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -18,7 +18,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
 }];
 
 fn nearly_reached(facts: &CheckFacts) -> CheckResult {
-    // Skips the check on an agent of an earlier version.
+    // Skip the check on older agents that do not export this metric.
     facts.metric("weft_limit_used")?;
     let problems = facts.gauges("weft_limit_used")?.filter_map(|gauge| {
         let labels = &gauge["Labels"];
@@ -35,7 +35,7 @@ fn nearly_reached(facts: &CheckFacts) -> CheckResult {
 }
 
 fn problem(name: &str, subject: &str, used: f64, max: f64) -> CheckProblem {
-    // An agent of a later version may have more limits.
+    // A newer agent may report limits that this version does not recognize.
     let limit = CapacityLimit::ALL
         .iter()
         .copied()
@@ -59,7 +59,7 @@ fn problem(name: &str, subject: &str, used: f64, max: f64) -> CheckProblem {
     CheckProblem::new(text).with_remedy(limit.map_or("", remedy))
 }
 
-/// What is limited. The name of the peer or proxy follows it.
+/// Returns a human-readable description of the limited resource. The caller appends the name of the peer or proxy.
 const fn description(limit: CapacityLimit) -> &'static str {
     match limit {
         CapacityLimit::AclTokens => "ACL tokens",

@@ -1,4 +1,4 @@
-//! Names the machines from which the agent drops gossip messages.
+//! Identifies the machines that send gossip messages which the agent drops.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use crate::metrics::history::REFUSED_GOSSIP;
 use crate::text::field_text;
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
 
-/// An agent that cannot join tries again within this time.
+/// Period within which an agent retries a failed join.
 const RETRY_TIME: Duration = Duration::from_secs(75);
 
-/// A reason for which messages are dropped.
+/// A cause of dropped gossip messages.
 pub(super) struct GossipFault {
     /// Value of the label `cause`.
     cause: &'static str,
-    /// Follows the name of the machine.
+    /// Description of the problem, appended to the machine's name.
     text: &'static str,
     pub(super) remedy: &'static str,
 }
@@ -58,11 +58,12 @@ pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
             member["Addr"] == address.as_str() && member["Name"] != own_name.as_str()
         });
         let (node, place) = match at_address.min_by_key(is_alive) {
-            // A client agent that cannot read the servers' messages has the wrong key itself.
+            // If this agent sees no live server, it cannot decrypt the servers' messages and is itself the one with the
+            // wrong key.
             _ if !has_server && fault.cause == UNKNOWN_KEY.cause => {
                 (own_name.clone(), String::new())
             }
-            // It has joined since.
+            // The sender has joined successfully since its messages were dropped.
             Some(member)
                 if is_alive(&member) && !events.occurred_within(time_in(member, "Since")?) =>
             {
@@ -70,7 +71,7 @@ pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
             }
             Some(member) => (field_text(member, "Name"), format!(" ({address})")),
             None if events.is_sustained() => (address, String::new()),
-            // A port scan.
+            // Ignore occasional packets from unknown addresses, such as port scans.
             None => return None,
         };
         let problem = CheckProblem::new(format!("the agent on {node}{place} {}", fault.text));

@@ -1,6 +1,6 @@
-//! What an agent remembers for its checks: the response of `/v1/agent/history`.
+//! The history that an agent records for its checks and serves at `/v1/agent/history`.
 //!
-//! Owns: which counters are recorded, and for how long. Never: reads a counter or a clock; the agent does.
+//! Defines which counters are recorded and for how long. The agent reads the counters and drives the sampling.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 
 /// Interval at which the agent reads its counters.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
-/// Time that a new instance has to pass its health checks before it is reported.
+/// Grace period for a new instance to pass its health checks before it is reported.
 pub const START_PERIOD: Duration = Duration::from_mins(1);
-/// Dropped gossip messages by `cause` and `sender`. It is not exported as a metric, because any address can send them.
+/// Counter of dropped gossip messages by `cause` and `sender`. It is not exported as a metric, because the number of
+/// senders is unbounded.
 pub const REFUSED_GOSSIP: &str = "refused_gossip";
-/// Maximum number of recorded series of one counter. Further ones are ignored.
+/// Maximum number of series recorded per counter. Additional series are ignored.
 const SERIES_MAX: usize = 512;
 
-/// Counters that are kept for a minute.
+/// Counters of frequent events. Increases are retained for one minute.
 const FREQUENT: &[&str] = &[
     "weft_acl_denied_total",
     "weft_acl_resolve_refused_total",
@@ -45,7 +46,7 @@ const FREQUENT: &[&str] = &[
     "weft_view_ended_total",
     "weft_xds_certificate_rejections_total",
 ];
-/// Counters of events that are minutes apart. They are kept for 15 minutes.
+/// Counters of infrequent events. Increases are retained for 15 minutes.
 const RARE: &[&str] = &[
     REFUSED_GOSSIP,
     "weft_gossip_sync_failures_total",
@@ -60,20 +61,20 @@ const RARE: &[&str] = &[
     "weft_watch_handler_runs_total",
 ];
 
-/// Facts that need a comparison with an earlier time.
+/// Facts that the agent derives by observing its state over time.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct AgentHistory {
     pub counters: Vec<RecentCounter>,
-    /// The agent has run for less than a [`SAMPLE_INTERVAL`].
+    /// True if the agent has been running for less than one [`SAMPLE_INTERVAL`].
     pub has_just_started: bool,
     /// Ids of new instances with a health check that has not passed yet.
     pub starting_instances: BTreeSet<String>,
-    /// No sync has failed since the catalog last had all of the agent's registrations.
+    /// True if no sync has failed since the agent's registrations were last in sync with the catalog.
     pub is_sync_working: bool,
-    /// The machine's resolver has forwarded queries to the agent since the agent started.
+    /// True if the system resolver has forwarded a query to the agent since the agent started.
     pub resolver_has_forwarded: bool,
-    /// `None`: the machine's addresses cannot be read.
+    /// Changes to the host's IP addresses. `None` if the addresses cannot be read.
     pub addresses: Option<MachineAddresses>,
 }
 
@@ -82,7 +83,7 @@ pub struct AgentHistory {
 pub struct MachineAddresses {
     /// Addresses that the agent advertises or listens on, and that the machine no longer has.
     pub lost: BTreeSet<IpAddr>,
-    /// Addresses that have probably replaced them.
+    /// Current addresses that have probably replaced the lost addresses.
     pub present: BTreeSet<IpAddr>,
 }
 
@@ -93,12 +94,12 @@ pub struct CounterSeries {
     pub labels: BTreeMap<String, String>,
 }
 
-/// A series that has risen recently.
+/// A counter series that has increased recently.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RecentCounter {
     pub series: CounterSeries,
-    /// The increase in each [`SAMPLE_INTERVAL`], beginning with the current one.
+    /// The increase in each [`SAMPLE_INTERVAL`], starting with the current interval.
     pub increases: Vec<f64>,
 }
 
@@ -115,24 +116,24 @@ pub struct CounterHistory {
 #[derive(Clone, Default)]
 struct SampledSeries {
     total: f64,
-    /// Newest first, without zeros at the end.
+    /// Increase per interval, newest first, with trailing zeros removed.
     increases: VecDeque<f64>,
 }
 
 impl CounterHistory {
-    /// Whether a check uses this counter.
+    /// Returns `true` if the counter is recorded because a check uses it.
     #[must_use]
     pub fn records(name: &str) -> bool {
         retention(name).is_some()
     }
 
-    /// Whether the first interval has ended.
+    /// Returns `true` if at least one sample has been recorded.
     #[must_use]
     pub const fn has_samples(&self) -> bool {
         self.has_samples
     }
 
-    /// Ends an interval.
+    /// Records the increase of each counter since the previous sample and starts a new interval.
     pub fn sample(&mut self, totals: &CounterTotals) {
         self.has_samples = true;
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -145,7 +146,7 @@ impl CounterHistory {
         }
         self.series.retain(|series, sampled| {
             let total = totals.get(series).copied().unwrap_or_default();
-            // Counters of the proxies fall when their process restarts.
+            // Clamp to zero, because proxy counters are reset when the proxy process restarts.
             sampled
                 .increases
                 .push_front((total - sampled.total).max(0.0));
@@ -160,7 +161,7 @@ impl CounterHistory {
         });
     }
 
-    /// The increases up to these current values.
+    /// Returns the recent increases, including the current partial interval up to `totals`.
     #[must_use]
     pub fn until(&self, totals: &CounterTotals) -> Vec<RecentCounter> {
         let mut current = self.clone();
@@ -178,7 +179,7 @@ impl CounterHistory {
     }
 }
 
-/// Time for which the increases of a counter are kept.
+/// Returns how long the increases of a counter are retained, or `None` if the counter is not recorded.
 pub(super) fn retention(name: &str) -> Option<Duration> {
     if FREQUENT.contains(&name) {
         Some(Duration::from_mins(1))
@@ -187,7 +188,7 @@ pub(super) fn retention(name: &str) -> Option<Duration> {
     }
 }
 
-/// Number of whole intervals in a period.
+/// Returns the number of whole sample intervals in `period`.
 pub(super) fn intervals(period: Duration) -> usize {
     usize::try_from(period.as_secs() / SAMPLE_INTERVAL.as_secs()).unwrap_or(usize::MAX)
 }
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_visible_at_once_and_for_a_minute() {
+    fn increase_is_visible_immediately_and_expires_after_one_minute() {
         let mut history = CounterHistory::default();
         let now = totals(0..1, 86.0);
         for age in 0..4 {
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn series_are_limited_and_forgotten() {
+    fn series_count_is_capped_and_idle_series_are_removed() {
         let mut history = CounterHistory::default();
         history.sample(&totals(0..2 * SERIES_MAX, 1.0));
         assert_eq!(history.series.len(), SERIES_MAX);

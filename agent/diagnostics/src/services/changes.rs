@@ -1,6 +1,5 @@
-//! Recent changes of services and health checks in the catalog.
-//!
-//! Owns: what they show about an instance: that it starts, stops, flaps, or was removed.
+//! Analyzes recent changes to services and health checks in the catalog, to determine whether an instance is starting,
+//! stopping, flapping or deregistered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,18 +17,20 @@ use crate::verdict::CheckVerdict;
 const FLAPPING_PERIOD: Duration = Duration::from_mins(10);
 /// Shortest time without a change after which a check has stopped flapping.
 const STABLE_MIN: Duration = Duration::from_mins(1);
-/// Time for which a service may have no instance during a restart.
+/// Grace period during which a restarting service may have no instances.
 pub(crate) const RESTART_TIME: Duration = Duration::from_secs(15);
-/// Time after the removal of its last instance for which a service is missing rather than unknown.
+/// Period after the removal of a service's last instance during which the service is reported as missing rather than
+/// unknown.
 pub(crate) const MISSING_TIME: Duration = Duration::from_mins(15);
-/// Texts in the checks of an instance that is being stopped. The second one is that of earlier versions.
+/// Substrings in the notes or output of a health check that indicate that the instance is stopping. Older versions
+/// write the second string.
 const STOPPING_MARKS: [&str; 3] = [
     "weft run is stopping the program",
     "weft run stops it",
     "the container is stopping",
 ];
 
-/// A health check, as the API shows it.
+/// A health check as returned by the API.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct HealthCheckRow {
@@ -63,7 +64,7 @@ impl HealthCheckRow {
         self.id == "_node_maintenance" || self.id.contains("_service_maintenance:")
     }
 
-    /// Whether it only repeats the status of other checks.
+    /// Returns `true` for an alias check, which only mirrors the status of other checks.
     pub(crate) fn is_alias(&self) -> bool {
         self.kind == "alias"
     }
@@ -76,18 +77,18 @@ impl HealthCheckRow {
     }
 
     fn key(&self) -> [String; 3] {
-        // Some lists have the namespace in the id too.
+        // Some endpoints return IDs that already include the namespace.
         let id = ServiceName::from_key(&self.namespace, &self.id);
         [self.node.as_str(), id.namespace(), id.name()].map(str::to_owned)
     }
 }
 
-/// A change of a record of the type `R`.
+/// A change to a catalog record of type `R`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct ListedChange<R: Default> {
     at_millis: u64,
-    /// Name of the service; for a check of a node, that of the node.
+    /// The service name, or the node name for a node-level check.
     pub(crate) name: String,
     pub(crate) node: String,
     /// Description of the token that made the change.
@@ -116,7 +117,7 @@ pub(crate) struct ChangedInstance {
     pub(crate) id: String,
 }
 
-/// The last removal of an instance of each service, by its name in lower case.
+/// Returns the most recent instance deregistration for each service, keyed by lower-case service name.
 pub(crate) fn removals(
     facts: &CheckFacts,
 ) -> Result<BTreeMap<String, ListedChange<ChangedInstance>>, CheckVerdict> {
@@ -131,17 +132,17 @@ pub(crate) fn removals(
         .collect())
 }
 
-/// The changes of each check, newest first.
+/// The change history of each health check, newest first.
 #[derive(Default)]
 pub(crate) struct CheckTimelines {
     by_check: BTreeMap<[String; 3], Vec<ListedChange<HealthCheckRow>>>,
-    /// The catalog's index when they were read. Checks come from other requests, and can be newer.
+    /// Catalog index at which the changes were read. Health checks are fetched separately and may be newer.
     index: Option<u64>,
 }
 
-/// A check that has failed and recovered, and still changes.
+/// A health check that has failed and recovered, and has not stabilized yet.
 pub(crate) struct FlappingCheck<'a> {
-    /// Name of its service or node.
+    /// Name of the service or node that the check belongs to.
     pub(crate) owner: &'a str,
     pub(crate) check: &'a HealthCheckRow,
     pub(crate) recoveries: u32,
@@ -184,7 +185,8 @@ impl CheckTimelines {
         self.index.is_some_and(|read_at| read_at < index)
     }
 
-    /// Whether a check is new and has not passed yet. The first registration counts, so that a crash loop is reported.
+    /// Returns `true` if a health check is new and has not passed yet. Its age is measured from the first registration,
+    /// so that a crash loop is still reported.
     pub(crate) fn is_starting(&self, facts: &CheckFacts, check: &HealthCheckRow) -> bool {
         let failing = self.of(check).iter().take_while(|change| {
             !change
@@ -204,7 +206,7 @@ impl CheckTimelines {
             )
     }
 
-    /// Whether a check shows that its instance has just begun to drain.
+    /// Returns `true` if a health check indicates that its instance recently started draining.
     pub(crate) fn is_draining(&self, facts: &CheckFacts, check: &HealthCheckRow) -> bool {
         let newest = self.of(check).first();
         check.is_stopping()
@@ -212,7 +214,8 @@ impl CheckTimelines {
                 || newest.is_some_and(|change| change.age(facts) < START_PERIOD))
     }
 
-    /// Starts and stops do not count, and neither does the time before the last registration.
+    /// Returns the health checks that are flapping. Failures during startup or shutdown, and changes before the latest
+    /// registration, are ignored.
     pub(crate) fn flapping<'a>(
         &'a self,
         facts: &'a CheckFacts,

@@ -1,4 +1,4 @@
-//! Faults of access control.
+//! Fault cases for the access control checks.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Faults of the agent.
+//! Fault cases for the agent checks.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Faults of certificates.
+//! Fault cases for the certificate checks.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Faults of DNS.
+//! Fault cases for the DNS checks.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Faults of config entries.
+//! Fault cases for the config entry checks.
 
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn a_label_is_reported_only_for_a_misspelt_caller_of_a_running_service() {
+fn label_intention_warns_only_on_misspelled_caller_of_running_service() {
     for (name, caller, expected) in [
         ("gone", "wbe", &[][..]),
         ("web", "wbe", &["config.intentions"]),

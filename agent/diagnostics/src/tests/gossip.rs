@@ -1,4 +1,4 @@
-//! Faults of the membership.
+//! Fault cases for the gossip membership checks.
 
 use serde_json::json;
 
@@ -62,7 +62,7 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn the_machine_with_an_unknown_key_is_named_until_it_joins() {
+fn node_with_unknown_gossip_key_is_reported_until_it_joins() {
     let mut facts = super::well();
     refused_lately(&mut facts, "key");
     let member = json!({"Name": "vm4", "Addr": "10.0.0.9", "Status": 3, "Why": {"Since": "2s"}});

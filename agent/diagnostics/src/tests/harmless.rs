@@ -1,4 +1,4 @@
-//! Ordinary events, and faults that have ended. No check may report them.
+//! Normal events and resolved faults, which must not trigger any check.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Responses of an agent in a healthy cluster, and results of tests on its machine.
+//! Fixtures for a healthy cluster: the agent's API responses and the results of local tests.
 
 use serde_json::{Value, json};
 
@@ -136,7 +136,7 @@ fn metrics() -> Value {
     let gauges = gauges.map(|(name, value): (_, i64)| json!({"Name": name, "Value": value}));
     let tombstones =
         json!({"Name": "weft_catalog_rows", "Labels": {"table": "tombstones"}, "Value": 10});
-    // Events from long ago are no problem.
+    // Nonzero totals without recent increases must not be reported.
     let counters = [
         "weft_audit_dropped_total",
         "weft_gossip_members_refused_total",

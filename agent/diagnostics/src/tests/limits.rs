@@ -1,4 +1,4 @@
-//! Limits that are nearly reached.
+//! Fault cases for limits that are nearly reached.
 
 use serde_json::{Value, json};
 use weft_cluster::CapacityLimit;
@@ -27,7 +27,7 @@ fn add(facts: &mut CheckFacts, gauges: [Value; 2]) {
 }
 
 #[test]
-fn a_finding_names_the_limit_and_its_use() {
+fn finding_includes_limit_name_and_usage() {
     let mut facts = well();
     add(&mut facts, gauges("imported_instances", "north", 1, 200));
     add(&mut facts, gauges("imported_instances", "east", 161, 200));

@@ -1,4 +1,4 @@
-//! Faults of proxies.
+//! Fault cases for the proxy checks.
 
 use serde_json::json;
 
@@ -67,7 +67,7 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn a_port_in_use_is_blamed_on_an_envoy_only_while_one_rejects_the_certificate() {
+fn port_conflict_is_attributed_to_envoy_only_after_tls_rejection() {
     for (rejections, expected) in [(0, "ss -lntp"), (1, "-grpc-ca-file")] {
         let mut facts = super::well();
         let problem = json!([{"Reason": "proxy.listen", "Detail": "Address already in use"}]);

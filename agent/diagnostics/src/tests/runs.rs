@@ -1,4 +1,4 @@
-//! Runs of the checks against an agent that only has responses.
+//! Tests complete check runs against a mock agent with canned responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::{NOW, at, measured, well};
 use crate::facts::{self, CheckFacts};
 use crate::{AGENT_ANSWERS, CheckVerdict, FactSource, findings, run_checks};
 
-/// An agent on another machine.
+/// Mock of an agent on another machine.
 struct RemoteAgent {
     responses: BTreeMap<String, Result<Value, String>>,
     requested: Mutex<BTreeSet<String>>,
@@ -45,7 +45,7 @@ impl FactSource for RemoteAgent {
     }
 }
 
-/// A clock that stands still at [`NOW`].
+/// A clock that is frozen at [`NOW`].
 struct StoppedClock;
 
 impl Clock for StoppedClock {
@@ -58,7 +58,7 @@ impl Clock for StoppedClock {
     }
 }
 
-/// Verdicts of the checks whose id begins with `only`.
+/// Runs the checks with IDs that start with `only` and returns their verdicts.
 async fn run(agent: &RemoteAgent, only: &str) -> Vec<(&'static str, CheckVerdict)> {
     let reports = run_checks(agent, &StoppedClock, &|id| id.starts_with(only)).await;
     let outcomes = reports.into_iter().flat_map(|report| report.outcomes);
@@ -79,7 +79,7 @@ async fn only_necessary_requests_are_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_does_not_answer_is_always_reported() {
+async fn unreachable_agent_is_reported_regardless_of_check_filter() {
     let mut facts = well();
     let silence = Err("connection refused".to_owned());
     facts.responses.insert(facts::SELF.to_owned(), silence);
@@ -95,7 +95,7 @@ async fn an_agent_that_does_not_answer_is_always_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_permissions_are_known_after_all_other_requests() {
+async fn permissions_check_lists_requests_denied_for_other_checks() {
     let mut facts = well();
     let refusal = "the agent returned 403: Permission denied".to_owned();
     facts
@@ -108,7 +108,7 @@ async fn missing_permissions_are_known_after_all_other_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_alone_reports_problems_of_the_cluster() {
+async fn only_leader_reports_cluster_wide_problems() {
     let faulty = |is_leader: bool| {
         let mut facts = well();
         at(&mut facts, facts::MEMBERS)[0]["Status"] = 4.into();
@@ -140,7 +140,7 @@ async fn the_leader_alone_reports_problems_of_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_token_and_missing_servers_get_different_messages() {
+async fn missing_token_and_unreachable_servers_have_distinct_messages() {
     for (error, cause) in [
         (
             "the agent returned 403: Permission denied: anonymous token lacks permission",
@@ -168,7 +168,7 @@ async fn a_missing_token_and_missing_servers_get_different_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_keyring_is_not_requested_without_a_gossip_key() {
+async fn keyring_is_not_requested_when_gossip_is_unencrypted() {
     let mut facts = well();
     at(&mut facts, facts::SELF)["Stats"] = json!({"serf_lan": {"encrypted": "false"}});
     let agent = RemoteAgent::new(facts);

@@ -1,4 +1,4 @@
-//! Faults of servers.
+//! Fault cases for the server checks.
 
 use serde_json::json;
 

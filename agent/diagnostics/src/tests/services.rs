@@ -1,4 +1,4 @@
-//! Faults of services and locks in the catalog.
+//! Fault cases for the service and lock checks.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ pub(super) const FAULTS: &[Fault] = &[
         services[0]["Critical"] = 2.into();
         services[2] = json!({"Name": "db-sidecar-proxy", "Total": 2, "Critical": 2});
     }),
-    // The token may not read the instances.
+    // The instance list is empty because the token is not allowed to read it.
     (&["services.healthy"], db_lists_nothing),
     (&["services.timeouts"], |facts| {
         *at(facts, facts::CRITICAL_CHECKS) = json!([
@@ -27,7 +27,7 @@ pub(super) const FAULTS: &[Fault] = &[
     (&["services.flapping"], |facts| {
         flaps(facts, &db_check(), 3, 0);
     }),
-    // It never passes, also not after a restart.
+    // The health check never passes, even after the instance restarts.
     (&["services.healthy"], |facts| {
         db_fails(facts, &db_check());
         changed(facts, &db_check(), 70, ["", "critical"]);
@@ -72,7 +72,7 @@ pub(super) fn db_check() -> Value {
     json!({"Node": "n3", "CheckID": "alive", "ServiceID": "db-1", "ServiceName": "db", "Status": "critical"})
 }
 
-/// Makes this check fail for all instances of db.
+/// Makes `check` fail for all instances of `db`.
 pub(super) fn db_fails(facts: &mut CheckFacts, check: &Value) {
     at(facts, facts::OVERVIEW)["Services"][0]["Critical"] = 2.into();
     facts.responses.insert(
@@ -81,7 +81,7 @@ pub(super) fn db_fails(facts: &mut CheckFacts, check: &Value) {
     );
 }
 
-/// Makes db unhealthy in both overviews, with an empty list of instances.
+/// Marks `db` as unhealthy in both reads of the catalog overview, and empties its instance list.
 pub(super) fn db_lists_nothing(facts: &mut CheckFacts) {
     db_fails(facts, &db_check());
     *at(facts, &format!("{}db", facts::INSTANCES)) = json!([]);
@@ -91,7 +91,8 @@ pub(super) fn db_lists_nothing(facts: &mut CheckFacts) {
         .insert(facts::LATER_OVERVIEW.to_owned(), Ok(overview));
 }
 
-/// Adds the newest change of a check. An empty status: it does not exist.
+/// Records a status change as the newest change of a health check. An empty status means that the check does not exist
+/// before or after the change.
 pub(super) fn changed(
     facts: &mut CheckFacts,
     check: &Value,
@@ -139,7 +140,7 @@ pub(super) fn problem(facts: &CheckFacts, id: &str) -> CheckProblem {
 }
 
 #[test]
-fn a_service_that_is_down_or_gone_suspects_its_node() {
+fn node_is_suspected_when_service_is_down_or_deregistered() {
     let mut facts = super::well();
     db_fails(&mut facts, &db_check());
     let suspects = problem(&facts, "services.healthy").suspects;

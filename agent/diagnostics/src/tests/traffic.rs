@@ -1,11 +1,11 @@
-//! Faults that the agents of the whole mesh report.
+//! Fault cases for the checks that use mesh-wide agent reports.
 
 use serde_json::json;
 
 use super::{Fault, NOW, at, reporting, well};
 use crate::facts::{self, CheckFacts};
 
-/// Adds a request that was refused for this reason, and one that is too old to matter.
+/// Adds two requests that were rejected with `reason`: a recent request, and a request too old to be reported.
 fn refused(facts: &mut CheckFacts, reason: &str) {
     let row = |millis_ago: u64| json!({"AtMillis": NOW.get() - millis_ago, "Source": "web", "Destination": "db", "Reason": reason, "Skipped": 2});
     at(facts, facts::REFUSALS)["Refusals"] = json!([row(1_000), row(90_000)]);
@@ -74,7 +74,7 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn intended_refusals_and_stray_clients_are_no_findings() {
+fn explicit_denials_and_client_errors_are_not_reported() {
     for (mut row, is_gateway, is_found) in [
         (
             json!({"Reason": "intention.deny", "Rule": "web => db"}),
@@ -127,7 +127,7 @@ fn intended_refusals_and_stray_clients_are_no_findings() {
 }
 
 #[test]
-fn a_burst_of_failures_ends_soon_but_recurring_ones_do_not() {
+fn past_failure_burst_is_ignored_but_recurring_failures_are_reported() {
     for (seconds_ago, is_found) in [
         ([12, 13, 14], false),
         ([12, 13, 48], false),

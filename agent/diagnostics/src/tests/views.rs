@@ -1,4 +1,4 @@
-//! Faults of cached views.
+//! Fault cases for the cached view checks.
 
 use serde_json::json;
 

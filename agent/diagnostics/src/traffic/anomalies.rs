@@ -1,4 +1,4 @@
-//! Checks that compare traffic with that of the minutes before. A server does the comparison.
+//! Checks that report traffic anomalies relative to the preceding minutes. A server detects the anomalies.
 
 use serde::Deserialize;
 
@@ -59,7 +59,7 @@ impl ReportedAnomaly {
         typed_rows(&facts.response(ANOMALIES)?["Anomalies"])
     }
 
-    /// Appends the change that came just before.
+    /// Appends the most recent change before the anomaly to `text`, if there is one.
     pub(super) fn with_change(&self, text: &str) -> String {
         match &*self.change {
             "" => text.to_owned(),
@@ -82,7 +82,7 @@ impl ReportedAnomaly {
             "gateways.routing" => problem.suspecting("check", "config.status"),
             "calls.stopped" => problem.suspecting("service", &self.source),
             _ => {
-                // A service passes on the status or the delay of its own calls.
+                // Suspect the destination's upstream calls, because their errors and latency propagate to its callers.
                 let onward = calls
                     .iter()
                     .filter(|other| other.source == self.destination);

@@ -1,4 +1,4 @@
-//! Finds services that have lost their last instance while something still depends on them.
+//! Detects services that have no instances left but are still called or referenced.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ fn gone(facts: &CheckFacts) -> CheckResult {
     fail_if_marked(problems)
 }
 
-/// Registered services with recent calls of `service` that did not succeed.
+/// Returns the registered services that have recently failed to call `service`.
 fn failing_callers(
     facts: &CheckFacts,
     known: &KnownServices,
@@ -72,7 +72,7 @@ fn failing_callers(
         let number = |name: &str| call[name].as_u64().unwrap_or_default();
         field_text(call, "Destination").eq_ignore_ascii_case(service)
             && number("Failures") + number("Refusals") > 0
-            // A failover or redirect may serve them.
+            // Ignore calls that succeeded recently, for example through a failover or redirect.
             && number("LastSuccessMillis") < facts.millis_before(RESTART_TIME / 2)
     });
     let callers = calls.map(|call| field_text(call, "Source"));
@@ -81,7 +81,7 @@ fn failing_callers(
         .collect())
 }
 
-/// Services with an upstream for `service`, and config entries that route to it.
+/// Returns the services that have `service` as an upstream, and the config entries that route to it.
 fn dependents(facts: &CheckFacts, service: &str) -> Result<BTreeSet<String>, CheckVerdict> {
     let is_service = |name: String| name.eq_ignore_ascii_case(service);
     let proxies = items(facts.response(MESH_PROXIES)?, "Proxies");
@@ -92,7 +92,7 @@ fn dependents(facts: &CheckFacts, service: &str) -> Result<BTreeSet<String>, Che
             is_service(field_text(entry, "Name"))
                 && field_text(entry, "Kind").starts_with("service-")
         });
-    // A service that leads to others needs no instances.
+    // A virtual service, which only routes to other services, does not need instances.
     let is_virtual = own
         .iter()
         .any(|entry| entry["Redirect"].is_object() || !targets(entry).into_iter().all(is_service));

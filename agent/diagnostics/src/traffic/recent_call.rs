@@ -1,6 +1,6 @@
-//! A call between two services in the last minute, with its recorded failures.
+//! Traffic between two services during the last minute, with its recorded failures.
 //!
-//! Owns: which failures are a problem, and whether they have ended. Never: words a finding.
+//! Determines which failures are a problem and whether the call has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,17 +12,18 @@ use weft_proto::traffic_names::CLIENTS;
 use crate::facts::{CheckFacts, REFUSALS, TRAFFIC};
 use crate::verdict::CheckVerdict;
 
-/// Minimum number of failed or repeated requests in a minute.
+/// Minimum number of failed or retried requests per minute for a call to be reported.
 const EVENTS_MIN: u64 = 5;
-/// Number of failures without a success between or after them from which a call always fails.
+/// Minimum number of consecutive failures since the last success for a call to count as always failing.
 const STREAK_MIN: u64 = 3;
-/// Age up to which failures count.
+/// Maximum age of the failures that are considered.
 const RECENT: Duration = Duration::from_mins(1);
-/// Shortest time without a failure after which they have ended.
+/// Minimum time without a failure before a call counts as recovered.
 const QUIET_MIN_MILLIS: u64 = 10_000;
-/// A client that leaves sooner has not waited for a slow service.
+/// Minimum time that a client must have waited for its disconnect to be attributed to a slow service.
 const PATIENCE_MICROS: u64 = 900_000;
-/// Ends of connections that are no problem, and a gateway's answers to requests that it does not serve.
+/// Reason IDs that are not problems: normal connection closes, and a gateway rejecting requests that it is not
+/// configured to serve.
 const NORMAL_REASONS: [&str; 9] = [
     "gateway.client_network",
     "gateway.cors_origin",
@@ -34,7 +35,8 @@ const NORMAL_REASONS: [&str; 9] = [
     "proxy.taken_over",
     "tls.no_word",
 ];
-/// Beginnings of the reasons that any client of a gateway can cause. If they replace successes, `calls.status` reports it.
+/// Prefixes of the reason IDs that any gateway client can cause. If these errors replace previously successful
+/// requests, the `calls.status` check reports them.
 const CLIENT_REASONS: [&str; 9] = [
     "authz.body",
     "authz.denied",
@@ -54,20 +56,20 @@ pub(super) struct RecentCall {
     pub(super) source: String,
     pub(super) destination: String,
     requests: u64,
-    /// Without those of clients that misbehave.
+    /// Number of failed requests, excluding failures caused by misbehaving clients.
     pub(super) failures: u64,
     pub(super) retries: u64,
-    /// 0 for connections, and for callers without a proxy of weft.
+    /// Time of the last successful request. 0 for plain TCP connections and for callers without a weft proxy.
     last_success_millis: u64,
     pub(super) reasons: BTreeMap<String, u64>,
-    /// Requests, failures and refusals of each step.
+    /// Number of requests, failures and rejections in each time step.
     series: Vec<[u64; 3]>,
     /// Recorded failures that are a problem, newest first.
     #[serde(skip)]
     pub(super) samples: Vec<FailedRequest>,
     #[serde(skip)]
     pub(super) is_from_gateway: bool,
-    /// An intention denies requests explicitly.
+    /// True if an intention explicitly denies requests of this call.
     #[serde(skip)]
     pub(super) is_denied_on_purpose: bool,
     #[serde(skip)]
@@ -94,7 +96,7 @@ pub(super) struct FailedRequest {
     skipped: u64,
 }
 
-/// The rows of a list in a response; none if an older server lacks it.
+/// Deserializes a list in a response. Returns an empty vector if an older server omits the list.
 pub(super) fn typed_rows<'a, T: Deserialize<'a>>(list: &'a Value) -> Result<Vec<T>, CheckVerdict> {
     let rows = Option::<Vec<T>>::deserialize(list);
     rows.map(Option::unwrap_or_default)
@@ -102,7 +104,7 @@ pub(super) fn typed_rows<'a, T: Deserialize<'a>>(list: &'a Value) -> Result<Vec<
 }
 
 impl RecentCall {
-    /// All calls whose caller is known.
+    /// Returns all calls with a known source service.
     pub(super) fn all(facts: &CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
         let traffic = facts.response(TRAFFIC);
         let refusals = facts.response(REFUSALS);
@@ -139,7 +141,8 @@ impl RecentCall {
 
     fn set_samples(&mut self, mut samples: Vec<FailedRequest>) {
         samples.sort_by_key(|row| std::cmp::Reverse(row.end_millis()));
-        // The caller's proxy records the same denial as `intention.denied`, and does not know the rule.
+        // Drop the duplicate `intention.denied` samples that the caller's proxy records for the same denial, because
+        // they lack the matching rule.
         if samples
             .iter()
             .any(|row| row.is_denial() && row.reason != "intention.denied")
@@ -164,7 +167,7 @@ impl RecentCall {
         self.samples = samples;
     }
 
-    /// Whether `events` are at least this share of the requests, and enough to count.
+    /// Returns `true` if `events` is at least `EVENTS_MIN` and at least `percent_min` percent of the requests.
     pub(super) const fn is_notable(&self, events: u64, percent_min: u64) -> bool {
         events >= EVENTS_MIN && events * 100 >= self.requests * percent_min
     }
@@ -173,7 +176,7 @@ impl RecentCall {
         (events * 100 / self.requests.max(1)).min(100)
     }
 
-    /// Whether no request succeeds at present.
+    /// Returns `true` if all requests are currently failing.
     pub(super) fn always_fails(&self) -> bool {
         let since = self
             .last_success_millis
@@ -187,7 +190,8 @@ impl RecentCall {
                 || self.reasons.values().sum::<u64>() >= self.requests)
     }
 
-    /// Whether most requests, but not all, have failed throughout the last minute. After an outage that has ended, it is not so.
+    /// Returns `true` if most but not all requests have failed throughout the last minute. An outage that has ended
+    /// does not qualify.
     pub(super) fn mostly_fails(&self) -> bool {
         let mut steps = self
             .series
@@ -198,10 +202,11 @@ impl RecentCall {
             && steps.all(|[requests, failures, _]| (requests / 2..*requests).contains(failures))
     }
 
-    /// Whether requests succeed again, and have not failed for much longer than is usual between failures.
+    /// Returns `true` if requests succeed again and the time since the last failure is much longer than the usual gap
+    /// between failures.
     pub(super) fn has_recovered(&self) -> bool {
         let Some(newest) = self.samples.first().map(FailedRequest::end_millis) else {
-            // Samples are lost when an agent restarts.
+            // Samples are lost when an agent restarts, so fall back to the failure counts of the last two time steps.
             return self
                 .series
                 .last_chunk::<2>()
@@ -213,7 +218,8 @@ impl RecentCall {
             .map(|two| two[0].end_millis() - two[1].end_millis());
         let mut gaps: Vec<u64> = gaps.collect();
         gaps.sort_unstable();
-        // One long pause is no pattern: two restarts have one.
+        // Use the second-longest gap, because a single long gap, such as between two restarts, does not indicate
+        // recurring failures.
         let quiet = (2 * gaps.into_iter().nth_back(1).unwrap_or_default()).max(QUIET_MIN_MILLIS);
         let has_succeeded = match self.last_success_millis {
             0 => {
@@ -239,7 +245,7 @@ impl FailedRequest {
         self.at_millis + self.took_micros / 1_000
     }
 
-    /// The number of requests that it stands for.
+    /// Returns the number of requests that this sample represents.
     pub(super) const fn count(&self) -> u64 {
         1 + self.skipped
     }
@@ -259,14 +265,15 @@ impl FailedRequest {
 
     fn is_normal(&self, is_from_gateway: bool) -> bool {
         match &*self.reason {
-            // A deny for all callers takes the place of the default policy: the caller's own intention may be missing.
+            // A wildcard deny acts like a default policy, so it may indicate that an intention for this caller is
+            // missing.
             "intention.deny" => !self.rule.contains("* =>"),
             "intention.permission_deny" => true,
             "proxy.client_gone" => {
                 self.status != 504
                     && (self.progress == "first_byte" || self.took_micros < PATIENCE_MICROS)
             }
-            // Many clients close a connection by a reset.
+            // Many clients close connections with a TCP reset.
             "proxy.reset" => self.method.is_empty() && self.progress != "sent",
             reason => {
                 NORMAL_REASONS.contains(&reason)
