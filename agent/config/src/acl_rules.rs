@@ -1,8 +1,8 @@
-//! Parses the rules of ACL policies in HCL 1 and JSON.
+//! Parses ACL policy rules written in HCL 1 or JSON.
 //!
-//! Owns: the grammar of rules, and its error messages.
-//! Never: decides about access. `weft_catalog::acl` applies the rules.
-//! Source: Consul docs, "ACL rules".
+//! The parsed rules are enforced by `weft_catalog::acl`.
+//!
+//! See "ACL rules" in the Consul docs.
 
 #[cfg(test)]
 mod namespace_tests;
@@ -21,7 +21,8 @@ use super::hcl::{self, ConfigFormat, SyntaxError};
 /// Maximum length of the rules of one policy.
 const RULES_SIZE_MAX_BYTES: usize = 512 * 1024;
 
-/// Resources whose rules have a label. Each name can end in `_prefix`: the label is then a prefix.
+/// Resources for which rules have a label. With a `_prefix` suffix on the resource name, the label is matched as a
+/// prefix.
 const LABELLED: [(&str, AclRuleResource); 8] = [
     ("agent", AclRuleResource::Agent),
     ("event", AclRuleResource::Event),
@@ -33,7 +34,7 @@ const LABELLED: [(&str, AclRuleResource); 8] = [
     ("session", AclRuleResource::Session),
 ];
 
-/// Resources that exist once, with rules such as `operator = "read"`.
+/// Resources for which rules have no label, such as `operator = "read"`.
 const UNLABELLED: [(&str, AclRuleResource); 5] = [
     ("acl", AclRuleResource::Acl),
     ("keyring", AclRuleResource::Keyring),
@@ -49,16 +50,16 @@ const ACCESS_LEVELS: [(&str, AclRuleAccess); 4] = [
     ("deny", AclRuleAccess::Deny),
 ];
 
-/// Blocks that only Consul Enterprise has.
+/// Block names that are specific to Consul Enterprise.
 const ENTERPRISE: [&str; 3] = ["partition", "partition_prefix", "sentinel"];
 
-/// The text is not a list of valid rules. The message contains what to write instead.
+/// Error returned for invalid policy rules. The message suggests a correction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{line}:{column}: {message}")]
 pub struct AclRulesError {
-    /// Counted from 1.
+    /// Line number, starting at 1.
     pub line: usize,
-    /// In characters, counted from 1.
+    /// Column in characters, starting at 1.
     pub column: usize,
     pub message: String,
 }
@@ -80,14 +81,16 @@ impl From<SyntaxError> for AclRulesError {
     }
 }
 
-/// Parses the rules of a policy. An empty text has none.
+/// Parses the rules of a policy. Empty input yields no rules.
 ///
-/// As in Consul, letter case does not matter in keys and access levels, and an empty access level of a resource without
-/// a label is no rule.
+/// As in Consul, keys and access levels are case-insensitive, and an unlabelled resource with an empty access level is
+/// ignored.
 ///
 /// # Errors
-/// [`AclRulesError`] at the first position that is not valid: syntax, unknown keys, unknown access levels, and two
-/// different rules for the same label. Consul ignores unknown keys, so that a typo silently removes a rule.
+///
+/// Returns an [`AclRulesError`] for the first syntax error, unknown key, unknown access level, or pair of conflicting
+/// rules for the same label. Unknown keys are rejected although Consul ignores them, because a typo would silently drop
+/// a rule.
 pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
     let source = SourceText::text("rules", text);
     if text.len() > RULES_SIZE_MAX_BYTES {
@@ -105,27 +108,27 @@ pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
     Ok(parser.rules)
 }
 
-/// The rules found so far.
+/// Parser state, including the rules parsed so far.
 #[derive(Default)]
 struct RulesParser {
     rules: Vec<AclRule>,
-    /// Positions in `rules`, by namespace, resource and label.
+    /// Indexes into `rules`, keyed by namespace, resource and label.
     seen: BTreeMap<(Option<RuleLabel>, i32, RuleLabel), usize>,
-    /// Positions in `rules` of those that stand for `policy` in a namespace's block.
+    /// Indexes of the rules that were generated from the `policy` key of a namespace block.
     implied: BTreeSet<usize>,
-    /// The head of the block `namespace` or `namespace_prefix` that is being read.
+    /// Label of the `namespace` or `namespace_prefix` block that is currently being parsed.
     namespace: Option<RuleLabel>,
 }
 
-/// How a rule got into a policy. A written rule takes precedence over an implied one with the same label.
+/// Origin of a rule. An explicitly written rule takes precedence over an implied rule with the same label.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RuleOrigin {
     Written,
-    /// By `policy` in a namespace's block.
+    /// Generated from the `policy` key of a namespace block.
     Implied,
 }
 
-/// The text in quotes after a key.
+/// The quoted label of a rule, such as `web` in `service "web"`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct RuleLabel {
     text: String,
@@ -169,7 +172,7 @@ impl RulesParser {
         Ok(())
     }
 
-    /// Reads all blocks `namespace`, or all blocks `namespace_prefix`.
+    /// Parses all `namespace` blocks or all `namespace_prefix` blocks.
     fn namespaces(
         &mut self,
         entry: &HclEntry,
@@ -187,7 +190,8 @@ impl RulesParser {
             for label in labels.entries() {
                 let bodies = blocks(&label.node).ok_or_else(|| invalid(&label.span))?;
                 let text = label.key.to_ascii_lowercase();
-                // A prefix may be empty, or end with a hyphen.
+                // A prefix may be empty or end with a hyphen, so append a letter before validating it as a namespace
+                // name.
                 let whole = if is_prefix {
                     format!("{text}x")
                 } else {
@@ -213,7 +217,7 @@ impl RulesParser {
         Ok(())
     }
 
-    /// Reads `policy` in a namespace's block, which is about all its services and their intentions.
+    /// Parses the `policy` key of a namespace block, which applies to all services and intentions in that namespace.
     fn whole_namespace(&mut self, entry: &HclEntry) -> Result<(), AclRulesError> {
         let access = access_level("namespace policy", &entry.node, false)?;
         if access == AclRuleAccess::Unspecified {
@@ -229,7 +233,7 @@ impl RulesParser {
         self.add(rule, RuleOrigin::Implied, "service_prefix", &entry.span)
     }
 
-    /// Applies the block that is being read to a rule in it.
+    /// Scopes `rule` to the namespace block that is currently being parsed, if any.
     fn in_namespace(
         &self,
         rule: AclRule,
@@ -249,7 +253,8 @@ impl RulesParser {
                 ..rule
             }),
             _ if covers_default => Ok(rule),
-            // Discovery needs the nodes of instances, so Consul allows this in every namespace.
+            // Consul allows node read rules in every namespace, because service discovery must read the nodes of
+            // instances.
             AclRuleResource::Node if rule.access() == AclRuleAccess::Read => Ok(rule),
             _ => Err(AclRulesError::at(
                 span,
@@ -306,7 +311,7 @@ impl RulesParser {
                 }
                 _ => {}
             }
-            // Policies that are put together from parts repeat rules.
+            // Accept identical duplicates, which are common in policies assembled from fragments.
             if self.rules[at] == rule {
                 return Ok(());
             }
@@ -325,7 +330,7 @@ impl RulesParser {
     }
 }
 
-/// Reads the settings of a rule with a label: only `access` and `intentions` are set in the result.
+/// Parses the body of a labelled rule. Only `access` and `intentions` are set in the result.
 fn rule_body(
     key: &str,
     resource: AclRuleResource,
@@ -356,7 +361,7 @@ fn rule_body(
         return Err(AclRulesError::at(span, message));
     }
     if resource == AclRuleResource::Identity {
-        // Consul accepts it for workloads, which weft does not have.
+        // Ignore `intentions` here. Consul accepts it for workload identities, which weft does not support.
         intentions = AclRuleAccess::Unspecified;
     }
     Ok(AclRule {
@@ -366,7 +371,8 @@ fn rule_body(
     })
 }
 
-/// Reads an access level; `Unspecified` if it is empty. `what` is named in errors, as in Consul: `key policy`.
+/// Parses an access level, returning `Unspecified` for an empty value. `what` names the setting in error messages, such
+/// as `key policy` in Consul's wording.
 fn access_level(
     what: &str,
     node: &HclNode,
@@ -451,7 +457,7 @@ fn enterprise(entry: &HclEntry, key: &str) -> AclRulesError {
     AclRulesError::at(&entry.span, message)
 }
 
-/// The blocks in a value, which is one block or a list of them. `None` if it is something else.
+/// Returns the blocks in `node`, which may be a single block or a list of blocks. Returns `None` for any other value.
 fn blocks(node: &HclNode) -> Option<Vec<(&SourceSpan, &HclObject)>> {
     match &node.value {
         HclValue::Null => Some(Vec::new()),
@@ -474,7 +480,7 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
         .map(|(_, value)| *value)
 }
 
-/// The most similar name, if it is similar enough to be a plausible correction.
+/// Returns the most similar known name, if it is close enough to be a plausible correction.
 fn most_similar<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
     nearest_name(
         name,

@@ -1,8 +1,8 @@
-//! Cloud auto-join: entries of `retry_join` such as `provider=aws tag_key=consul tag_value=server`.
+//! Parses cloud auto-join entries in `retry_join`, such as `provider=aws tag_key=consul tag_value=server`.
 //!
-//! Owns: their text form, and the parameters of each provider.
-//! Never: calls a provider; `weft_discovery` does.
-//! Source: Consul docs, "Automatically join clusters to a cloud provider"; README of hashicorp/go-discover.
+//! Defines the syntax and the parameters of each provider. The provider APIs are called by `weft_discovery`.
+//!
+//! See "Automatically join clusters to a cloud provider" in the Consul docs, and the README of hashicorp/go-discover.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use weft_proto::duration;
 
 use ParameterKind::{Boolean, OneOf, Pattern, Period, Secret, Text};
 
-/// A service that knows the addresses of machines.
+/// A provider that can be queried for the addresses of machines to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudProvider {
     Aws,
@@ -26,7 +26,7 @@ pub enum CloudProvider {
 #[derive(Clone, Copy)]
 enum ParameterKind {
     Text,
-    /// Not shown in logs and by the API.
+    /// A value that is redacted in logs and API responses.
     Secret,
     Boolean,
     Period,
@@ -56,7 +56,7 @@ const AZURE: &[CloudParameter] = &[
     ("client_id", Text),
     ("subscription_id", Text),
     ("secret_access_key", Secret),
-    // Of Microsoft's SDK, which weft does not use.
+    // Accepted for compatibility. It configures Microsoft's SDK, which weft does not use.
     ("msft_telemetry_opt_in", Boolean),
     ("tag_name", Text),
     ("tag_value", Text),
@@ -98,7 +98,7 @@ impl CloudProvider {
         Self::Mdns,
     ];
 
-    /// The value of `provider`.
+    /// Returns the provider's name, as used in `provider=<name>`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -128,7 +128,7 @@ impl CloudProvider {
     }
 }
 
-/// Why an entry of `retry_join` is not accepted. No message contains a secret.
+/// Error returned for an invalid cloud auto-join entry. The messages never contain secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloudJoinError {
     #[error(
@@ -156,7 +156,7 @@ pub enum CloudJoinError {
     },
 }
 
-/// Which machines to join: a provider, and its parameters.
+/// A parsed cloud auto-join entry: a provider and the parameters that select the machines to join.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CloudJoinQuery {
     provider: CloudProvider,
@@ -164,19 +164,19 @@ pub struct CloudJoinQuery {
 }
 
 impl CloudJoinQuery {
-    /// Whether an entry of `retry_join` names a provider rather than an address.
+    /// Returns `true` if a `retry_join` entry specifies a provider rather than an address.
     #[must_use]
     pub fn is_meant_by(text: &str) -> bool {
         text.split_whitespace()
             .any(|word| word.starts_with("provider="))
     }
 
-    /// Parses `provider=aws tag_key=consul tag_value=server`.
+    /// Parses an entry such as `provider=aws tag_key=consul tag_value=server`.
     ///
-    /// Errors: everything that can be known without calling the provider.
+    /// Returns an error for any mistake that can be detected without calling the provider.
     pub fn parse(text: &str) -> Result<Self, CloudJoinError> {
         let mut parameters = parse_pairs(text)?;
-        // An empty value is as good as none, also for Consul.
+        // Treat empty values as unset, as Consul does.
         parameters.retain(|_, value| !value.is_empty());
         let name = parameters.remove("provider").unwrap_or_default();
         let known = CloudProvider::ALL;
@@ -205,19 +205,19 @@ impl CloudJoinQuery {
         self.provider
     }
 
-    /// The value of a parameter; `None` if it is not set.
+    /// Returns the value of a parameter, or `None` if it is not set.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.parameters.get(name).map(String::as_str)
     }
 
-    /// The value of a boolean parameter.
+    /// Returns the value of a boolean parameter, or `default` if it is not set.
     #[must_use]
     pub fn is_on(&self, name: &str, default: bool) -> bool {
         self.get(name).and_then(parse_boolean).unwrap_or(default)
     }
 
-    /// The value of a parameter that is a duration.
+    /// Returns the value of a duration parameter, or `default` if it is not set.
     #[must_use]
     pub fn period(&self, name: &str, default: Duration) -> Duration {
         let given = self.get(name).and_then(|text| duration::parse(text).ok());
@@ -254,7 +254,7 @@ impl CloudJoinQuery {
     }
 }
 
-/// The text form, with `hidden` in place of secrets.
+/// Formats the entry in `retry_join` syntax, replacing secrets with `hidden`.
 impl fmt::Display for CloudJoinQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "provider={}", self.provider.name())?;
@@ -273,7 +273,7 @@ fn needs_quotes(c: char) -> bool {
     c.is_whitespace() || matches!(c, '"' | '\\' | '=')
 }
 
-/// The value in double quotes, with the escape sequences of [`take_quoted`].
+/// Wraps `value` in double quotes, using the escape sequences that [`take_quoted`] accepts.
 fn quoted(value: &str) -> String {
     let mut text = String::from('"');
     for c in value.chars() {
@@ -317,7 +317,7 @@ fn check_value(provider: CloudProvider, name: &str, value: &str) -> Result<(), C
     })
 }
 
-/// The words that Go's `strconv.ParseBool` accepts.
+/// Parses a boolean, accepting the same strings as Go's `strconv.ParseBool`.
 fn parse_boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -348,7 +348,8 @@ fn parse_pairs(text: &str) -> Result<BTreeMap<String, String>, CloudJoinError> {
     Ok(pairs)
 }
 
-/// A word up to a blank or `=`, or a text in double quotes; and the rest.
+/// Parses one token, which is a double-quoted string or a word that ends at whitespace or `=`. Returns the token and
+/// the remaining input.
 fn take_token<'t>(text: &'t str, what: &str) -> Result<(String, &'t str), CloudJoinError> {
     if let Some(quoted) = text.strip_prefix('"') {
         return take_quoted(quoted)
@@ -362,7 +363,8 @@ fn take_token<'t>(text: &'t str, what: &str) -> Result<(String, &'t str), CloudJ
     Ok((word.to_owned(), rest))
 }
 
-/// `text` begins after the opening quote. `None`: there is no closing one, or an unknown escape sequence.
+/// Parses a quoted string. `text` starts after the opening quote. Returns `None` if the closing quote is missing or an
+/// escape sequence is unknown.
 fn take_quoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut chars = text.chars();
@@ -385,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_read_as_go_discover_reads_them() {
+    fn parses_values_like_go_discover() {
         for (text, name, value) in [
             ("provider=aws tag_key=a tag_value=b", "tag_key", "a"),
             ("  provider = aws  tag_key=a tag_value=b ", "tag_value", "b"),
@@ -407,13 +409,13 @@ mod tests {
         ] {
             let query = CloudJoinQuery::parse(text).unwrap();
             assert_eq!(query.get(name), Some(value), "{text}");
-            // What is shown can be read again, unless there are secrets in it.
+            // The `Display` output round-trips, as long as the entry contains no secrets.
             assert_eq!(CloudJoinQuery::parse(&query.to_string()), Ok(query));
         }
     }
 
     #[test]
-    fn an_error_lists_the_known_providers_and_keys() {
+    fn errors_list_supported_providers_and_parameters() {
         for (text, expected) in [
             (
                 "provider=awz a=b",
@@ -469,13 +471,13 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_not_shown() {
+    fn secrets_are_redacted_in_output_and_errors() {
         let text = "provider=digitalocean tag_name=weft api_token=hunter2";
         let query = CloudJoinQuery::parse(text).unwrap();
         let shown = "provider=digitalocean api_token=hidden tag_name=weft";
         assert_eq!(query.to_string(), shown);
         assert!(!format!("{query:?}").contains("hunter2"));
-        // A secret with "=" and no quotes.
+        // An unquoted secret that contains "=" is a syntax error, and the error must not reveal the secret.
         let error =
             CloudJoinQuery::parse("provider=azure secret_access_key=hunter2==").unwrap_err();
         assert!(!error.to_string().contains("hunter2"), "{error}");

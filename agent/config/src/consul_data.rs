@@ -1,7 +1,7 @@
-//! The data directory of a Consul agent that weft replaces.
+//! Migrates the data directory of a Consul agent that weft replaces.
 //!
-//! Owns: which of its files weft needs, and where weft keeps its own if both have the same `data_dir`.
-//! Never: changes a file of Consul, which must find all of them if it runs again.
+//! Defines which of Consul's files weft copies, and where weft stores its data if both programs share a `data_dir`.
+//! Consul's files are never modified, so that a rollback to Consul remains possible.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,23 +13,24 @@ use sha2::{Digest as _, Sha256};
 use weft_base::durable_file;
 use weft_base::platform;
 
-/// `Kind` of a saved status that applies to any definition of its check.
+/// `Kind` of a check status imported from Consul. Such a status applies regardless of the check's definition.
 pub const INHERITED_STATUS: &str = "status in Consul";
 /// `Kind` of a saved object with the tags that a service had in Consul's catalog.
 pub const INHERITED_TAGS: &str = "tags in Consul";
 
-/// weft's directory inside Consul's.
+/// Name of weft's subdirectory inside Consul's data directory.
 const SUBDIRECTORY: &str = "weft-data";
-/// File in that directory with the [`last_run`] from which it was made.
+/// File in weft's subdirectory that stores the [`last_run`] value at the time Consul's data was copied.
 const ORIGIN_FILE: &str = "copied-from-consul";
 const KEYRING_FILE: &str = "serf/local.keyring";
 const WAN_KEYRING_FILE: &str = "serf/remote.keyring";
 const REGISTRATION_FOLDERS: [&str; 3] = ["services", "checks", "checks/state"];
 
-/// The directory that weft uses if `configured` is its `data_dir`.
+/// Returns the effective data directory for the `configured` `data_dir`. This is a subdirectory if `configured` belongs
+/// to Consul.
 pub(crate) fn own_directory(configured: PathBuf) -> PathBuf {
     let inside = configured.join(SUBDIRECTORY);
-    // Earlier versions have used Consul's directory itself.
+    // Older weft versions wrote directly to Consul's directory. Keep using it if it contains weft's `registrations`.
     let is_consuls =
         || !configured.join("registrations").exists() && last_run(&configured).is_some();
     if inside.join(ORIGIN_FILE).exists() || is_consuls() {
@@ -39,10 +40,11 @@ pub(crate) fn own_directory(configured: PathBuf) -> PathBuf {
     }
 }
 
-/// A value that changes whenever Consul's agent runs in the directory; `None`: it never has.
+/// Returns a fingerprint that changes whenever a Consul agent runs in `directory`, or `None` if Consul has never run
+/// there.
 fn last_run(directory: &Path) -> Option<String> {
     let members = fs::read_to_string(directory.join("serf/local.snapshot")).ok()?;
-    // weft's file of this name has no such lines.
+    // Only Consul's `local.snapshot` contains these lines. weft's file of the same name does not.
     let is_consuls = members
         .lines()
         .any(|line| line.starts_with("clock: ") || line == "leave");
@@ -54,7 +56,7 @@ fn last_run(directory: &Path) -> Option<String> {
     })
 }
 
-/// Consul's directory around weft's `data_dir`, if Consul has run there later than weft.
+/// Returns the Consul data directory that contains weft's `data_dir`, if Consul has run there more recently than weft.
 #[must_use]
 pub fn newer_consul_directory(data_dir: &Path) -> Option<&Path> {
     let consul = data_dir
@@ -66,7 +68,7 @@ pub fn newer_consul_directory(data_dir: &Path) -> Option<&Path> {
     is_newer.then_some(consul)
 }
 
-/// Makes `data_dir` from the files of [`newer_consul_directory`], if there is one.
+/// Recreates `data_dir` from the files in [`newer_consul_directory`]. Does nothing if there is no such directory.
 pub fn take_over(data_dir: &Path) -> io::Result<()> {
     let Some(consul) = newer_consul_directory(data_dir) else {
         return Ok(());
@@ -80,7 +82,8 @@ pub fn take_over(data_dir: &Path) -> io::Result<()> {
     files.write(data_dir, None)
 }
 
-/// Renames an outdated data directory of weft, if it exists, to `NAME.previous`. It replaces the one before.
+/// Renames an outdated weft data directory to `NAME.previous`, replacing any earlier backup. Does nothing if the
+/// directory does not exist.
 pub fn set_aside(data_dir: &Path) -> io::Result<()> {
     if !data_dir.exists() {
         return Ok(());
@@ -90,11 +93,13 @@ pub fn set_aside(data_dir: &Path) -> io::Result<()> {
     fs::rename(data_dir, previous)
 }
 
-/// The node's id, its gossip keys, and what was registered or set through the API, by path in the data directory.
+/// Files copied from a Consul data directory, keyed by relative path. They contain the node ID, the gossip keys, and
+/// the state that was registered or set through the API.
 pub struct ConsulAgentFiles(BTreeMap<PathBuf, Vec<u8>>);
 
 impl ConsulAgentFiles {
-    /// `owner`: the required user id of the files. Without it, a link could expose any file of the machine.
+    /// Reads the files from Consul's data directory. If `owner` is set, every file must belong to that user ID, because
+    /// a link could otherwise expose any file on the machine.
     pub fn read(directory: &Path, owner: Option<u32>) -> io::Result<Self> {
         let in_context = |name: &Path, why: io::Error| {
             io::Error::new(
@@ -121,7 +126,8 @@ impl ConsulAgentFiles {
         Ok(Self(files))
     }
 
-    /// The gossip key with which the agent sends. After a rotation, `encrypt` is an earlier one.
+    /// Returns the primary gossip key, which the agent encrypts with. After a key rotation, it differs from the
+    /// `encrypt` setting.
     #[must_use]
     pub fn gossip_key(&self) -> Option<String> {
         let keys: Vec<String> =
@@ -129,18 +135,19 @@ impl ConsulAgentFiles {
         keys.into_iter().next()
     }
 
-    /// Lets `encrypt` decide instead.
+    /// Removes the keyring files, so that the `encrypt` setting determines the gossip key.
     pub fn remove_gossip_keys(&mut self) {
         self.0.remove(Path::new(KEYRING_FILE));
         self.0.remove(Path::new(WAN_KEYRING_FILE));
     }
 
-    /// Adds the status that a check has until its first result. Consul saves only that of TTL checks.
+    /// Adds the initial status of a check, which applies until its first result. Consul itself persists the status only
+    /// for TTL checks.
     pub fn add_status(&mut self, check_id: &str, status: &str, output: &str) {
         self.add_state(&json!({"Kind": INHERITED_STATUS, "CheckID": check_id, "Status": status, "Output": output}));
     }
 
-    /// Adds the tags that have overridden the registered ones of a service.
+    /// Adds a service's tags from Consul's catalog, which override the tags in its registration.
     pub fn add_tags(&mut self, service_id: &str, tags: &[String]) {
         let id = format!("_tags_in_consul:{service_id}");
         self.add_state(
@@ -155,7 +162,7 @@ impl ConsulAgentFiles {
         );
     }
 
-    /// Creates the data directory `target`, all at once. `owner`: its user and group.
+    /// Atomically creates the data directory `target`. `owner` contains the user and group IDs to assign.
     pub fn write(&self, target: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
         let staging = target.with_extension("new");
         unless_missing(fs::remove_dir_all(&staging))?;
@@ -178,9 +185,9 @@ impl ConsulAgentFiles {
     }
 }
 
-/// `None`: there is no regular file.
+/// Reads a file. Returns `None` if `path` does not exist or is not a regular file.
 fn read_file(path: &Path, owner: Option<u32>) -> io::Result<Option<Vec<u8>>> {
-    // Opening a pipe would block.
+    // Open in non-blocking mode, because opening a named pipe would block.
     let opened = platform::open_without_blocking(File::options().read(true), path);
     let Some(mut file) = unless_missing(opened)? else {
         return Ok(None);
@@ -216,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn weft_and_consul_take_turns_on_one_volume() {
+    fn data_is_copied_again_after_consul_runs_on_shared_volume() {
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
         let start = || {
@@ -246,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_weft_has_used_stays_in_use() {
+    fn existing_weft_data_directory_is_used_unchanged() {
         for (members, other) in [
             ("incarnation: 7\n", "services/web"),
             ("clock: 3\n", "registrations/log"),
@@ -259,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_another_user_is_refused_by_name() {
+    fn file_owned_by_other_user_is_rejected_with_path_in_error() {
         let volume = tempfile::tempdir().unwrap();
         write(volume.path(), KEYRING_FILE, r#"["new", "old"]"#);
         let user = platform::file_owner(&volume.path().metadata().unwrap());

@@ -1,10 +1,11 @@
-//! Every key that Consul accepts in an agent's configuration file; weft must know them all.
+//! Tests that weft recognizes every key that Consul accepts in an agent configuration file.
 //!
-//! Source: Consul docs, "Agent configuration reference", and retired names that Consul still reads.
+//! The list is based on Consul's "Agent configuration reference", plus deprecated names that Consul still reads.
 
 use super::schema::{self, ValueKind};
 
-/// Keys, with nested keys in parentheses. Keys below a section that weft does not parse are left out.
+/// Consul's configuration keys, with nested keys in parentheses. Keys inside sections that weft does not parse are
+/// omitted.
 const KEYS: &str = "
 acl(default_policy down_policy enable_key_list_policy enable_token_persistence enable_token_replication enabled
     msp_disable_bootstrap policy_ttl role_ttl token_ttl
@@ -81,7 +82,7 @@ watches(args datacenter handler handler_type http_handler_config key name passin
 xds(update_max_per_second)
 ";
 
-/// Dotted paths of all keys; a section comes before its contents.
+/// Returns the dotted paths of all keys. Each section precedes its nested keys.
 fn paths() -> Vec<String> {
     let spaced = KEYS.replace('(', " ( ").replace(')', " ) ");
     let mut out = Vec::new();
@@ -101,7 +102,7 @@ fn paths() -> Vec<String> {
 }
 
 #[test]
-fn every_key_of_consul_is_known() {
+fn schema_contains_every_consul_config_key() {
     let paths = paths();
     assert!(paths.len() > 300, "only {} keys were read", paths.len());
     let unknown: Vec<&String> = paths

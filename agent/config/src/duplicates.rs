@@ -1,7 +1,8 @@
-//! Decides what a duplicate key in an agent's configuration means.
+//! Classifies duplicate keys in an agent's configuration as warnings or errors.
 //!
-//! Releases up to 0.2 silently used the last value, and their files must keep working, so a duplicate is only a warning.
-//! A duplicate that drops a security setting is an error, because the agent would be less protected than the file specifies.
+//! Releases up to 0.2 silently used the last value, and existing files must keep working, so a duplicate is normally a
+//! warning. A duplicate that drops a security setting is an error, because the agent would be less protected than the
+//! file specifies.
 
 use crate::entry_fields::resolve_fields;
 use crate::hcl::DuplicateKey;
@@ -9,7 +10,7 @@ use crate::hcl::tree::{HclEntry, HclNode, HclObject, HclValue};
 use crate::problem::{AgentConfigProblem, ProblemCode};
 use crate::runtime::RuntimeConfig;
 
-/// Keys, or sections of keys, that protect an agent unless they are false or empty.
+/// Keys and sections that enable a security feature unless they are false or empty.
 const PROTECTIONS: [&str; 23] = [
     "acl",
     "audit",
@@ -36,7 +37,7 @@ const PROTECTIONS: [&str; 23] = [
     "unix_sockets",
 ];
 
-/// Keys that remove a protection if they are true.
+/// Keys that weaken security when set to true.
 const PERMISSIONS: [&str; 7] = [
     "acl.local_registration",
     "acl.readable_secrets",
@@ -50,10 +51,10 @@ const PERMISSIONS: [&str; 7] = [
 /// Fields of a check that have two names.
 const CHECK_ALIASES: [(&str, &str); 2] = [("id", "check_id"), ("args", "script_args")];
 
-/// Maximum number of warnings, and of errors, about the duplicates of one text.
+/// Maximum number of duplicate-key problems reported per source. Warnings and errors are limited separately.
 const REPORTED_MAX: usize = 50;
 
-/// The problems that the duplicate keys of one text cause.
+/// The errors and warnings caused by the duplicate keys in one source.
 #[derive(Default)]
 pub(crate) struct DuplicateReport {
     errors: Vec<AgentConfigProblem>,
@@ -61,8 +62,8 @@ pub(crate) struct DuplicateReport {
 }
 
 impl DuplicateReport {
-    /// `replaced` and `effective` have canonical keys: the settings of the lost occurrence, and the configuration
-    /// after the text has been merged.
+    /// Records the problem for one duplicate key. `replaced` contains the overwritten settings, and `effective` is the
+    /// configuration after merging the source. Both must use canonical keys.
     pub(crate) fn add(
         &mut self,
         duplicate: &DuplicateKey,
@@ -99,15 +100,15 @@ impl DuplicateReport {
 }
 
 impl RuntimeConfig {
-    /// The warnings about duplicate keys.
+    /// Returns the warnings about duplicate keys.
     pub fn duplicate_keys(&self) -> impl Iterator<Item = &AgentConfigProblem> {
         let warnings = self.warnings.iter();
         warnings.filter(|warning| warning.code == ProblemCode::ToleratedDuplicate)
     }
 }
 
-/// Finds the duplicates in a service or check that the schema does not reveal: a field under two names, and two
-/// spellings within the fields that only the definition's parser knows. `definition` has canonical keys.
+/// Finds duplicates in a service or check that the schema cannot detect: a field set under two alias names, and keys
+/// with two spellings inside blocks that the schema treats as opaque. `definition` must use canonical keys.
 pub(crate) fn definition_duplicates(definition: &HclObject) -> Vec<DuplicateKey> {
     let mut duplicates = Vec::new();
     for (name, alias) in CHECK_ALIASES {
@@ -134,7 +135,7 @@ pub(crate) fn definition_duplicates(definition: &HclObject) -> Vec<DuplicateKey>
     duplicates
 }
 
-/// The path of the first security setting in `replaced` that `effective` lacks or has changed.
+/// Returns the path of the first security setting in `replaced` that is missing or different in `effective`.
 fn dropped_security_setting(
     prefix: &str,
     replaced: &HclObject,
@@ -162,7 +163,8 @@ fn is_weakened(path: &str, replaced: &HclEntry, kept: Option<&HclNode>) -> bool 
     let is_protection = match &replaced.node.value {
         HclValue::Bool(false) => false,
         HclValue::Text(text) if text.is_empty() || text == "allow" => false,
-        // A negative port disables a listener, typically the one without TLS.
+        // A negative port counts as a security setting, because it disables a listener, typically the plaintext
+        // listener.
         HclValue::Int(port) if path.starts_with("ports.") => *port < 0,
         _ if path == "config_entries.bootstrap" => has_intention_action(&replaced.node),
         _ if path.ends_with("_ttl") => false,
@@ -180,7 +182,7 @@ fn has_intention_action(node: &HclNode) -> bool {
         .any(|entry| entry.key.eq_ignore_ascii_case("Action") || has_intention_action(&entry.node))
 }
 
-/// Whether `whole` has every list item, member and value of `part`.
+/// Returns `true` if `whole` contains every list item, field and value of `part`.
 fn contains(whole: &HclNode, part: &HclNode) -> bool {
     part.items().iter().all(|part| {
         whole.items().iter().any(|whole| match &part.value {

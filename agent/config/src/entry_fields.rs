@@ -1,7 +1,7 @@
-//! Resolves what only the schema of a config entry can decide about its source text.
+//! Resolves ambiguities in a config entry's source by using the entry's schema.
 //!
-//! Field names ignore case and underscores, but the keys of maps such as `Meta` do not. Likewise, YAML's `yes` is a
-//! boolean in some fields and text in others.
+//! Field names ignore case and underscores, whereas the keys of maps such as `Meta` are matched exactly. Likewise,
+//! YAML's `yes` is a boolean or a string depending on the field.
 
 use std::collections::HashMap;
 
@@ -11,22 +11,24 @@ use weft_proto::json::decode::folded_name;
 use crate::hcl::DuplicateKey;
 use crate::hcl::tree::{EntrySyntax, HclEntry, HclNode, HclObject, HclValue};
 
-/// The settings in the free-form `Config` of proxies and gateways that are booleans.
+/// Boolean settings in the free-form `Config` of proxies and gateways.
 const BOOLEAN_PROXY_SETTINGS: [&str; 3] = [
     "builtin_proxy",
     "envoy_gateway_bind_tagged_addresses",
     "envoy_gateway_no_default_bind",
 ];
 
-/// A block after [`resolve_fields`].
+/// The result of [`resolve_fields`].
 pub struct ResolvedFields {
-    /// Has YAML's booleans converted, and lacks the merged YAML keys that the block overrides.
+    /// The resolved block. YAML booleans are converted, and keys inherited through a YAML merge are removed if the
+    /// block overrides them.
     pub node: HclNode,
     /// Fields that are set twice in different spellings, and repeated blocks that are not a list.
     pub duplicates: Vec<DuplicateKey>,
 }
 
-/// Resolves a block that has the fields `schema`. Unknown fields are kept for the entry's parser to report.
+/// Resolves a block using the field definitions in `schema`. Unknown fields are preserved, so that the entry's parser
+/// can report them.
 #[must_use]
 pub fn resolve_fields(node: &HclNode, schema: &[FieldSchema]) -> ResolvedFields {
     let mut resolver = FieldResolver::default();

@@ -1,8 +1,7 @@
-//! Refuses configurations that would send clear text to the network. Listeners on loopback need no protection; all
-//! others need encryption or explicit permission.
+//! Rejects configurations that would send plaintext traffic over the network.
 //!
-//! Owns: this rule and its error messages.
-//! Never: opens a socket; it only examines the configuration.
+//! Loopback listeners need no protection. Every other listener needs encryption or an explicit opt-in. This module only
+//! examines the configuration and opens no sockets.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,7 +15,7 @@ pub struct ExposedListener {
     /// Stable reason id: `exposure.gossip`, `exposure.rpc`, `exposure.http`, `exposure.grpc`.
     pub reason: &'static str,
     pub message: String,
-    /// How to protect the listener, and which setting permits it as it is.
+    /// Advice on how to protect the listener, or which setting allows it to run unprotected.
     pub fix: &'static str,
 }
 
@@ -33,19 +32,19 @@ impl fmt::Display for ExposedListener {
     }
 }
 
-/// Exit code of a refused start (`EX_CONFIG` of sysexits.h).
+/// Exit code used when the configuration prevents startup (`EX_CONFIG` in sysexits.h).
 pub const EXIT_CONFIG: u8 = 78;
 
 const FIX_KEYS: &str = "weft init   (creates keys and configuration), or allow it explicitly: allow_unencrypted = true";
 const FIX_HTTP: &str = "listen on 127.0.0.1 or a unix:// socket, use ports.https with tls.https, or allow it explicitly: allow_open_http = true";
 
-/// Listeners that would send clear text beyond this host without explicit permission. The agent may start only if there
-/// are none.
+/// Returns the listeners that would send plaintext beyond this host without an explicit opt-in. The agent may start
+/// only if the result is empty.
 #[must_use]
 pub fn exposed_listeners(config: &RuntimeConfig) -> Vec<ExposedListener> {
     let mut out = Vec::new();
-    // `-dev` stores nothing and is meant for trials and tests, which often run in containers: every address is allowed,
-    // with a warning.
+    // `-dev` persists nothing and is intended for experiments and tests, which often run in containers. Every address
+    // is therefore allowed, with a warning.
     if config.dev {
         return out;
     }
@@ -59,7 +58,8 @@ pub fn exposed_listeners(config: &RuntimeConfig) -> Vec<ExposedListener> {
     out
 }
 
-/// What [`exposed_listeners`] will find at the start. `gets_keys`: a join token protects gossip and RPC by then.
+/// Predicts the result of [`exposed_listeners`] at startup. `gets_keys` is true if a join token will have provided the
+/// keys for gossip and RPC by then.
 #[must_use]
 pub fn exposed_after_join(config: &RuntimeConfig, gets_keys: bool) -> Vec<ExposedListener> {
     let mut all = exposed_listeners(config);
@@ -67,12 +67,14 @@ pub fn exposed_after_join(config: &RuntimeConfig, gets_keys: bool) -> Vec<Expose
     all
 }
 
-/// Then the API is not open to all, so plain HTTP, as in Consul's usual configurations, gets only a warning.
+/// Returns `true` if ACLs are enabled with a default policy of deny. The API then requires a token, so plain HTTP,
+/// which is common in Consul configurations, only produces a warning.
 fn denies_by_default(config: &RuntimeConfig) -> bool {
     config.acl.enabled && config.acl.default_policy == AclDefaultPolicy::Deny
 }
 
-/// Warnings about clear text that a setting or `-dev` permits: shown at every start, in metrics and in the UI.
+/// Returns warnings about plaintext listeners that a setting or `-dev` allows. They are shown at every start, in
+/// metrics and in the UI.
 #[must_use]
 pub fn exposure_warnings(config: &RuntimeConfig) -> Vec<AgentConfigProblem> {
     let mut out = Vec::new();
@@ -151,7 +153,8 @@ fn rpc(config: &RuntimeConfig) -> Option<ExposedListener> {
     })
 }
 
-/// Listeners of the API without TLS. ACLs do not make them safe, because requests contain tokens.
+/// Returns the non-loopback API listeners that do not use TLS. ACLs do not make them safe, because requests contain
+/// tokens.
 fn open_listeners(config: &RuntimeConfig) -> Vec<ExposedListener> {
     let (state, cause) = match (config.acl.enabled, config.acl.default_policy) {
         (false, _) => ("open to everybody", "without TLS or ACLs"),
@@ -182,7 +185,7 @@ fn open_listeners(config: &RuntimeConfig) -> Vec<ExposedListener> {
     out
 }
 
-/// Whether the address is in 127.0.0.0/8 or is ::1, also when written as an IPv4-mapped IPv6 address.
+/// Returns `true` for 127.0.0.0/8 and ::1, including IPv4-mapped loopback addresses.
 fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }

@@ -1,22 +1,25 @@
-//! Agent configuration: files, flags and environment variables in, one validated [`RuntimeConfig`] out.
+//! Builds a validated [`RuntimeConfig`] from configuration files, flags and environment variables.
+//!
+//! This crate parses HCL 1 and JSON, defines the schema of all keys, merges the sources, applies defaults and validates
+//! the result. It also determines which listeners may be exposed to the network and which settings a reload can change.
+//! It does not start any component or load certificates. All problems are collected, and nothing is applied if any of
+//! them is an error.
 //!
 //! To add a key:
 //!
-//! 1. `schema/agent_keys.rs`: its name and type, and `.live()` if a reload applies it.
-//! 2. `raw.rs`: a field with the same name in the struct of its section.
-//! 3. `runtime.rs`: the validated value; `build/` makes it from the raw one, with the default and the rules.
-//! 4. `settings/` in `weft_agent`: passes the value to the component that uses it. If a reload applies the key,
-//!    `RunningAgent::reload` does that, too.
-//! 5. `docs/src/reference/configuration.md`: describe it; `python3 -m tests.python.docs.generate` reports a key that is missing there.
+//! 1. Add its name and type to `schema/agent_keys.rs`, with `.live()` if it is reloadable.
+//! 2. Add a field with the same name to the section's struct in `raw.rs`.
+//! 3. Add the validated value to `runtime.rs`. Derive it from the raw value in `build/`, applying the default and the
+//!    validation rules.
+//! 4. Pass the value to the component that uses it, in `settings/` in `weft_agent`. For a reloadable key, also do this
+//!    in `RunningAgent::reload`.
+//! 5. Describe the key in `docs/src/reference/configuration.md`. `python3 -m tests.python.docs.generate` reports
+//!    undocumented keys.
 //!
-//! A flag of `weft agent` is a line in `src/cli/agent.rs`. An environment variable needs nothing: its name follows from
-//! the key.
+//! To add a flag to `weft agent`, add a line to `src/cli/agent.rs`. Environment variable names are derived from the key
+//! automatically.
 //!
-//! Owns: reading HCL1 and JSON, the schema of all keys, merging, defaults, rules between settings, what may be exposed
-//! to the network, and what a reload may change.
-//! Never: starts anything or loads certificates. All problems are collected, and nothing is applied while one of them
-//! is an error.
-//! Source: Consul docs, "Agent configuration reference".
+//! See Consul's "Agent configuration reference".
 
 pub mod acl_rules;
 pub mod address_template;

@@ -1,9 +1,9 @@
-//! Validates parsed configuration texts against the schema and merges them, in order, into one tree.
+//! Validates parsed configuration sources against the schema and merges them in order into one tree.
 //!
-//! Owns: Consul's merge rules (scalars replace, lists append, maps merge), its conversions between types, and every
-//! error and warning about keys and types.
-//! Never: checks a value beyond its type.
-//! Source: Consul docs, "Agent configuration", section on the order in which files are merged.
+//! Implements Consul's merge rules (scalars are replaced, lists are appended, maps are merged) and its implicit type
+//! conversions. Only keys and types are checked here. Values are validated later.
+//!
+//! See the section on merge order in Consul's "Agent configuration" docs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,17 +19,18 @@ use super::hcl::{DuplicateKey, HclDocument};
 use super::problem::{AgentConfigProblem, ProblemCode};
 use super::schema::{self, KeyEffect, SchemaKey, ValueKind};
 
-/// All sources merged so far, under canonical key names, and the problems found in them.
+/// The result of merging configuration sources under canonical key names, and the problems found while merging.
 #[derive(Debug, Default)]
 pub(super) struct MergedConfig {
-    /// Keys that have an effect, with the source position of each value.
+    /// The merged tree, with the source position of each value. Keys without effect are omitted.
     pub(super) root: HclObject,
     /// Errors and warnings, in the order in which they were found.
     pub(super) problems: Vec<AgentConfigProblem>,
     warned: BTreeSet<String>,
-    /// Duplicates in the current text that the parser cannot find, such as two spellings of a key.
+    /// Duplicates in the current source that the parser cannot detect, such as two spellings of the same key.
     duplicates: Vec<DuplicateKey>,
-    /// Offsets of the old keys in the current text. A text may have both the old and the new name of a key.
+    /// Offsets of the deprecated keys in the current source. A source may set a key under both its deprecated and its
+    /// current name.
     renamed: BTreeSet<usize>,
 }
 
@@ -39,13 +40,12 @@ struct SchemaPosition<'a> {
     table: &'static [SchemaKey],
     path: &'a str,
     folded: bool,
-    /// True inside a block without effect: keys are still validated, but values are dropped and warnings are not
-    /// repeated.
+    /// True inside an ignored block. Keys are still validated, but values are dropped and warnings are not repeated.
     discard: bool,
 }
 
 impl MergedConfig {
-    /// Merges a parsed text and reports its duplicate keys. Later texts take precedence.
+    /// Merges a parsed document and reports its duplicate keys. Later documents take precedence.
     pub(super) fn merge_document(&mut self, document: HclDocument) {
         self.renamed.clear();
         self.merge(&document.root);
@@ -79,12 +79,13 @@ impl MergedConfig {
         }
     }
 
-    /// Merges one value under a dotted path, as command-line flags and environment variables set it.
+    /// Merges a single value at a dotted path. Used for command-line flags and environment variables.
     pub(super) fn set(&mut self, path: &str, value: HclNode) {
         self.merge(&nest(path, value));
     }
 
-    /// Source position of the value at a dotted path, or of the nearest enclosing section that is set.
+    /// Returns the source position of the key at a dotted path, falling back to the nearest enclosing section that is
+    /// set.
     #[must_use]
     pub(super) fn span(&self, path: &str) -> Option<&SourceSpan> {
         let mut object = &self.root;
@@ -100,7 +101,7 @@ impl MergedConfig {
         found
     }
 
-    /// Source position of the `nth` item of the list at a dotted path.
+    /// Returns the source position of the `nth` item of the list at a dotted path.
     #[must_use]
     pub(super) fn item_span(&self, path: &str, nth: usize) -> Option<&SourceSpan> {
         match &entry_at(&self.root, path)?.node.value {
@@ -109,7 +110,7 @@ impl MergedConfig {
         }
     }
 
-    /// Whether a source has this old key.
+    /// Returns `true` if any source sets the deprecated key `path`.
     #[must_use]
     pub(super) fn has_old_key(&self, path: &str) -> bool {
         self.warned.contains(path)
@@ -134,7 +135,7 @@ impl MergedConfig {
             AgentConfigProblem::new(ProblemCode::UnknownKey, format!("unknown key \"{path}\""))
                 .at(&entry.span);
         let is_top = position.path.is_empty();
-        // The file holds a body of `PUT /v1/agent/service/register` instead of a configuration.
+        // The file probably contains a `PUT /v1/agent/service/register` request body instead of an agent configuration.
         if is_top && schema::find(&schema::SERVICE, &entry.key, true).is_some() {
             let hint =
                 "this key belongs to a service: write {\"service\": {…}} around the definition";
@@ -184,8 +185,8 @@ impl MergedConfig {
         self.value(into, entry, key, position);
     }
 
-    /// Merges the value of an old key under `new`, the path of today's key, which is in the same section or below it.
-    /// If a source has both keys, today's counts, as in Consul.
+    /// Merges the value of a deprecated key under its current path `new`, which must be in the same section or a
+    /// subsection. If a source sets both keys, the current key takes precedence, as in Consul.
     fn rename(
         &mut self,
         into: &mut HclObject,
@@ -202,7 +203,8 @@ impl MergedConfig {
             if first_name.eq_ignore_ascii_case(&entry.key)
                 && self.renamed.contains(&first.span.start)
             {
-                // The first of two spellings of an old key counts, so the later value is the lost one.
+                // If a deprecated key occurs in two spellings, the first takes effect, so report the later value as
+                // dropped.
                 self.duplicates.push(DuplicateKey {
                     parents: path_parts(position.path),
                     replaced: entry.clone(),
@@ -343,7 +345,8 @@ impl MergedConfig {
         }
     }
 
-    /// Records a duplicate if `entry` has replaced a value of its own text. `section` is the path of their block.
+    /// Records a duplicate if `entry` replaced a value from the same source. `section` is the path of the enclosing
+    /// block.
     fn report_replaced(&mut self, replaced: Option<HclEntry>, entry: &HclEntry, section: &str) {
         let is_duplicate = |replaced: &HclEntry| {
             Arc::ptr_eq(&replaced.span.source, &entry.span.source)
@@ -358,7 +361,8 @@ impl MergedConfig {
         }
     }
 
-    /// A service has one `check`, so several blocks are merged into one check. The list is called `checks`.
+    /// Reports repeated `check` blocks in a service, which are merged into a single check. Multiple checks must use the
+    /// `checks` key.
     fn report_repeated_check(&mut self, entry: &HclEntry, position: SchemaPosition<'_>) {
         if let [first, second, ..] = entry.node.items() {
             self.duplicates.push(DuplicateKey {
@@ -380,7 +384,7 @@ impl MergedConfig {
         self.add_duplicates(resolve_fields(entry, schema).duplicates, position);
     }
 
-    /// Records duplicates whose paths are relative to `position`.
+    /// Records duplicates, prefixing their paths with the path of `position`.
     fn add_duplicates(&mut self, duplicates: Vec<DuplicateKey>, position: SchemaPosition<'_>) {
         for mut duplicate in duplicates {
             duplicate.parents.splice(0..0, path_parts(position.path));
@@ -416,7 +420,7 @@ impl MergedConfig {
         });
     }
 
-    /// Returns the entry that was replaced.
+    /// Stores `value` under the key's canonical name and returns the replaced entry, if any.
     fn store(
         &self,
         into: &mut HclObject,
@@ -451,8 +455,8 @@ impl MergedConfig {
         }
     }
 
-    /// The definitions in the value of `service`, `services`, `check` and the like. A labelled block's label is its
-    /// name.
+    /// Returns the definitions in the value of a key such as `service`, `services` or `check`. The label of a labelled
+    /// block becomes the definition's name.
     fn definitions(
         &mut self,
         node: &HclNode,
@@ -516,7 +520,8 @@ impl MergedConfig {
                 .filter(|f: &f64| f.is_finite())
                 .map(HclValue::Float),
             (ValueKind::Text, HclValue::Text(text)) => Some(HclValue::Text(text.clone())),
-            // Keep the text as written: 1.10 and 1.1 are different versions, 0660 and 660 different file modes.
+            // Preserve the number as written, because 1.10 and 1.1 are different versions, and 0660 and 660 are
+            // different file modes.
             (ValueKind::Text, HclValue::Int(_) | HclValue::Float(_)) => {
                 Some(HclValue::Text(node.span.source_text().to_owned()))
             }
@@ -534,7 +539,7 @@ impl MergedConfig {
 
     fn duration(&mut self, node: &HclNode, text: &str, path: &str) -> Option<HclNode> {
         if text.is_empty() {
-            // An empty duration means the default: templates write one when a variable is not set.
+            // An empty duration selects the default. Templates produce an empty string when a variable is not set.
             return Some(node.clone());
         }
         match weft_proto::duration::parse(text) {
@@ -553,7 +558,7 @@ impl MergedConfig {
 
     fn wrong_type(&mut self, node: &HclNode, path: &str, expected: &str) {
         let found = match node.value {
-            // Show the number itself: "a whole number, not a number" would not explain the error.
+            // Show the number itself, because "must be a whole number, not a number" would be confusing.
             HclValue::Float(_) => node.span.source_text(),
             _ => node.type_name(),
         };
@@ -580,10 +585,10 @@ fn expected_type(kind: ValueKind) -> &'static str {
     }
 }
 
-/// Converts floats without a fraction, such as `8500.0` and `1e+07`. Generators that know only one number type write
-/// whole numbers like this.
+/// Converts a float without a fractional part, such as `8500.0` or `1e+07`, to an integer. Config generators with only
+/// one number type write integers this way.
 fn whole_number(float: f64) -> Option<i64> {
-    // Above 2^53 a float no longer identifies a single whole number.
+    // Above 2^53, a float cannot represent every integer exactly.
     let exact = float.fract() == 0.0 && float.abs() <= 9_007_199_254_740_992.0;
     exact.then_some(float as i64)
 }
@@ -592,12 +597,12 @@ fn is_default_partition(node: &HclNode) -> bool {
     matches!(&node.value, HclValue::Text(name) if name.is_empty() || name == "default")
 }
 
-/// Keys that Consul ignores. JSON has no comments, so files use these instead.
+/// Returns `true` for keys that JSON files use as comments. Consul ignores these keys.
 fn is_comment(key: &str) -> bool {
     matches!(key, "//" | "_comment" | "comment" | "#")
 }
 
-/// Whether the key of a block is a label, that is, the name of the definition in it, and not a key of `table`.
+/// Returns `true` if the block's key is a label that names the definition, rather than a key in `table`.
 fn is_label(entry: &HclEntry, table: &'static [SchemaKey]) -> bool {
     let is_key = |table| schema::find(table, &entry.key, true).is_some();
     let has_names = schema::find(table, "name", true).is_some();
@@ -637,7 +642,7 @@ fn definitions_by_label(label: &HclEntry) -> Vec<(SourceSpan, HclObject)> {
     bodies.iter().filter_map(with_name).collect()
 }
 
-/// The entry at a dotted path.
+/// Returns the entry at a dotted path.
 fn entry_at<'o>(object: &'o HclObject, path: &str) -> Option<&'o HclEntry> {
     let Some((section, rest)) = path.split_once('.') else {
         return object.get(path);

@@ -1,7 +1,6 @@
-//! Errors and warnings about a configuration, each with its source position and advice.
+//! Configuration errors and warnings, each with a stable code, a source position and a hint.
 //!
-//! Owns: the stable codes, and the text form with the source line and a caret.
-//! Never: decides whether something is wrong.
+//! Also renders a problem with the source line and a caret.
 
 use std::fmt;
 
@@ -12,12 +11,12 @@ use super::hcl::tree::SourceSpan;
 const QUOTED_CHARS_MAX: usize = 160;
 /// Number of characters before the caret if the start of the source line is omitted.
 const CONTEXT_CHARS: usize = 40;
-/// Maximum number of characters of a word in a message. Longer words are quoted input.
+/// Maximum number of characters per word in a message. Longer words come from quoted user input and are shortened.
 const WORD_CHARS_MAX: usize = 200;
 /// Maximum number of characters of a message.
 const MESSAGE_CHARS_MAX: usize = 800;
 
-/// Stable code of a problem. `docs/src/reference/errors-and-exit-codes.md` describes each.
+/// Stable code of a problem. The codes are documented in `docs/src/reference/errors-and-exit-codes.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProblemCode {
     /// A file or directory could not be read.
@@ -32,22 +31,23 @@ pub enum ProblemCode {
     Conflict,
     /// A setting that weft does not support yet, or not on this platform, and that must not be ignored.
     Unsupported,
-    /// Clear text would be sent beyond this host (see `exposure`).
+    /// Plaintext traffic would be sent beyond this host (see `exposure`).
     Exposed,
-    /// A key is set twice in one text.
+    /// A key is set twice in one source.
     DuplicateKey,
-    /// A warning: the key is known, but has no effect in this version.
+    /// The key is recognized, but has no effect in this version. This is a warning.
     NoEffect,
-    /// A warning: the key has a new name.
+    /// The key has been renamed. This is a warning.
     Deprecated,
-    /// A warning: the setting is valid, but probably not intended.
+    /// The setting is valid, but probably not intended. This is a warning.
     Advice,
-    /// A warning at an agent's start, and an error for `weft validate`: a duplicate key that does not affect security.
+    /// A duplicate key that does not affect security. This is a warning at agent startup and an error in `weft
+    /// validate`.
     ToleratedDuplicate,
 }
 
 impl ProblemCode {
-    /// The code shown to users, such as `WFT2004`.
+    /// Returns the code shown to users, such as `WFT2004`.
     #[must_use]
     pub const fn id(self) -> &'static str {
         match self {
@@ -67,7 +67,7 @@ impl ProblemCode {
         }
     }
 
-    /// Whether the agent starts despite this problem.
+    /// Returns `true` if this problem is a warning, which does not prevent the agent from starting.
     #[must_use]
     pub const fn is_warning(self) -> bool {
         matches!(
@@ -83,14 +83,14 @@ pub struct AgentConfigProblem {
     pub code: ProblemCode,
     /// Source position; `None` if the problem has no single position.
     pub span: Option<SourceSpan>,
-    /// What is wrong, without position or advice.
+    /// Description of the problem, without the position or the hint.
     pub message: String,
-    /// What to do; short, because it is printed after the caret.
+    /// Suggested fix. Must be short, because it is printed after the caret.
     pub hint: Option<String>,
 }
 
 impl AgentConfigProblem {
-    /// Creates a problem without source position and advice.
+    /// Creates a problem without a source position or hint.
     #[must_use]
     pub fn new(code: ProblemCode, message: impl Into<String>) -> Self {
         Self {
@@ -108,28 +108,28 @@ impl AgentConfigProblem {
         self
     }
 
-    /// Sets the advice.
+    /// Sets the suggested fix.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The file and line, such as `agent.hcl:3`.
+    /// Returns the file and line, such as `agent.hcl:3`.
     #[must_use]
     pub fn position(&self) -> Option<String> {
         let span = self.span.as_ref().filter(|span| span.source.has_lines)?;
         Some(format!("{}:{}", span.source.name, span.line_column().0))
     }
 
-    /// The position and the message in one line, without the source line and the advice.
+    /// Returns the position and the message on one line, without the source line and the hint.
     #[must_use]
     pub fn summary(&self) -> String {
         let position = self.position().map(|position| position + ": ");
         position.unwrap_or_default() + &short_message(&self.message)
     }
 
-    /// Turns a duplicate key that an agent tolerates into an error.
+    /// Promotes a tolerated duplicate key from a warning to an error.
     #[must_use]
     pub fn without_tolerance(mut self) -> Self {
         if self.code == ProblemCode::ToleratedDuplicate {
@@ -191,7 +191,7 @@ impl AgentConfigProblem {
         let skip = column - 1;
         let is_hidden = hidden.is_some_and(|from| text[..from].chars().count() <= skip);
         let word = span.source_text();
-        // A syntax error quotes the word that it found.
+        // Syntax error messages quote the offending word, so redact it if it is part of a secret.
         let message = if is_hidden && self.code == ProblemCode::Syntax && word.len() > 1 {
             self.message.replace(word, "…")
         } else {
@@ -251,7 +251,7 @@ fn without_middle(text: &str, chars_max: usize) -> String {
     start.chain(['…']).chain(end).collect()
 }
 
-/// Parts of key names whose values are secrets and must not be printed.
+/// Substrings of key names that indicate a secret value, which must not be printed.
 const SECRET_WORDS: [&str; 7] = [
     "encrypt",
     "token",
@@ -262,15 +262,18 @@ const SECRET_WORDS: [&str; 7] = [
     "private_key",
 ];
 
-/// Offset of the first value in a line that must not be printed. Everything behind it is hidden, because a line may have
-/// more secrets, and may not follow the grammar. `only_secrets`: every value of the line is a secret.
+/// Returns the offset of the first secret value in a line.
+///
+/// The rest of the line is redacted from there, because it may contain more secrets and may be malformed. If
+/// `only_secrets` is true, every value in the line is treated as a secret.
 fn secret_start(line: &str, only_secrets: bool) -> Option<usize> {
     if only_secrets {
         let key = line.find(|c: char| c.is_alphanumeric())?;
         let has_value = |from: &usize| line[*from..].contains(char::is_alphanumeric);
         return value_start(line, key).filter(has_value);
     }
-    // Other keys with these words are booleans, such as `encrypt_verify_incoming`.
+    // Require a string or number value, because some keys with these substrings are booleans, such as
+    // `encrypt_verify_incoming`.
     let has_value = |from: &usize| line[*from..].contains(|c: char| c == '"' || c.is_ascii_digit());
     let lower = line.to_ascii_lowercase();
     SECRET_WORDS
@@ -280,17 +283,19 @@ fn secret_start(line: &str, only_secrets: bool) -> Option<usize> {
         .min()
 }
 
-/// Offset behind the separator that follows the key around `at`; `None` if this is not a key.
+/// Returns the offset after the separator that follows the key containing position `at`, or `None` if `at` is not in a
+/// key.
 fn value_start(line: &str, at: usize) -> Option<usize> {
     let rest = line[at..].trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
     let rest = rest.strip_prefix('"').unwrap_or(rest).trim_start();
     let value = rest.strip_prefix(['=', ':', '{']);
-    // Without a separator it is a syntax error, which may still have a secret.
+    // A missing separator is a syntax error, but the quoted value may still be a secret.
     let value = value.or(rest.starts_with('"').then_some(rest))?;
     Some(line.len() - value.len())
 }
 
-/// Whether the line is in a block like `tokens { … }` of `acl`, whose keys do not look like those of secrets.
+/// Returns `true` if the line is inside a `tokens { … }` block, as in `acl`. Values there are secrets, although their
+/// key names do not indicate this.
 fn is_in_tokens_block(span: &SourceSpan, line: usize) -> bool {
     let mut open = Vec::new();
     for before in span.source.text.lines().take(line - 1) {
@@ -309,7 +314,7 @@ fn is_in_tokens_block(span: &SourceSpan, line: usize) -> bool {
     open.last().is_some_and(is_tokens)
 }
 
-/// All problems of a configuration, errors first. The text form has one after the other.
+/// All problems in a configuration, with errors first. `Display` prints them in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentConfigProblems(pub Vec<AgentConfigProblem>);
 

@@ -1,7 +1,6 @@
-//! The merged settings as optional values, before defaults and rules are applied.
+//! The merged settings as optional values, before defaults and validation are applied.
 //!
-//! Owns: one struct per section and one field per key that has an effect, named as in the files.
-//! Never: fills in a default.
+//! There is one struct per section and one field per effective key, named as in the configuration files.
 
 use std::collections::BTreeMap;
 
@@ -158,7 +157,7 @@ raw! {
     }
 }
 raw! {
-    /// `acl.tokens`: secrets, by their use.
+    /// The `acl.tokens` section, with one token secret per purpose.
     RawAclTokens {
         agent: String,
         agent_recovery: String,

@@ -1,32 +1,31 @@
-//! The difference between two configurations, and which part of it a running agent can apply.
+//! Compares two configurations key by key, and determines which changes a running agent can apply.
 //!
-//! Owns: the comparison, key by key.
-//! Never: applies anything.
-//! Source: Consul docs, "Agent configuration", section "Reloadable configuration".
+//! See "Reloadable configuration" in Consul's "Agent configuration" docs.
 
 use serde_json::Value;
 
 use super::runtime::RuntimeConfig;
 use super::schema::{self, ValueKind};
 
-/// Dotted keys with different values, in the order of the schema.
+/// Dotted paths of the keys that differ between two configurations, in schema order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigChanges {
-    /// Applied by a reload.
+    /// Changed keys that a reload applies.
     pub reloadable: Vec<String>,
-    /// Applied only by a restart; until then the old values stay in effect.
+    /// Changed keys that require a restart. The old values remain in effect until then.
     pub needs_restart: Vec<String>,
 }
 
 impl ConfigChanges {
-    /// Whether both configurations are equal.
+    /// Returns `true` if no key has changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reloadable.is_empty() && self.needs_restart.is_empty()
     }
 }
 
-/// Compares the settings as written, not the resulting configuration: a key left at its default is never reported.
+/// Returns the keys that differ between `old` and `new`. Compares the settings as written rather than the effective
+/// values, so a key that neither configuration sets is never reported.
 #[must_use]
 pub fn config_changes(old: &RuntimeConfig, new: &RuntimeConfig) -> ConfigChanges {
     let mut out = ConfigChanges::default();

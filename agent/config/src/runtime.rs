@@ -1,8 +1,8 @@
-//! The validated configuration of an agent: defaults are applied, addresses resolved and conflicts excluded.
+//! Types for an agent's validated configuration, with defaults applied, addresses resolved and conflicts rejected.
 //!
-//! Owns: the types from which the rest of weft reads its settings, with their defaults and units.
-//! Never: parses (see `build`), or accesses the network or a file.
-//! Source: Consul docs, "Agent configuration reference"; `docs/src/reference/configuration.md`.
+//! The rest of weft reads its settings from these types. The `build` module creates them.
+//!
+//! See Consul's "Agent configuration reference" and `docs/src/reference/configuration.md`.
 
 mod access;
 
@@ -29,43 +29,44 @@ pub use access::{
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct RuntimeConfig {
-    /// `-dev`: a single server that keeps its state in memory.
+    /// Whether the agent runs in `-dev` mode, as a single server with in-memory state.
     pub dev: bool,
     /// Whether this agent runs the server role; if not, it is a client agent.
     pub server: bool,
     pub bootstrap: BootstrapSetting,
-    /// In lower case.
+    /// Name of the agent's datacenter, in lower case.
     pub datacenter: String,
     /// Datacenter that owns ACLs and the CA. Default: `datacenter`.
     pub primary_datacenter: String,
     /// DNS domain, without the final dot.
     pub domain: String,
-    /// Second DNS domain, without the final dot. Default: `weft`; `None` if set to an empty text.
+    /// Alternative DNS domain, without the trailing dot. `None` if set to an empty string. Default: `weft`.
     pub alt_domain: Option<String>,
     pub node: NodeConfig,
     /// Directory of the persistent state; `None` only with `dev`.
     pub data_dir: Option<PathBuf>,
     pub network: NetworkConfig,
     pub join: JoinConfig,
-    /// How a server joins the pool of all datacenters' servers (WAN).
+    /// Settings for joining the WAN pool, which contains the servers of all datacenters.
     pub join_wan: JoinConfig,
     pub enrolment: EnrolmentConfig,
     pub gossip: RuntimeGossipConfig,
-    /// Gossip between datacenters: the keys of `gossip`, with slower probes.
+    /// Settings for gossip between datacenters. Uses the same keys as `gossip`, with slower probes.
     pub gossip_wan: RuntimeGossipConfig,
-    /// TLS files and rules; crate `identity` loads the files.
+    /// TLS file paths and verification settings. The `identity` crate loads the files.
     pub tls: TlsConfig,
     pub acl: AclConfig,
-    /// `None`: there is no audit log.
+    /// Audit log settings, or `None` if the audit log is disabled.
     pub audit: Option<AuditConfig>,
     /// File with the key that seals secrets on disk. Default: the systemd credential `weft-sealing-key`, if there is one.
     pub sealing_key_file: Option<PathBuf>,
-    /// JSON settings of the Vault that encrypts the sealing key. The agent validates its keys.
+    /// JSON settings for the Vault server that encrypts the sealing key. The agent validates the fields.
     pub sealing_key_vault: Option<Secret<String>>,
-    /// On servers: the key with which other servers can open the secrets in an archive. `None`: that of `join_tokens`.
+    /// Key file that lets other servers decrypt the secrets in an archive. Used only on servers. If `None`, the
+    /// `join_tokens` key is used.
     pub recovery_key_file: Option<PathBuf>,
     pub raft: RuntimeRaftConfig,
-    /// Whether this server replicates the data without ever getting a vote (`read_replica`).
+    /// Whether this server replicates data without ever becoming a voter (`read_replica`).
     pub read_replica: bool,
     pub autopilot: AutopilotConfig,
     pub dns: DnsConfig,
@@ -78,11 +79,12 @@ pub struct RuntimeConfig {
     pub checks: ChecksConfig,
     /// Services defined in files, in order.
     pub services: Vec<ServiceDefinition>,
-    /// Checks defined in files, in order: of the node, or of a service that they name by id.
+    /// Standalone checks defined in files, in order. Each belongs to the node or to a service referenced by ID.
     pub node_checks: Vec<CheckDefinition>,
     /// Watches defined in files, in order.
     pub watches: Vec<WatchDefinition>,
-    /// `config_entries.bootstrap`, in order, as valid JSON. Some kinds contain private keys.
+    /// The entries of `config_entries.bootstrap` as validated JSON, in order. Treated as secrets because some kinds
+    /// contain private keys.
     pub first_entries: Vec<Secret<String>>,
     pub leave: LeaveConfig,
     /// Shortest TTL that a session may have. Default: 10 s.
@@ -90,43 +92,43 @@ pub struct RuntimeConfig {
     /// Whether services may connect when no intention matches. Default: `acl.default_policy` with ACLs, otherwise
     /// `allow`.
     pub default_intention_policy: weft_catalog::intention::DefaultPolicy,
-    /// JSON settings of the mesh's CA (`connect.ca_config`), with `connect.ca_provider` as `Provider`. Used to create
-    /// its first root; afterwards the settings stored in the cluster apply.
+    /// JSON settings for the mesh CA (`connect.ca_config`), with `connect.ca_provider` stored as `Provider`. Used only
+    /// to create the first root certificate. Afterwards, the settings stored in the cluster apply.
     pub mesh_ca: Option<weft_identity::Secret<String>>,
-    /// Whether this agent runs the proxies of its services, unless a proxy's own configuration decides
-    /// (`connect.builtin_proxy`).
+    /// Whether this agent runs the proxies of its services (`connect.builtin_proxy`). A proxy's configuration can
+    /// override this.
     pub builtin_proxy: bool,
-    /// Timeout of a blocking query that sets none. Default: 300 s.
+    /// Timeout for blocking queries that do not specify a wait time. Default: 300 s.
     pub default_query_time: Duration,
     /// Longest timeout that a blocking query may set. Default: 600 s.
     pub max_query_time: Duration,
-    /// Maximum staleness of catalog and health reads in the default consistency mode. Zero: they are as consistent as
-    /// other reads.
+    /// Maximum staleness of catalog and health reads in the default consistency mode. If zero, these reads have the
+    /// same consistency as other reads.
     pub discovery_max_stale: Duration,
-    /// Whether KV keys with `..` and similar parts are refused; false with `disable_kv_key_validation`.
+    /// Whether KV keys with segments such as `..` are rejected. Disabled by `disable_kv_key_validation`.
     pub validate_kv_keys: bool,
     pub ui: UiConfig,
     /// How long a metric is exported after its last update. Zero disables the Prometheus format. Default: 60 s.
     pub prometheus_retention: Duration,
     pub telemetry: TelemetryConfig,
-    /// `None`: containers are not followed.
+    /// Docker integration settings, or `None` if the agent does not watch containers.
     pub docker: Option<DockerConfig>,
-    /// `None`: this is no node of a Kubernetes cluster.
+    /// Kubernetes settings, or `None` if the agent does not run on a Kubernetes node.
     pub kubernetes: Option<KubernetesNodeConfig>,
     pub unix_sockets: UnixSocketsConfig,
     pub pid_file: Option<PathBuf>,
-    /// The files and directories to watch for changes (`auto_reload_config`); empty: none.
+    /// Files and directories to watch for changes. Empty unless `auto_reload_config` is enabled.
     pub watched_paths: Vec<PathBuf>,
     /// Whether nodes and services of other datacenters are shown with their WAN addresses.
     pub translate_wan_addrs: bool,
     /// Whether this server takes part in peerings. Default: true.
     pub peering_enabled: bool,
-    /// Permits RPC and gossip in clear text beyond loopback.
+    /// Allows unencrypted RPC and gossip on non-loopback addresses.
     pub allow_unencrypted: bool,
-    /// Permits an HTTP API without TLS beyond loopback.
+    /// Allows the HTTP API without TLS on non-loopback addresses.
     pub allow_open_http: bool,
     pub warnings: Vec<AgentConfigProblem>,
-    /// The merged settings as written, under canonical names; a reload compares these.
+    /// The merged settings as written, under canonical key names. Used to detect changes on reload.
     pub(super) written_settings: WrittenSettings,
 }
 
@@ -140,32 +142,33 @@ impl fmt::Debug for WrittenSettings {
     }
 }
 
-/// How a new cluster is formed. Has no effect once there is a Raft log.
+/// Determines how a server bootstraps a new cluster. Has no effect once a Raft log exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapSetting {
     /// Wait until the leader of an existing cluster adds this server.
     Join,
     /// Form a cluster when this many servers (at least 2) have found each other.
     Expect(u32),
-    /// Form a cluster of one immediately (`bootstrap`, `bootstrap_expect = 1`, `-dev`).
+    /// Form a single-server cluster immediately (`bootstrap`, `bootstrap_expect = 1`, `-dev`).
     SingleServer,
 }
 
 /// Identity and metadata of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// Unique in the datacenter. Default: the host name.
+    /// Node name, unique within the datacenter. Default: the host name.
     pub name: String,
-    /// A UUID in lower case. `None`: generated at the first start and kept in the data directory.
+    /// Node ID as a lower-case UUID. If `None`, an ID is generated on first start and stored in the data directory.
     pub id: Option<String>,
-    /// User-defined metadata with the node's locality: at most 64 pairs, keys up to 128 and values up to 512 bytes.
+    /// User-defined metadata, including the node's locality. Limited to 64 pairs, with keys of up to 128 bytes and
+    /// values of up to 512 bytes.
     pub meta: BTreeMap<String, String>,
 }
 
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ListenAddr {
-    /// TCP, and also UDP for protocols that use it.
+    /// An IP address and port, used for TCP and, depending on the protocol, UDP.
     Ip(SocketAddr),
     Unix(PathBuf),
 }
@@ -182,7 +185,7 @@ impl fmt::Display for ListenAddr {
 /// Addresses that this agent listens on and advertises. An empty list disables the listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkConfig {
-    /// `bind_addr`: where RPC and gossip listen; may be unspecified (`0.0.0.0`, `::`).
+    /// Address that RPC and gossip listen on (`bind_addr`). May be unspecified (`0.0.0.0` or `::`).
     pub bind: IpAddr,
     /// Address advertised to other members; never unspecified.
     pub advertise: IpAddr,
@@ -190,10 +193,11 @@ pub struct NetworkConfig {
     pub advertise_wan: IpAddr,
     /// Tagged addresses of the node: `lan`, `lan_ipv4`, `lan_ipv6`, `wan`, `wan_ipv4`, `wan_ipv6`.
     pub tagged_addresses: BTreeMap<String, String>,
-    /// Server RPC and Raft; only servers listen on it.
+    /// Listen address for server RPC and Raft. Used only by servers.
     pub rpc: SocketAddr,
     pub serf_lan: SocketAddr,
-    /// Gossip with the servers of all datacenters (WAN); only servers listen on it. `None`: disabled.
+    /// Listen address for WAN gossip between the servers of all datacenters, or `None` if disabled. Used only by
+    /// servers.
     pub serf_wan: Option<SocketAddr>,
     /// HTTP API without TLS.
     pub http: Vec<ListenAddr>,
@@ -207,14 +211,15 @@ pub struct NetworkConfig {
     pub grpc: Vec<ListenAddr>,
     /// gRPC with TLS, for Envoys.
     pub grpc_tls: Vec<ListenAddr>,
-    /// Peering port of a server: `ports.grpc_tls`, also on addresses where no Envoy may connect. Empty: off.
+    /// Addresses on which a server accepts peering connections. Uses `ports.grpc_tls`, but may include addresses that
+    /// do not accept Envoy connections. Empty if peering is disabled.
     pub peering: Vec<SocketAddr>,
-    /// Ports assigned to sidecar proxies that do not set their own.
+    /// Port range for sidecar proxies that do not specify a port.
     pub sidecar_ports: SidecarPorts,
 }
 
 impl NetworkConfig {
-    /// All listeners of `ports.grpc_tls`.
+    /// Returns all listeners on `ports.grpc_tls`.
     #[must_use]
     pub fn all_grpc_tls(&self) -> Vec<ListenAddr> {
         if self.peering.is_empty() {
@@ -223,19 +228,19 @@ impl NetworkConfig {
         self.peering.iter().copied().map(ListenAddr::Ip).collect()
     }
 
-    /// Address at which other servers reach this server's RPC port.
+    /// Returns the address at which other servers reach this server's RPC port.
     #[must_use]
     pub fn advertise_rpc(&self) -> SocketAddr {
         SocketAddr::new(self.advertise, self.rpc.port())
     }
 
-    /// Address at which other members reach this agent's gossip port.
+    /// Returns the address at which other members reach this agent's gossip port.
     #[must_use]
     pub fn advertise_serf_lan(&self) -> SocketAddr {
         SocketAddr::new(self.advertise, self.serf_lan.port())
     }
 
-    /// Address at which servers of other datacenters reach this server's WAN gossip port.
+    /// Returns the address at which servers in other datacenters reach this server's WAN gossip port.
     #[must_use]
     pub fn advertise_serf_wan(&self) -> Option<SocketAddr> {
         let port = self.serf_wan?.port();
@@ -243,22 +248,22 @@ impl NetworkConfig {
     }
 }
 
-/// How an agent finds and joins a cluster.
+/// Settings for discovering and joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinConfig {
-    /// Members to contact until one answers, each as `host`, `host:port` or `[v6]:port`.
+    /// Addresses to contact until a join succeeds, each as `host`, `host:port` or `[v6]:port`.
     pub retry_join: Vec<String>,
-    /// Clouds that know further members to contact (`provider=…` in `retry_join`).
+    /// Cloud auto-join queries that discover additional addresses (`provider=…` in `retry_join`).
     pub clouds: Vec<CloudJoinQuery>,
-    /// Pause between attempts. Default: 30 s.
+    /// Interval between join attempts. Default: 30 s.
     pub retry_interval: Duration,
-    /// Attempts before the agent gives up; `None`: unlimited.
+    /// Maximum number of join attempts, or `None` for no limit.
     pub retry_max: Option<u32>,
     /// Whether to rejoin the cluster after a restart if the agent had left it.
     pub rejoin_after_leave: bool,
 }
 
-/// Enrolment: new agents obtain their certificates with a join token.
+/// Settings for enrolment, in which new agents obtain their certificates with a join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EnrolmentConfig {
     /// The join token of this agent.
@@ -291,7 +296,7 @@ impl ConfiguredGossipKey {
         Self(bytes)
     }
 
-    /// The key: 16, 24 or 32 bytes.
+    /// Returns the key, which is 16, 24 or 32 bytes long.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.0
@@ -307,19 +312,19 @@ impl fmt::Debug for ConfiguredGossipKey {
 /// Gossip timing and encryption.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RuntimeGossipConfig {
-    /// `encrypt`; `None`: gossip is in clear text.
+    /// Gossip encryption key (`encrypt`), or `None` if gossip is unencrypted.
     pub key: Option<ConfiguredGossipKey>,
     /// Whether keys are stored in `serf/local.keyring`; false with `disable_keyring_file`.
     pub keyring_file: bool,
-    /// Whether unencrypted packets are refused. Default: true.
+    /// Whether unencrypted packets are rejected. Default: true.
     pub verify_incoming: bool,
     /// Whether sent packets are encrypted. Default: true.
     pub verify_outgoing: bool,
-    /// Members that receive each gossip round. Default: 3.
+    /// Number of members to send to in each gossip round. Default: 3.
     pub gossip_nodes: u32,
-    /// Pause between gossip rounds. Default: 150 ms.
+    /// Interval between gossip rounds. Default: 150 ms.
     pub gossip_interval: Duration,
-    /// Pause between probes. Default: 700 ms.
+    /// Interval between probes. Default: 700 ms.
     pub probe_interval: Duration,
     /// Timeout of a probe; at most `probe_interval`. Default: 300 ms.
     pub probe_timeout: Duration,
@@ -331,11 +336,11 @@ pub struct RuntimeGossipConfig {
     pub reconnect_timeout: Duration,
     /// Whether network coordinates are measured; false with `disable_coordinates`.
     pub coordinates: bool,
-    /// Networks from which gossip is accepted; empty: all.
+    /// Networks from which gossip is accepted. If empty, all networks are accepted.
     pub allowed_networks: Vec<IpNet>,
 }
 
-/// TLS files and rules of one protocol.
+/// TLS file paths and verification settings for one protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// PEM file with CA certificates.
@@ -347,7 +352,7 @@ pub struct TlsOptions {
     /// PEM private key.
     pub key_file: Option<PathBuf>,
     pub min_version: TlsVersion,
-    /// Cipher suites by name; empty: the TLS library's defaults.
+    /// Names of the allowed cipher suites. If empty, the TLS library's defaults are used.
     pub cipher_suites: Vec<String>,
     /// Whether clients must present a valid certificate.
     pub verify_incoming: bool,
@@ -358,13 +363,13 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// Whether both a certificate and its key are configured.
+    /// Returns `true` if both a certificate and its key are configured.
     #[must_use]
     pub fn has_certificate(&self) -> bool {
         self.cert_file.is_some() && self.key_file.is_some()
     }
 
-    /// Whether CA certificates are configured.
+    /// Returns `true` if CA certificates are configured.
     #[must_use]
     pub fn has_roots(&self) -> bool {
         self.ca_file.is_some() || self.ca_path.is_some()
@@ -379,28 +384,29 @@ pub enum TlsVersion {
     V13,
 }
 
-/// `tls`: for each protocol its own options, completed from `tls.defaults`.
+/// The `tls` section. Contains the options for each protocol, with unset values inherited from `tls.defaults`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// Server RPC and Raft.
+    /// TLS options for server RPC and Raft.
     pub internal_rpc: TlsOptions,
     pub https: TlsOptions,
     pub grpc: TlsOptions,
     pub auto_encrypt: AutoEncryptRole,
 }
 
-/// What `auto_encrypt` means for this agent.
+/// This agent's role in `auto_encrypt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AutoEncryptRole {
     #[default]
     Off,
-    /// `allow_tls`: client agents without a certificate are admitted by their ACL token.
+    /// The server authenticates client agents that have no certificate by their ACL token (`auto_encrypt.allow_tls`).
     Server,
-    /// `tls`: the agent token stands in for a certificate.
+    /// The client agent authenticates with its agent token instead of a certificate (`auto_encrypt.tls`).
     Client {
-        /// `dns_san` and `ip_san`.
+        /// Subject alternative names from `dns_san` and `ip_san`.
         names: Vec<String>,
-        /// Files of the certificate and its key that the agent requests for its HTTPS and gRPC ports; `None`: no port needs one.
+        /// Paths of the certificate and key that the agent requests for its HTTPS and gRPC ports. `None` if no port
+        /// needs the certificate.
         files: Option<(PathBuf, PathBuf)>,
     },
 }
@@ -419,7 +425,7 @@ pub enum RaftLogstoreBackend {
 pub struct RuntimeRaftConfig {
     /// Scales heartbeat and election timeouts: 1 (fastest, the default) to 10.
     pub multiplier: u32,
-    /// Log entries since the last snapshot that trigger a new one. Default: 16,384.
+    /// Number of log entries since the last snapshot that triggers a new snapshot. Default: 16,384.
     pub snapshot_threshold: u64,
     /// Minimum time between two snapshots of a large state. Default: 30 s.
     pub snapshot_interval: Duration,
@@ -430,33 +436,37 @@ pub struct RuntimeRaftConfig {
     pub segment_size_bytes: u64,
     /// How long a request waits while there is no leader. Default: 7 s.
     pub rpc_hold_timeout: Duration,
-    /// Whether the leader answers default reads by its lease, without a confirmation by others. Default: false.
+    /// Whether the leader serves default-consistency reads under its lease, without confirming leadership with a
+    /// quorum. Default: false.
     pub lease_reads: bool,
 }
 
-/// How the leader replaces failed servers and admits new ones.
+/// Autopilot settings, which control how the leader removes failed servers and promotes new servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutopilotConfig {
     /// Whether failed servers are removed once a replacement has joined. Default: true.
     pub cleanup_dead_servers: bool,
-    /// Time without contact after which a server is unhealthy, times `performance.raft_multiplier`. Default: 1 s.
+    /// Time without contact after which a server is unhealthy. Multiplied by `performance.raft_multiplier`. Default: 1
+    /// s.
     pub last_contact_threshold: Duration,
-    /// Log entries that a healthy server may lag behind. Default: 250.
+    /// Maximum number of log entries that a healthy server may lag behind the leader. Default: 250.
     pub max_trailing_logs: u64,
-    /// Failed servers are not removed below this number of voters. Zero: only quorum limits it.
+    /// Minimum number of voters to retain when removing failed servers. If zero, removal is limited only by the quorum.
     pub min_quorum: u32,
     /// How long a new server must be healthy before it becomes a voter. Default: 10 s.
     pub server_stabilization_time: Duration,
-    /// How long an upgraded cluster can return to the earlier version. Default: seven days.
+    /// Period after an upgrade during which the cluster can be rolled back to the previous version. Default: seven
+    /// days.
     pub upgrade_finalize_after: Duration,
-    /// Whether agents of an earlier cluster keep their views until a snapshot is restored. Default: false.
+    /// Whether agents that belonged to a previous cluster retain their cached views until a snapshot is restored.
+    /// Default: false.
     pub await_restore: bool,
 }
 
 /// Order in which recursors are queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecursorStrategy {
-    /// As configured.
+    /// In the configured order.
     Sequential,
     Random,
 }
@@ -473,17 +483,17 @@ pub struct DnsConfig {
     pub node_ttl: Duration,
     /// TTL of service records, by service name, `prefix*` or `*`. Default: 0.
     pub service_ttl: BTreeMap<String, Duration>,
-    /// Whether instances with a warning are left out, as critical ones always are.
+    /// Whether to omit instances with warning status. Critical instances are always omitted.
     pub only_passing: bool,
-    /// Whether responses may use state that is up to `max_stale` old; if false, at most 5 s old. Default: true.
+    /// Whether responses may use state that is up to `max_stale` old. If false, the limit is 5 s. Default: true.
     pub allow_stale: bool,
-    /// Default: 87,600 h.
+    /// Maximum age of the state used for responses when `allow_stale` is set. Default: 87,600 h.
     pub max_stale: Duration,
     /// Accepted for compatibility; without effect.
     pub use_cache: bool,
     /// Accepted for compatibility; without effect.
     pub cache_max_age: Duration,
-    /// Maximum number of address records in a response; 0: unlimited.
+    /// Maximum number of address records in a response. 0 means unlimited.
     pub a_record_limit: usize,
     /// Maximum number of records in a UDP response without EDNS. Default: 3.
     pub udp_answer_limit: usize,
@@ -498,28 +508,29 @@ pub struct DnsConfig {
 /// Timers of the zone's SOA record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SoaConfig {
-    /// Default: 86,400.
+    /// SOA expire time. Default: 86,400.
     pub expire_seconds: u32,
     /// How long resolvers cache negative responses. Default: 0.
     pub min_ttl_seconds: u32,
-    /// Default: 3,600.
+    /// SOA refresh interval. Default: 3,600.
     pub refresh_seconds: u32,
-    /// Default: 600.
+    /// SOA retry interval. Default: 600.
     pub retry_seconds: u32,
 }
 
 /// Settings of the HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuntimeHttpConfig {
-    /// Path prefixes that are answered with 403.
+    /// Path prefixes for which requests are rejected with status 403.
     pub block_endpoints: Vec<String>,
     /// Headers added to every response.
     pub response_headers: BTreeMap<String, String>,
-    /// Networks from which writes are allowed, as address and prefix length; empty: all.
+    /// Networks from which writes are allowed, as address and prefix length. If empty, writes are allowed from any
+    /// network.
     pub allow_write_from: Vec<IpNet>,
-    /// Names under which browsers may reach the API on loopback, in lower case and without the final dot.
+    /// Host names that browsers may use to reach the API on loopback, in lower case and without the trailing dot.
     pub allowed_hosts: Vec<String>,
-    /// Whether `?cached` reads are answered from the agent's cache. Default: true.
+    /// Whether `?cached` reads are served from the agent's cache. Default: true.
     pub use_cache: bool,
     /// Maximum size of a request's headers. Default: 65,536.
     pub max_header_bytes: usize,
@@ -527,15 +538,15 @@ pub struct RuntimeHttpConfig {
     pub read_header_timeout: Duration,
     /// Longest time without progress on a request body, a response or a new connection. Default: 30 s.
     pub stall_timeout: Duration,
-    /// Timeout for receiving a whole request; `None`: unlimited.
+    /// Timeout for receiving a complete request, or `None` for no timeout.
     pub read_timeout: Option<Duration>,
-    /// Timeout for sending a response; `None`: unlimited, for blocking queries.
+    /// Timeout for sending a response. `None` disables the timeout, which allows long blocking queries.
     pub write_timeout: Option<Duration>,
     /// How long an idle connection is kept open. Default: 120 s.
     pub idle_timeout: Duration,
 }
 
-/// Request rate limits, in requests per second; `None`: unlimited.
+/// Rate limits in requests per second. `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RateLimitSettings {
     pub mode: LimitMode,
@@ -543,71 +554,71 @@ pub struct RateLimitSettings {
     pub write: Option<f64>,
 }
 
-/// What happens to requests above a rate limit.
+/// Handling of requests that exceed a rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitMode {
-    /// Nothing: requests are not counted.
+    /// Rate limiting is off, and requests are not counted.
     Disabled,
-    /// They are counted and logged.
+    /// Excess requests are counted and logged, but still served.
     Permissive,
-    /// They are refused with status 429.
+    /// Excess requests are rejected with status 429.
     Enforcing,
 }
 
-/// Limits on connections, requests and sizes. Rates are per second; `None`: unlimited.
+/// Limits on connections, requests and sizes. Rates are per second, and `None` means unlimited.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LimitsConfig {
-    /// Concurrent blocking queries. Default: 16,384.
+    /// Maximum number of concurrent blocking queries. Default: 16,384.
     pub http_max_blocking_queries: usize,
-    /// Concurrent HTTP connections. Default: 8,192.
+    /// Maximum number of concurrent HTTP connections. Default: 8,192.
     pub http_max_conns: usize,
-    /// Concurrent HTTP connections per client address; 0: unlimited. Default: 200.
+    /// Maximum number of concurrent HTTP connections per client address. 0 means unlimited. Default: 200.
     pub http_max_conns_per_client: usize,
-    /// Maximum body size of requests that have no limit of their own. Default: 1 MiB.
+    /// Maximum request body size for endpoints without a specific limit. Default: 1 MiB.
     pub http_max_request_body_bytes: usize,
-    /// Default: 524,288.
+    /// Maximum size of a KV value. Default: 524,288.
     pub kv_max_value_bytes: usize,
-    /// Default: 524,288.
+    /// Maximum size of a transaction request. Default: 524,288.
     pub txn_max_request_bytes: usize,
-    /// Default: 5 s.
+    /// Timeout for the TLS handshake on HTTPS connections. Default: 5 s.
     pub https_handshake_timeout: Duration,
-    /// Default: 5 s.
+    /// Timeout for the handshake on RPC connections. Default: 5 s.
     pub rpc_handshake_timeout: Duration,
     /// Timeout of an RPC call that is not a blocking query. Default: 15 s.
     pub rpc_client_timeout: Duration,
-    /// Concurrent RPC connections per client address; 0: unlimited. Default: 100.
+    /// Maximum number of concurrent RPC connections per client address. 0 means unlimited. Default: 100.
     pub rpc_max_conns_per_client: usize,
-    /// Concurrent blocking queries that a server accepts from one agent. Default: 4,096.
+    /// Maximum number of concurrent blocking queries that a server accepts from one agent. Default: 4,096.
     pub rpc_max_blocking_queries_per_agent: usize,
-    /// Concurrent calls that an agent forwards to the servers. Default: 16,384.
+    /// Maximum number of concurrent RPC calls that an agent forwards to the servers. Default: 16,384.
     pub rpc_max_calls: usize,
-    /// Rate of RPC calls that this agent sends.
+    /// Maximum rate of RPC calls that this agent sends.
     pub rpc_rate: Option<f64>,
     /// Burst allowed above `rpc_rate`. Default: 1,000.
     pub rpc_max_burst: u32,
-    /// Limits of a server for all requests together.
+    /// Rate limits that a server applies to all requests combined.
     pub request: RateLimitSettings,
-    /// Limits of an agent for each client address.
+    /// Rate limits that an agent applies per client address.
     pub source: RateLimitSettings,
 }
 
 /// Minimum level of logged events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MinimumLogLevel {
-    /// Individual packets.
+    /// Logs individual packets.
     Trace,
-    /// Individual requests.
+    /// Logs individual requests.
     Debug,
-    /// Changes of state, such as a new leader.
+    /// Logs state changes, such as a new leader.
     Info,
-    /// Degraded, but expected to recover without intervention.
+    /// Logs degraded conditions that are expected to recover without intervention.
     Warn,
-    /// An operator must act.
+    /// Logs errors that require operator action.
     Error,
 }
 
 impl MinimumLogLevel {
-    /// The level's name in `tracing` filters.
+    /// Returns the level's name in `tracing` filters.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -624,30 +635,30 @@ impl MinimumLogLevel {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     pub level: MinimumLogLevel,
-    /// JSON lines instead of text.
+    /// Whether to write JSON lines instead of plain text.
     pub json: bool,
-    /// A file, or a directory if it ends in `/`; written in addition to standard output.
+    /// Log file, written in addition to standard output. A path that ends in `/` is treated as a directory.
     pub file: Option<PathBuf>,
-    /// File size at which the log is rotated; `None`: rotated by time only.
+    /// File size at which the log is rotated. If `None`, the log is rotated only by time.
     pub rotate_bytes: Option<u64>,
-    /// Default: 24 h.
+    /// Interval at which the log is rotated. Default: 24 h.
     pub rotate_duration: Duration,
-    /// Rotated files to keep; `None`: all.
+    /// Number of rotated files to keep, or `None` to keep all files.
     pub rotate_max_files: Option<u32>,
-    /// Number of the syslog facility (RFC 5424) to log to as well; `None`: no syslog.
+    /// Syslog facility code (RFC 5424) for additional logging to syslog, or `None` if syslog is disabled.
     pub syslog_facility: Option<u8>,
 }
 
 /// Settings that apply to all health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChecksConfig {
-    /// How long a change in output alone may be held back before it is sent to the servers. Default: 5 min.
+    /// Maximum delay before syncing a check to the servers when only its output has changed. Default: 5 min.
     pub update_interval: Duration,
-    /// Whether check output stays on this agent.
+    /// Whether check output is kept local instead of being sent to the servers.
     pub discard_output: bool,
     /// Maximum size of a check's output; the rest is dropped. Default: 4,096.
     pub output_max_bytes: usize,
-    /// Which checks may run commands. Default: none.
+    /// Policy for checks that run commands. Default: disabled.
     pub scripts: ScriptCheckPolicy,
     /// Whether checks may connect to link-local addresses. Default: false.
     pub link_local: bool,
@@ -655,18 +666,18 @@ pub struct ChecksConfig {
     pub agent_tls: bool,
 }
 
-/// Whether the agent leaves the cluster when a signal stops it.
+/// Controls whether the agent leaves the cluster when it is stopped by a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaveConfig {
-    /// SIGTERM: leave before stopping. Default: true on client agents.
+    /// Whether to leave the cluster on SIGTERM. Default: true on client agents.
     pub on_terminate: bool,
-    /// SIGINT: stop without leaving. Default: true on servers.
+    /// Whether to stop without leaving the cluster on SIGINT. Default: true on servers.
     pub skip_on_interrupt: bool,
     /// How long a leaving server continues to serve requests. Default: 5 s.
     pub drain_time: Duration,
 }
 
-/// Export of metrics to statsd and similar receivers, and the naming of Consul's metrics.
+/// Settings for exporting metrics to statsd and similar sinks, and for naming the Consul-compatible metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TelemetryConfig {
     /// UDP receiver, `host:port`.
@@ -679,7 +690,7 @@ pub struct TelemetryConfig {
     pub dogstatsd_tags: Vec<String>,
     /// Host name inserted into the names of exported gauges; `None` with `disable_hostname`.
     pub host: Option<String>,
-    /// First part of the names of Consul's metrics. Default: `consul`.
+    /// Name prefix of the Consul-compatible metrics. Default: `consul`.
     pub prefix: String,
     /// Name prefixes and whether matching metrics are exported.
     pub filter: Vec<(String, bool)>,
@@ -690,58 +701,62 @@ pub struct TelemetryConfig {
 /// The web UI.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UiConfig {
-    /// Default: true with `-dev`.
+    /// Whether the web UI is served. Default: true only with `-dev`.
     pub enabled: bool,
     /// Directory served instead of the built-in pages.
     pub dir: Option<PathBuf>,
     /// URL path of the UI, with slashes at both ends. Default: `/ui/`.
     pub content_path: String,
-    /// Links to dashboards by the kind of page, such as `service`. `{{Service.Name}}` stands for the shown service.
+    /// Dashboard URL templates, keyed by page type, such as `service`. `{{Service.Name}}` is replaced with the name of
+    /// the displayed service.
     pub dashboard_url_templates: BTreeMap<String, String>,
 }
 
-/// How the built-in proxies run.
+/// Settings for running the built-in proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyConfig {
     /// Run the proxies as threads of the agent instead of in a separate process. They then stop with the agent.
     pub in_process: bool,
     /// User name or id of the separate process, if the agent runs as root.
     pub user: Option<String>,
-    /// Control socket of a `weft proxy run -socket` that runs on its own. The agent then starts no process.
+    /// Control socket of an externally managed `weft proxy run -socket` process. If set, the agent does not start a
+    /// proxy process.
     pub socket: Option<PathBuf>,
 }
 
-/// How containers become services (`docker`).
+/// Settings for registering containers as services (`docker`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DockerConfig {
-    /// Socket of the engine; `None`: that of `DOCKER_HOST`, or Docker's default.
+    /// Socket of the container engine. If `None`, falls back to `DOCKER_HOST` and then to Docker's default socket.
     pub socket: Option<PathBuf>,
-    /// Socket of `weft capture`; `None`: its default.
+    /// Socket of `weft capture`. If `None`, the default path is used.
     pub capture_socket: Option<PathBuf>,
     /// Whether each Compose project is a namespace.
     pub namespaces: bool,
-    /// Registers containers, and writes what their labels declare; `None`: the token for services from files.
+    /// ACL token used to register containers and to write the configuration declared in their labels. If `None`, the
+    /// token for services in configuration files is used.
     pub token: Option<Secret<String>>,
-    /// `None`: routes need a gateway of the operator.
+    /// ACME settings for the automatic gateway. If `None`, the operator must provide a gateway for container routes.
     pub acme: Option<DockerAcmeConfig>,
 }
 
-/// Where the certificates for the routes of containers come from (`docker.acme_*`).
+/// ACME settings for the certificates of container routes (`docker.acme_*`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DockerAcmeConfig {
     pub email: String,
-    /// Empty: Let's Encrypt.
+    /// URL of the ACME directory. If empty, Let's Encrypt is used.
     pub directory: String,
-    /// Path on the servers of the certificates that verify the directory; empty: those of the system.
+    /// Path, on the servers, of the CA certificates used to verify the ACME directory. If empty, the system roots are
+    /// used.
     pub ca_file: String,
 }
 
-/// The pods of this node (`kubernetes`).
+/// Settings for managing the pods on this Kubernetes node (`kubernetes`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KubernetesNodeConfig {
     /// Name of the Kubernetes cluster.
     pub cluster: String,
-    /// Reads the pods, and gets their certificates.
+    /// Token used to read the pods and to request their certificates.
     pub token: Secret<String>,
 }
 
@@ -764,7 +779,7 @@ pub struct ViewsLimits {
     pub max_bytes: usize,
     /// How long an unused view is kept. Default: 72 h.
     pub idle_ttl: Duration,
-    /// How long an unused view of something that does not exist is kept. Default: 10 min.
+    /// How long an unused view of a nonexistent resource is kept. Default: 10 min.
     pub missing_idle_ttl: Duration,
     /// How long the first read of a view waits for the servers. Default: 3 s.
     pub first_wait: Duration,
@@ -775,14 +790,14 @@ pub struct ViewsLimits {
 /// Limits of a server that streams views to client agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServedViews {
-    /// Connected agents. Default: 8,192.
+    /// Maximum number of connected agents. Default: 8,192.
     pub agents: usize,
-    /// Views per agent. Default: 8,192.
+    /// Maximum number of views per agent. Default: 8,192.
     pub per_agent: usize,
-    /// Distinct views of all agents together. Default: 65,536.
+    /// Maximum number of distinct views across all agents. Default: 65,536.
     pub views: usize,
-    /// New streams accepted per second, on average. Default: 200.
+    /// Sustained rate of new streams accepted per second. Default: 200.
     pub streams_per_second: u32,
-    /// New streams accepted at once. Default: 400.
+    /// Maximum burst of new streams. Default: 400.
     pub streams_burst: u32,
 }

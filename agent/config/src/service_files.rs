@@ -1,9 +1,9 @@
-//! Service definitions in files, for commands that register them over the HTTP API.
+//! Reads service definition files for commands that register services through the HTTP API.
 //!
-//! Owns: reading these files with the same schema as the agent's configuration, so that a file has the same meaning for
-//! both.
-//! Never: registers anything.
-//! Source: Consul docs, "Services register".
+//! The files are parsed with the agent's configuration schema, so that the CLI and the agent interpret them
+//! identically.
+//!
+//! See "Services register" in the Consul docs.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ use crate::definition::{ServiceDefinition, UnknownKeys};
 /// One service defined in a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FileService {
-    /// Default: the name.
+    /// Service ID. Defaults to the service name.
     pub id: String,
     pub name: String,
     /// Body for `PUT /v1/agent/service/register`.
@@ -28,16 +28,17 @@ pub struct FileService {
 /// All services defined in a list of files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServiceFiles {
-    /// In the order in which they were read.
+    /// The services, in the order in which they were read.
     pub services: Vec<FileService>,
-    /// One for each key that is not registered, such as a check outside a service.
+    /// Warnings about keys that are not registered, such as a check outside a service.
     pub warnings: Vec<AgentConfigProblem>,
 }
 
-/// Reads `service` and `services` of each file. Files without the extension `.hcl` or `.json` are read as HCL.
+/// Reads the `service` and `services` keys of each file. Files without a `.hcl` or `.json` extension are parsed as HCL.
 ///
 /// # Errors
-/// All errors of all files. A file without a service is an error, too.
+///
+/// Returns the errors from all files. A file that defines no service is an error.
 pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProblems> {
     let mut found = ServiceFiles::default();
     let mut errors = Vec::new();
@@ -103,7 +104,7 @@ fn items<'a>(merged: &'a MergedConfig, key: &str) -> &'a [tree::HclNode] {
 
 fn service(item: &tree::HclNode) -> Result<FileService, String> {
     let registration = item.to_json();
-    // The schema validates only the outer keys; unknown keys in nested blocks are found here.
+    // Reject unknown keys in nested blocks here, because the schema validates only the outer keys.
     let definition = ServiceDefinition::parse(&registration, UnknownKeys::Refuse)
         .map_err(|error| error.to_string())?;
     Ok(FileService {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn services_are_read_as_the_agent_reads_them() {
+    fn service_files_accept_agent_config_syntax() {
         let found = read(&[
             (
                 "a.json",
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_without_effect_are_reported_and_duplicates_are_refused() {
+    fn ignored_keys_produce_warnings_and_duplicates_are_rejected() {
         let text = "datacenter = \"a\"\nservice { name = \"a\" partition = \"b\" }";
         let warnings = read(&[("a.hcl", text)]).unwrap().warnings;
         let messages: Vec<_> = warnings.iter().map(|warning| &warning.message).collect();
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_named() {
+    fn errors_from_all_files_are_reported() {
         let files = [
             (
                 "a.json",

@@ -9,22 +9,22 @@ use std::path::Path;
 use crate::problem::{AgentConfigProblem, ProblemCode};
 use crate::schema;
 
-/// Extensions of configuration files. They also count in the middle of a name, as in `acl.hcl.txt`.
+/// Extensions of configuration files. They also match in the middle of a name, as in `acl.hcl.txt`.
 const CONFIG_EXTENSIONS: [&str; 11] = [
     "cfg", "conf", "config", "hcl", "ini", "json", "json5", "jsonc", "toml", "yaml", "yml",
 ];
 /// Extensions of certificates, keys, environment files and editors' swap files.
 const OTHER_EXTENSIONS: [&str; 8] = ["cer", "crt", "csr", "env", "key", "pem", "swo", "swp"];
-/// How much of a file is searched for its first key.
+/// Maximum number of bytes read when looking for a file's first key.
 const INSPECTED_BYTES_MAX: u64 = 4_096;
-/// How many items of a subdirectory are inspected.
+/// Maximum number of entries inspected in a subdirectory.
 const INSPECTED_ITEMS_MAX: usize = 100;
 
 /// Returns the warning for a skipped item of a configuration directory, if the item looks like configuration.
 pub(crate) fn skipped_item_warning(path: &Path) -> Option<AgentConfigProblem> {
     let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
     let (why, hint) = if path.is_dir() {
-        // Kubernetes mounts the files of a ConfigMap as links into hidden directories.
+        // Ignore hidden directories, because Kubernetes mounts ConfigMap files as symlinks into them.
         if name.starts_with('.') || !contains_configuration(path) {
             return None;
         }
@@ -69,7 +69,7 @@ fn contains_configuration(directory: &Path) -> bool {
 }
 
 fn starts_with_agent_key(path: &Path) -> bool {
-    // Opening a named pipe would block.
+    // Inspect only regular files, because opening a named pipe would block.
     if !path.is_file() {
         return false;
     }
@@ -81,7 +81,7 @@ fn starts_with_agent_key(path: &Path) -> bool {
         && first_key(&text).is_some_and(|key| schema::TOP.iter().any(|known| known.name == key))
 }
 
-/// The first word after comments, if a value or a block follows the word.
+/// Returns the first word after any comments, if it is followed by a value or a block.
 fn first_key(text: &str) -> Option<&str> {
     let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '{' | '"');
     let mut lines = text.lines().map(|line| line.trim_start_matches(is_padding));

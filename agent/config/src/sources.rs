@@ -1,8 +1,9 @@
-//! Collects the sources of a configuration and merges them in order of precedence.
+//! Collects the configuration sources and merges them in order of precedence.
 //!
-//! Owns: which files are read, the names of environment variables, and the settings that `-dev` implies.
-//! Never: parses the command line; the caller passes flags as pairs of key and value.
-//! Source: Consul docs, "Agent configuration"; for `CONSUL_LOCAL_CONFIG` and the like, Consul's Docker image.
+//! Defines which files are read, the names of the environment variables, and the settings implied by `-dev`. The caller
+//! parses the command line and passes the flags as key/value pairs.
+//!
+//! See Consul's "Agent configuration" docs, and Consul's Docker image for variables such as `CONSUL_LOCAL_CONFIG`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::schema::{self, KeyEffect, ValueKind};
 use super::skipped_files::skipped_item_warning;
 use super::text_file::read_text;
 
-/// The systemd credential with the key that seals secrets on disk: default of `sealing_key_file`.
+/// Name of the systemd credential that contains the key for sealing secrets on disk. Used as the default for
+/// `sealing_key_file`.
 const SEALING_CREDENTIAL: &str = "weft-sealing-key";
 
 /// Maximum number of files in a configuration directory.
@@ -42,7 +44,7 @@ pub struct FlagSetting {
     pub name: String,
     /// Dotted path of the key that the flag sets, such as `ports.http`; for an entry of a map, the path of the map.
     pub key: &'static str,
-    /// The value as text; for an entry of a map, `key:value`.
+    /// The flag's value. For a map entry, the format is `key:value`.
     pub value: String,
 }
 
@@ -50,27 +52,29 @@ pub struct FlagSetting {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigSources {
     pub dev: bool,
-    /// Settings in JSON that came with the agent's certificate. Every other source but `dev` overrides them.
+    /// JSON settings received together with the agent's certificate. All other sources except `dev` override them.
     pub enrolled: Option<Secret<String>>,
     /// Files and directories, in order. From a directory, its `*.hcl` and `*.json` files are read in lexical order,
     /// without subdirectories.
     pub paths: Vec<PathBuf>,
-    /// Format of files with another extension.
+    /// Format of files that have neither a `.hcl` nor a `.json` extension.
     pub format: Option<ConfigFormat>,
-    /// Texts of `-hcl` flags.
+    /// Values of the `-hcl` flags.
     pub hcl: Vec<String>,
     /// Environment variables; only `CONSUL_*`, `WEFT_*` and `CREDENTIALS_DIRECTORY` are used.
     pub env: Vec<(String, String)>,
-    /// In the order of the command line.
+    /// Flags in command-line order.
     pub flags: Vec<FlagSetting>,
 }
 
 /// Reads and merges every source, then validates the result.
 ///
-/// Later sources take precedence: defaults, `-dev`, files, `-hcl`, environment, flags.
+/// The order of increasing precedence is: defaults, `-dev`, files, `-hcl`, environment, flags.
 ///
 /// # Errors
-/// Every error, then the warnings. If a source cannot be read or parsed, later checks are skipped.
+///
+/// Returns all errors, followed by the warnings. If a source cannot be read or parsed, the remaining validation is
+/// skipped.
 pub fn load(
     request: &ConfigSources,
     machine: &MachineFacts,
@@ -165,7 +169,7 @@ fn merge_path(merged: &mut MergedConfig, path: &Path, format: Option<ConfigForma
     }
 }
 
-/// All items of a directory in lexical order, including those that are not configuration files.
+/// Returns all entries of a directory in lexical order, including entries that are not configuration files.
 fn directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {
@@ -179,7 +183,8 @@ fn directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// `named`: the user named this file explicitly; otherwise it was found in a directory.
+/// Reads and merges one file. `named` is true if the user specified the file explicitly, and false if it was found in a
+/// directory.
 pub(super) fn merge_file(
     merged: &mut MergedConfig,
     path: &Path,
@@ -192,7 +197,7 @@ pub(super) fn merge_file(
         Some("json") => Some(ConfigFormat::Json),
         _ => None,
     };
-    // Skip unknown items of a directory, but not a file that the user named.
+    // Skip unrecognized directory entries. A file that the user specified explicitly is never skipped.
     if !named && (own.or(format).is_none() || !path.is_file()) {
         return merged.problems.extend(skipped_item_warning(path));
     }
@@ -274,7 +279,8 @@ fn merge_env(merged: &mut MergedConfig, env: &[(String, String)]) {
     merged.problems.extend(misspelt);
 }
 
-/// Warns only about a name that is close to a known one. Commands, scripts and Kubernetes set other `WEFT_*` variables.
+/// Returns a warning if `name` looks like a misspelling of a known variable. Other unknown `WEFT_*` variables are
+/// ignored, because commands, scripts and Kubernetes also set them.
 fn misspelt_variable(name: &str, known: &[String]) -> Option<AgentConfigProblem> {
     let edits_max = (name.strip_prefix("WEFT_")?.len() / 6).min(2);
     let names = known.iter().map(|known| (known, known));
@@ -284,7 +290,7 @@ fn misspelt_variable(name: &str, known: &[String]) -> Option<AgentConfigProblem>
     Some(AgentConfigProblem::new(ProblemCode::Advice, message))
 }
 
-/// Whether a value of this kind can be written as a single text.
+/// Returns `true` if a value of this kind can be written as a single string.
 fn has_text_form(kind: ValueKind) -> bool {
     matches!(
         kind,

@@ -1,13 +1,13 @@
-//! Messages for users on standard error.
+//! Writes user-facing messages to standard error.
 //!
-//! Owns: ignoring write errors. `eprintln!` panics when standard error is closed.
+//! Write errors are ignored, unlike with `eprintln!`, which panics if standard error is closed.
 
 /// Writes a line, as `eprintln!` does, but never panics.
 #[macro_export]
 macro_rules! note {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        // A closed standard error is no reason to fail.
+        // Ignore the error if standard error is closed.
         let _ = writeln!(std::io::stderr(), "{}", $crate::stderr::printable(&format!($($words)*)));
     }};
 }

@@ -1,26 +1,28 @@
-//! Reads text files in the encodings that editors save.
+//! Reads text files encoded as UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! Owns: byte-order marks, UTF-16, and errors that describe the invalid bytes.
-//! Never: guesses a code page, because the same byte is a different letter in each.
+//! Other encodings are rejected with an error that describes the invalid bytes. Legacy code pages are not guessed,
+//! because each maps the same byte to a different character.
 
 use std::io::{self, Read};
 use std::path::Path;
 
 use super::hcl::SOURCE_SIZE_MAX_BYTES;
 
-/// Reads a file in UTF-8 or UTF-16.
+/// Reads a UTF-8 or UTF-16 file.
 ///
 /// # Errors
-/// Any I/O error; [`io::ErrorKind::InvalidData`] with the position if the bytes are not text, or if there are more than
-/// [`SOURCE_SIZE_MAX_BYTES`].
+///
+/// Returns any I/O error. Returns [`io::ErrorKind::InvalidData`] if the file is larger than [`SOURCE_SIZE_MAX_BYTES`],
+/// or if it is not valid text, in which case the message includes the position.
 pub fn read_text(path: &Path) -> io::Result<String> {
     read_text_from(std::fs::File::open(path)?)
 }
 
-/// Reads a file that contains one value, such as a token, without what editors put around it.
+/// Reads a file that contains a single value, such as a token. Removes the byte-order mark and surrounding whitespace.
 ///
 /// # Errors
-/// As for [`read_text`].
+///
+/// Returns the same errors as [`read_text`].
 pub fn read_value(path: &Path) -> io::Result<String> {
     Ok(read_text(path)?
         .trim_start_matches('\u{feff}')
@@ -28,10 +30,11 @@ pub fn read_value(path: &Path) -> io::Result<String> {
         .to_owned())
 }
 
-/// Reads text in UTF-8 or UTF-16 from an open source, such as standard input.
+/// Reads UTF-8 or UTF-16 text from a reader, such as standard input.
 ///
 /// # Errors
-/// As for [`read_text`].
+///
+/// Returns the same errors as [`read_text`].
 pub fn read_text_from(source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     let limit = SOURCE_SIZE_MAX_BYTES as u64 + 1;
@@ -51,8 +54,8 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
         }
         [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // No byte-order mark: in UTF-16, one byte of each ASCII character is 0, and no valid configuration starts with
-        // a 0.
+        // Detect UTF-16 without a byte-order mark by the zero byte in the first ASCII character. A valid UTF-8
+        // configuration never starts with such a byte.
         [1..=0xff, 0, ..] => utf16(&bytes, u16::from_le_bytes),
         [0, 1..=0xff, ..] => utf16(&bytes, u16::from_be_bytes),
         _ => utf8(bytes),
@@ -86,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_as_editors_save_it() {
+    fn decodes_utf8_and_utf16_with_and_without_bom() {
         let text = "owner = \"Zoë 🦀\"\n";
         let units: Vec<u16> = text.encode_utf16().collect();
         let in_order = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_named_with_their_line() {
+    fn invalid_encodings_produce_descriptive_errors() {
         for (bytes, expected) in [
             (&b"a = 1\nb = \"Zo\xeb\"\n"[..], "line 2 has the byte 0xEB"),
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),

@@ -8,31 +8,31 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn texts() {
+fn replay_hcl_fuzz_corpus() {
     replay("hcl", checks::hcl);
 }
 
 #[test]
-fn configurations() {
+fn replay_agent_config_fuzz_corpus() {
     replay("agent_config", checks::agent_config);
 }
 
 #[test]
-fn definitions() {
+fn replay_definition_fuzz_corpus() {
     replay("definition", checks::definition);
 }
 
 #[test]
-fn rules_of_acls() {
+fn replay_acl_rules_fuzz_corpus() {
     replay("acl_rules", checks::acl_rules);
 }
 
 #[test]
-fn entries_of_retry_join() {
+fn replay_retry_join_fuzz_corpus() {
     replay("retry_join", checks::retry_join);
 }
 
 #[test]
-fn address_templates() {
+fn replay_address_template_fuzz_corpus() {
     replay("address_template", checks::address_template);
 }

@@ -1,4 +1,4 @@
-//! Blocks of namespaces: from the text of a policy to the decision.
+//! Tests for namespace blocks, from parsing the policy to the authorization decision.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ fn authorizer(rules: Vec<v1::AclRule>, allow: bool) -> TokenAuthorizer {
     )
 }
 
-/// A letter for each of [`NAMES`]: write, read or nothing.
+/// Returns one character per entry in [`NAMES`]: `w` for write access, `r` for read access, or `-` for no access.
 fn rights(rules: Vec<v1::AclRule>, allow: bool) -> String {
     let authorizer = authorizer(rules, allow);
     let letter = |name: &str| {
@@ -57,7 +57,7 @@ fn rights(rules: Vec<v1::AclRule>, allow: bool) -> String {
 }
 
 #[test]
-fn the_most_specific_block_with_a_rule_decides() {
+fn most_specific_matching_namespace_block_takes_precedence() {
     for (text, expected) in [
         (r#"service_prefix "" { policy = "write" }"#, "ww----"),
         (r#"service "shop/db" { policy = "write" }"#, "-w----"),
@@ -115,7 +115,7 @@ fn the_most_specific_block_with_a_rule_decides() {
 }
 
 #[test]
-fn a_limit_on_all_services_also_holds_in_a_new_namespace() {
+fn restriction_on_all_services_applies_to_every_namespace() {
     for (text, expected) in [
         ("", "wwwwww"),
         (r#"service_prefix "" { policy = "deny" }"#, "------"),
@@ -127,7 +127,7 @@ fn a_limit_on_all_services_also_holds_in_a_new_namespace() {
 }
 
 #[test]
-fn only_an_identity_in_a_namespace_has_rights_there() {
+fn only_namespaced_identity_grants_access_to_namespace() {
     assert_eq!(rights(identity::service_rules("shop/db"), false), "rrwr--");
     let names_no_namespace =
         |template: &&identity::TemplateInfo| template.name != identity::NAMESPACE_READ_TEMPLATE;
@@ -138,7 +138,7 @@ fn only_an_identity_in_a_namespace_has_rights_there() {
 }
 
 #[test]
-fn intentions_for_all_services_need_the_right_on_all() {
+fn wildcard_intentions_require_permission_on_all_matching_services() {
     let all = r#"service_prefix "" { policy = "read" intentions = "write" }"#;
     for (text, expected) in [
         (all.to_owned(), [true, false, false]),
@@ -173,7 +173,7 @@ fn intentions_for_all_services_need_the_right_on_all() {
 }
 
 #[test]
-fn what_exists_only_in_default_is_refused_in_other_blocks() {
+fn invalid_rules_in_namespace_blocks_are_rejected() {
     let keys = r#"key_prefix "" { policy = "read" }"#;
     for head in [r#"namespace "default""#, r#"namespace_prefix """#] {
         assert_eq!(parse(&format!("{head} {{ {keys} }}")), parse(keys));

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The rules of a text, one line for each.
+/// Asserts that `text` parses to the `expected` rules, each rendered as one line.
 #[track_caller]
 fn check(text: &str, expected: &[&str]) {
     let rules = parse(text).unwrap_or_else(|error| panic!("{text}\n{error}"));
@@ -18,7 +18,7 @@ fn check_error(text: &str, expected: &str) {
     assert_eq!(error, expected, "{text}");
 }
 
-/// A rule as HCL in one line.
+/// Renders a rule as a single line of HCL.
 fn render(rule: &AclRule) -> String {
     let resource = AclRuleResource::try_from(rule.resource).unwrap();
     let word = |access: i32| {
@@ -45,7 +45,7 @@ fn render(rule: &AclRule) -> String {
 }
 
 #[test]
-fn rules_are_read_as_consuls_documentation_writes_them() {
+fn parses_rule_syntax_from_consul_documentation() {
     check(
         "# everything of one team\n\
          key_prefix \"team-a/\" {\n  policy = \"list\"\n}\n\
@@ -73,7 +73,7 @@ fn rules_are_read_as_consuls_documentation_writes_them() {
 }
 
 #[test]
-fn json_and_older_forms_mean_the_same() {
+fn json_and_legacy_syntax_produce_same_rules() {
     let both = [
         "key_prefix \"\" { policy = \"read\" }",
         "key_prefix \"a\" { policy = \"write\" }",
@@ -87,7 +87,7 @@ fn json_and_older_forms_mean_the_same() {
     ] {
         check(text, &both);
     }
-    // Before Consul 1.4 this meant every key; since then it means the key without a name.
+    // An empty label matched every key before Consul 1.4. It now matches only the key with an empty name.
     check(
         "key \"\" { policy = \"write\" }",
         &["key \"\" { policy = \"write\" }"],
@@ -98,7 +98,7 @@ fn json_and_older_forms_mean_the_same() {
 }
 
 #[test]
-fn intentions_of_workload_identities_have_no_effect() {
+fn intentions_in_identity_rules_are_ignored() {
     check(
         "identity \"web\" { policy = \"write\" intentions = \"write\" }",
         &["identity \"web\" { policy = \"write\" }"],
@@ -106,7 +106,7 @@ fn intentions_of_workload_identities_have_no_effect() {
 }
 
 #[test]
-fn errors_have_a_position_and_a_correction() {
+fn errors_include_position_and_suggestion() {
     for (text, expected) in [
         (
             "operator = \"read\"\n  servce \"web\" { policy = \"read\" }",
@@ -172,7 +172,7 @@ fn errors_have_a_position_and_a_correction() {
 }
 
 #[test]
-fn two_rules_for_one_name_are_refused_unless_they_are_equal() {
+fn duplicate_rules_are_rejected_unless_identical() {
     let rule = "key \"a\" { policy = \"deny\" }";
     check(&[rule, rule].join("\n"), &[rule]);
     for (text, expected) in [
@@ -241,20 +241,20 @@ fn any_rule() -> impl Strategy<Value = AclRule> {
 
 proptest! {
     #[test]
-    fn rendered_rules_are_read_back(rules in prop::collection::vec(any_rule(), 0..12)) {
+    fn rules_round_trip_through_hcl(rules in prop::collection::vec(any_rule(), 0..12)) {
         let identity = |rule: &AclRule| (rule.resource, rule.prefix, rule.label.clone());
         let mut rules = rules;
         rules.sort_by_key(identity);
         rules.dedup_by(|one, other| identity(one) == identity(other));
         let text: Vec<String> = rules.iter().map(render).collect();
-        // The parser keeps rules of the same key together.
+        // Sort before comparing, because the parser groups rules by key.
         let mut read = parse(&text.join("\n")).unwrap();
         read.sort_by_key(identity);
         prop_assert_eq!(read, rules);
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in "(key|service_prefix|acl|policy|\"a\"|\"read\"|[={}\\[\\], \n]){0,40}") {
+    fn parser_does_not_panic_on_arbitrary_input(text in "(key|service_prefix|acl|policy|\"a\"|\"read\"|[={}\\[\\], \n]){0,40}") {
         let _ = parse(&text);
     }
 }

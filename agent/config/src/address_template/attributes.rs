@@ -1,4 +1,4 @@
-//! What go-sockaddr derives from the address of an interface: its attributes, its flags, and arithmetic.
+//! Implements go-sockaddr's attributes, flags and arithmetic for interface addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,7 +7,7 @@ use weft_base::platform::link_flags;
 use super::InterfaceAddress;
 use super::networks::{forwardable, link_local};
 
-/// Flags of links besides `up`.
+/// Names and bits of the link flags, except `up`.
 const LINK_FLAGS: [(&str, u32); 4] = [
     ("broadcast", link_flags::BROADCAST),
     ("loopback", link_flags::LOOPBACK),
@@ -15,7 +15,7 @@ const LINK_FLAGS: [(&str, u32); 4] = [
     ("multicast", link_flags::MULTICAST),
 ];
 
-/// An address as a number, with the masks of its family and of its hosts.
+/// An IP address as an integer, with bit masks for the full address width and for the host part.
 struct AddressBits {
     own: u128,
     width: u8,
@@ -50,7 +50,7 @@ pub(super) fn of(interface: &InterfaceAddress, attribute: &str) -> Result<String
     let network = bits.own & !bits.hosts;
     let last = bits.own | bits.hosts;
     let width = usize::from(bits.width);
-    // The first and the last address of an IPv4 network belong to no host.
+    // The first and last addresses of an IPv4 network are reserved and cannot be assigned to hosts.
     let reserved = u128::from(width == 32 && bits.hosts > 1);
     let shown = |value| bits.address(value).to_string();
     Ok(match attribute.to_ascii_lowercase().as_str() {
@@ -94,7 +94,8 @@ pub(super) fn of(interface: &InterfaceAddress, attribute: &str) -> Result<String
     })
 }
 
-/// Whether the link has all of the flags that are about links, or the address one of those about addresses.
+/// Returns `true` if the interface matches `flags`: either all listed link flags are set, or any listed address flag
+/// applies.
 pub(super) fn has_flags(interface: &InterfaceAddress, flags: &[String]) -> Result<bool, String> {
     let mut of_link = None;
     let mut of_address = false;
@@ -132,7 +133,7 @@ pub(super) fn has_flags(interface: &InterfaceAddress, flags: &[String]) -> Resul
     Ok(of_address || of_link == Some(true))
 }
 
-/// The function `math`. Results wrap around.
+/// Implements the `math` template function. Results wrap around on overflow.
 pub(super) fn calculate(
     interface: &InterfaceAddress,
     operation: &str,

@@ -1,4 +1,4 @@
-//! The functions of go-sockaddr, which list, filter and sort interfaces.
+//! The go-sockaddr template functions that list, filter and sort interfaces.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -56,7 +56,8 @@ fn source(
         }
         ("GetInterfaceIP" | "GetInterfaceIPs", [wanted]) => {
             let wanted = pattern(wanted)?;
-            // Other machines cannot reach the others. The loopback interface keeps its own.
+            // Drop addresses that other machines cannot reach, but keep loopback addresses so that the loopback
+            // interface can be selected.
             list.retain(|i| {
                 wanted.is_match(&i.name) && (forwardable(i.address) || i.address.is_loopback())
             });
@@ -86,8 +87,8 @@ fn joined(
     Ok(TemplateValue::Text(texts?.join(separator)))
 }
 
-/// Forwardable addresses of interfaces that are up, either private or public ones; interfaces with a default route come
-/// first.
+/// Returns the private or public forwardable addresses of all interfaces that are up. Interfaces with a default route
+/// are sorted first.
 fn forwardable_interfaces(interfaces: &[InterfaceAddress], private: bool) -> Vec<InterfaceAddress> {
     let wanted = |i: &&InterfaceAddress| {
         i.up && forwardable(i.address) && in_rfc(i.address, 6890) == private
@@ -246,7 +247,7 @@ fn sort(list: &mut [InterfaceAddress], keys: &str) -> Result<(), String> {
 fn compare_by(a: &InterfaceAddress, b: &InterfaceAddress, key: &str) -> Ordering {
     match key {
         "default" => b.has_default_route.cmp(&a.has_default_route),
-        // Larger networks have shorter prefixes.
+        // Sort larger networks first, which means shorter prefixes first.
         "size" => a.prefix.cmp(&b.prefix),
         "address" => a.address.cmp(&b.address),
         "name" => a.name.cmp(&b.name),

@@ -1,9 +1,9 @@
-//! Address templates such as `{{ GetPrivateIP }}`, as in `bind_addr` and similar settings: Go's templates with the
-//! functions of go-sockaddr.
+//! Evaluates address templates such as `{{ GetPrivateIP }}`, which `bind_addr` and similar settings accept.
 //!
-//! Owns: the evaluation of a template, with Go's own functions.
-//! Never: queries the machine; the caller passes the list of interfaces.
-//! Source: documentation of hashicorp/go-sockaddr, "template", and of Go's `text/template`.
+//! The language is Go's template syntax, with Go's built-in functions and the go-sockaddr functions. This module
+//! performs no I/O. The caller passes in the list of interfaces.
+//!
+//! See the documentation of hashicorp/go-sockaddr ("template") and of Go's `text/template`.
 
 mod attributes;
 mod functions;
@@ -17,17 +17,18 @@ use syntax::{BlockKeyword, TemplateNode, TemplateOperand, TemplatePipeline};
 
 pub use weft_base::platform::InterfaceAddress;
 
-/// Maximum length of a text with templates.
+/// Maximum length of a template string.
 const TEMPLATE_SIZE_MAX_BYTES: usize = 4_096;
-/// Maximum number of evaluated nodes: nested loops multiply.
+/// Maximum number of evaluated nodes. Bounds the cost of nested loops.
 const STEPS_MAX: usize = 10_000;
-/// Maximum length of a result, also of an intermediate one.
+/// Maximum length of the output and of any intermediate string.
 const TEXT_MAX_BYTES: usize = 65_536;
 
-/// Replaces every `{{ … }}` in `text` by its result; other text is kept.
+/// Replaces every `{{ … }}` in `text` with its result. Text outside the braces is preserved.
 ///
 /// # Errors
-/// A sentence that names the part of the template that is invalid.
+///
+/// Returns a message that identifies the invalid part of the template.
 pub fn expand(text: &str, interfaces: &[InterfaceAddress]) -> Result<String, String> {
     if text.len() > TEMPLATE_SIZE_MAX_BYTES {
         return Err(format!(
@@ -88,7 +89,7 @@ impl TemplateValue {
 
 struct TemplateRun<'a> {
     interfaces: &'a [InterfaceAddress],
-    /// The innermost ones are last.
+    /// Stack of variables in scope, with the innermost last.
     variables: Vec<(String, TemplateValue)>,
     output: String,
     steps: usize,
@@ -145,7 +146,8 @@ impl TemplateRun<'_> {
         Ok(())
     }
 
-    /// The last variable gets the last value.
+    /// Assigns `values` to the pipeline's variables, pairing them from the end so that the last variable receives the
+    /// last value.
     fn assign(&mut self, pipeline: &TemplatePipeline, values: &[TemplateValue]) {
         for (name, value) in pipeline.variables.iter().rev().zip(values.iter().rev()) {
             match self.variables.iter_mut().rfind(|(known, _)| known == name) {

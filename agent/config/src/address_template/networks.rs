@@ -1,4 +1,4 @@
-//! Blocks of IP addresses: their notation, and those that RFCs reserve.
+//! Parses CIDR networks and defines the address blocks reserved by RFCs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -37,7 +37,7 @@ const fn v6(a: u16, b: u16, bits: u8) -> IpNet {
 }
 
 const PRIVATE: [IpNet; 3] = [v4(10, 0, 0, 8), v4(172, 16, 0, 12), v4(192, 168, 0, 16)];
-/// Special-purpose address blocks of IANA (RFC 6890), besides [`PRIVATE`], that do not count as public.
+/// IANA special-purpose address blocks (RFC 6890) that are not public, in addition to [`PRIVATE`].
 const SPECIAL: [IpNet; 16] = [
     v4(0, 0, 0, 8),
     v4(100, 64, 0, 10),

@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
-/// Maximum depth of blocks, and of parentheses.
+/// Maximum nesting depth of blocks and of parentheses.
 const DEPTH_MAX: usize = 16;
 
 pub(super) enum TemplateNode {
@@ -26,9 +26,9 @@ pub(super) enum BlockKeyword {
 
 #[derive(Default)]
 pub(super) struct TemplatePipeline {
-    /// The variables that get the result.
+    /// Variables that the result is assigned to.
     pub(super) variables: Vec<String>,
-    /// With `:=` instead of `=`.
+    /// True if the variables are declared with `:=` rather than assigned with `=`.
     pub(super) declares: bool,
     pub(super) commands: Vec<Vec<TemplateOperand>>,
 }
@@ -37,7 +37,7 @@ pub(super) enum TemplateOperand {
     Text(String),
     Number(i64),
     Function(String),
-    /// The dot or a variable, with fields: `.`, `$one.Name`.
+    /// The dot or a variable, optionally followed by fields, such as `.` or `$one.Name`.
     Path(String),
     Nested(TemplatePipeline),
 }
@@ -49,7 +49,7 @@ enum TemplateToken {
     Quoted(String),
     /// A name, a number or punctuation.
     Word(String),
-    /// `}}`.
+    /// The closing delimiter `}}`.
     Close,
 }
 
@@ -62,7 +62,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<TemplateNode>, String> {
     }
 }
 
-/// Also returns the word that has ended them: `else` or `end`.
+/// Parses nodes up to the end of the input or the next `else` or `end`. Returns the nodes and the terminating keyword,
+/// if any.
 fn nodes(
     tokens: &mut TemplateTokens,
     depth: usize,
@@ -106,7 +107,7 @@ fn block(
     let (body, mut end) = nodes(tokens, depth)?;
     let mut otherwise = Vec::new();
     if end == Some("else") {
-        // `else if` shares its `end`.
+        // An `else if` block shares the `end` of the enclosing `if`.
         if let Some(next) = keyword(tokens) {
             otherwise.push(block(tokens, next, depth + 1)?);
             return Ok(TemplateNode::Block {
@@ -215,7 +216,7 @@ fn tokens(text: &str) -> Result<Vec<TemplateToken>, String> {
     Ok(found)
 }
 
-/// Reads up to the closing braces, and returns what follows them.
+/// Tokenizes an action up to its closing braces, and returns the remaining input.
 fn action_tokens<'t>(mut rest: &'t str, found: &mut Vec<TemplateToken>) -> Result<&'t str, String> {
     loop {
         rest = rest.trim_start();

@@ -94,7 +94,7 @@ fn templates_evaluate_as_documented() {
 }
 
 #[test]
-fn mistakes_name_the_part() {
+fn errors_identify_invalid_part_of_template() {
     for (template, expected) in [
         ("{{ GetPrivateIP", "\"{{\" is not closed with \"}}\""),
         ("{{ }}", "the template is empty"),
@@ -164,7 +164,7 @@ fn control_structures_and_variables_work_as_in_go() {
 }
 
 #[test]
-fn attributes_and_arithmetic_are_those_of_go_sockaddr() {
+fn attributes_and_arithmetic_match_go_sockaddr() {
     for (rest, expected) in [
         (r#"attr "network""#, "10.0.0.0"),
         (r#"attr "size""#, "256"),
@@ -192,7 +192,7 @@ fn attributes_and_arithmetic_are_those_of_go_sockaddr() {
 }
 
 #[test]
-fn nested_loops_end() {
+fn deeply_nested_loops_hit_step_limit() {
     let template = "{{range $}}".repeat(12) + &"{{end}}".repeat(12);
     check(
         &template,

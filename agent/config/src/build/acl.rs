@@ -1,4 +1,4 @@
-//! `acl`: whether requests need a token, the agent's own tokens, and those of a new cluster.
+//! Builds the `acl` section: ACL enforcement, the agent's tokens, and the initial tokens of a new cluster.
 
 use weft_catalog::acl::identity::TEMPLATES;
 use weft_catalog::acl::{MANAGEMENT_POLICY, READ_ONLY_POLICY};
@@ -15,7 +15,7 @@ use crate::runtime::{AclConfig, AclDefaultPolicy, AclDownPolicy, AclTokensConfig
 const TOKEN_LENGTH_MAX: usize = 256;
 
 impl ConfigBuilder<'_> {
-    /// `datacenter`: that of this agent.
+    /// Builds the ACL configuration. `datacenter` is the agent's datacenter.
     pub(super) fn acl(&mut self, raw: RawAcl, datacenter: &str) -> AclConfig {
         let default_policies = [
             ("allow", AclDefaultPolicy::Allow),
@@ -61,7 +61,8 @@ impl ConfigBuilder<'_> {
         if given == Some(true) || !self.merged.has_old_key("acl_datacenter") {
             return given.unwrap_or(false);
         }
-        // As in Consul, also with `acl.enabled = false`: the cluster of such a file was closed, and it stays closed.
+        // As in Consul, `acl_datacenter` enables ACLs even with `acl.enabled = false`, so that a cluster that enforced
+        // ACLs under Consul remains protected.
         self.problem(
             ProblemCode::Advice,
             "primary_datacenter",
@@ -87,7 +88,7 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// The secret of a token: any text without spaces, as in Consul.
+    /// Validates a token secret. As in Consul, any string without whitespace is accepted.
     fn acl_token(&mut self, key: &str, given: Option<String>) -> Option<Secret<String>> {
         let secret = given.filter(|secret| !secret.is_empty())?;
         let is_allowed = |c: char| !c.is_whitespace() && !c.is_control();
@@ -100,7 +101,7 @@ impl ConfigBuilder<'_> {
         Some(Secret::new(secret))
     }
 
-    /// Warns about settings that protect less than it seems.
+    /// Warns about security settings that are ineffective or weaker than they appear.
     pub(super) fn check_protection(&mut self, config: &RuntimeConfig) {
         let acl = &config.acl;
         if !acl.enabled && acl.default_policy == AclDefaultPolicy::Deny {
@@ -135,8 +136,8 @@ impl ConfigBuilder<'_> {
     }
 }
 
-/// An entry of `acl.initial_tokens`, as the leader writes it. Only built-in policies can be named: a new cluster has no
-/// others.
+/// Converts an entry of `acl.initial_tokens` to the token that the leader stores. Only built-in policies can be
+/// referenced, because a new cluster has no other policies.
 fn initial_token(raw: &RawInitialToken, datacenter: &str) -> Result<v1::AclToken, String> {
     let accessor_id = raw.accessor_id.clone().unwrap_or_default();
     if accessor_id.len() != 36 || uuid::Uuid::try_parse(&accessor_id).is_err() {

@@ -1,4 +1,4 @@
-//! Gives each key of the merged files to the part of the builder that checks it.
+//! Assembles the runtime configuration by passing each merged setting to the builder method that validates it.
 
 use std::path::Path;
 
@@ -131,7 +131,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
     config
 }
 
-/// The settings of the LAN pool and of the WAN pool.
+/// Builds the gossip settings for the LAN pool and the WAN pool.
 fn gossip_pools(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
@@ -180,7 +180,8 @@ fn networks(values: &mut ConfigBuilder<'_>, key: &str, given: Option<Vec<String>
     parsed.collect()
 }
 
-/// These depend on each other: encryption decides the default address, and the ports decide which certificates are needed.
+/// Builds the TLS and network settings together, because they depend on each other. Encryption determines the default
+/// bind address, and the enabled ports determine which certificates are needed.
 fn tls_and_network(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
@@ -194,7 +195,7 @@ fn tls_and_network(
     let server = raw.server.unwrap_or(false);
     let has_join_token = !server && (raw.join_token.is_some() || raw.join_token_file.is_some());
     if has_join_token {
-        // The join token brings a certificate.
+        // Disable `auto_encrypt`, because the agent obtains its certificate with the join token.
         auto.tls = None;
     }
     values.auto_encrypt(auto, server, &mut tls);
@@ -217,7 +218,7 @@ fn tls_and_network(
         };
     let mut network = addresses(values, raw, default_bind);
     for (name, address) in raw.tagged_addresses.take().unwrap_or_default() {
-        // As in Consul, the advertised addresses decide `lan` and `wan`.
+        // As in Consul, `lan` and `wan` are always derived from the advertised addresses and cannot be overridden here.
         network.tagged_addresses.entry(name).or_insert(address);
     }
     ConfigBuilder::use_automatic_certificate(&mut tls, &network, data_dir, for_grpc);
@@ -235,7 +236,7 @@ fn tls_and_network(
     (tls, network)
 }
 
-/// Refuses settings that would separate or route traffic, and that weft does not have.
+/// Rejects unsupported settings that would isolate or route traffic, such as partitions and segments.
 fn refuse_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
     let is_named = |name: &Option<String>| {
         name.as_deref()
@@ -303,13 +304,14 @@ fn addresses(
     })
 }
 
-/// How this server gets its cluster, and whether it is a read replica.
+/// Returns how this server bootstraps or joins a cluster, and whether it is a read replica.
 fn server_role(values: &mut ConfigBuilder<'_>, raw: &RawConfig) -> (BootstrapSetting, bool) {
     let server = raw.server.unwrap_or(false);
     let bootstrap = values.bootstrap(raw.bootstrap.unwrap_or(false), raw.bootstrap_expect, server);
     let read_replica = raw.read_replica == Some(true) || raw.non_voting_server == Some(true);
     if read_replica && values.can_be_read_replica(server, bootstrap) {
-        // It joins a cluster, also if it has the `bootstrap_expect` of the other servers.
+        // A read replica always joins an existing cluster, even if it shares the `bootstrap_expect` setting of the
+        // other servers.
         return (BootstrapSetting::Join, true);
     }
     (bootstrap, false)
@@ -324,7 +326,7 @@ fn node(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> NodeConfig {
     )
 }
 
-/// The addresses to join in the LAN and in the WAN, and the settings of join tokens.
+/// Builds the LAN join settings, the WAN join settings and the join token settings.
 fn joining(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
@@ -390,7 +392,7 @@ fn leaving(
         "5s",
     );
     LeaveConfig {
-        // Containers go on while their agent restarts.
+        // With Docker enabled, do not leave by default, because containers keep running while the agent restarts.
         on_terminate: raw.leave_on_terminate.unwrap_or(
             !server && raw.docker.as_ref().and_then(|docker| docker.enabled) != Some(true),
         ),
@@ -435,7 +437,7 @@ fn log(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> LogConfig {
 }
 
 fn checks(values: &mut ConfigBuilder<'_>, raw: &RawConfig) -> (ScriptCheckPolicy, ChecksConfig) {
-    // As in Consul, `enable_script_checks` includes `enable_local_script_checks`.
+    // As in Consul, `enable_script_checks` implies `enable_local_script_checks`.
     let scripts = match (raw.enable_script_checks, raw.enable_local_script_checks) {
         (Some(true), _) => ScriptCheckPolicy::Enabled,
         (_, Some(true)) => ScriptCheckPolicy::ConfigFilesOnly,

@@ -1,4 +1,4 @@
-//! `audit`: where changes and refusals are recorded.
+//! Builds the `audit` section, which configures the log of changes and denied requests.
 
 use super::values::ConfigBuilder;
 use crate::problem::ProblemCode;
@@ -6,7 +6,8 @@ use crate::raw::{RawAudit, RawAuditSink};
 use crate::runtime::{AuditConfig, AuditOnFull, AuditPath, AuditSinkConfig};
 
 impl ConfigBuilder<'_> {
-    /// `None` unless `audit.enabled` is true. The settings are validated in any case.
+    /// Builds the audit configuration. Returns `None` unless `audit.enabled` is true, but validates the settings either
+    /// way.
     pub(super) fn audit(&mut self, raw: RawAudit) -> Option<AuditConfig> {
         let enabled = raw.enabled.unwrap_or(false);
         let sinks = raw.sink.unwrap_or_default();
@@ -31,10 +32,10 @@ impl ConfigBuilder<'_> {
         enabled.then_some(AuditConfig { enabled, sink })
     }
 
-    /// `place`: the path of the sink, for error messages.
+    /// Builds the configuration of an audit sink. `place` is the sink's key path, used in error messages.
     fn audit_sink(&mut self, place: &str, raw: RawAuditSink) -> AuditSinkConfig {
         let key = |name: &str| format!("{place}.{name}");
-        // There is no other format.
+        // Only validate the value, because JSON is the only supported format.
         self.choice(&key("format"), raw.format.as_deref(), &[("json", ())], ());
         let kinds = [("file", false), ("stdout", true)];
         let is_stdout = self.choice(&key("type"), raw.r#type.as_deref(), &kinds, false);
@@ -64,7 +65,7 @@ impl ConfigBuilder<'_> {
             ),
             rotate_bytes: self.count_u64(
                 &key("rotate_bytes"),
-                // 0 means the default.
+                // A value of 0 selects the default.
                 raw.rotate_bytes.filter(|bytes| *bytes != 0),
                 24 << 20,
                 1,

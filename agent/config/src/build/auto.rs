@@ -1,6 +1,7 @@
-//! Consul's keys for obtaining certificates automatically; and the settings of metrics receivers.
+//! Handles Consul's settings for automatic certificates (`auto_config` and `auto_encrypt`), and the `telemetry`
+//! section.
 //!
-//! Owns: the meaning of `auto_config`, which is translated to weft's join tokens, and of `auto_encrypt`.
+//! `auto_config` is translated to weft's join tokens.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,7 +14,8 @@ use crate::runtime::{AutoEncryptRole, NetworkConfig, TelemetryConfig, TlsConfig}
 const MAKE_TOKEN: &str = "create a join token for this node with: weft join-token create";
 
 impl ConfigBuilder<'_> {
-    /// `auto_config`: its token becomes the join token, its servers are added to those to join.
+    /// Translates `auto_config`. The intro token becomes the join token, and the server addresses are appended to
+    /// `retry_join`.
     pub(super) fn auto_config(
         &mut self,
         raw: RawAutoConfig,
@@ -80,7 +82,7 @@ impl ConfigBuilder<'_> {
             *token = intro;
             *token_file = intro_file;
         }
-        // The port is the RPC port of a server; joining uses the gossip port instead.
+        // Strip the port, because it is the server's RPC port and joining uses the gossip port.
         let host = |address: String| match address.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') && port.parse::<u16>().is_ok() => {
                 host.to_owned()
@@ -91,7 +93,7 @@ impl ConfigBuilder<'_> {
         retry_join.extend(servers.into_iter().map(host));
     }
 
-    /// `auto_encrypt`. A client agent with a certificate of its own does not need it.
+    /// Applies the `auto_encrypt` settings. They are ignored on a client agent that already has a certificate.
     pub(super) fn auto_encrypt(&mut self, raw: RawAutoEncrypt, server: bool, tls: &mut TlsConfig) {
         if raw.tls == Some(true) && server {
             let message = "auto_encrypt.tls is for client agents, not for servers";
@@ -107,7 +109,8 @@ impl ConfigBuilder<'_> {
         } else if raw.allow_tls == Some(true) {
             tls.auto_encrypt = AutoEncryptRole::Server;
         } else if raw.tls == Some(true) && !tls.internal_rpc.has_certificate() {
-            // A client agent has no server port, and its token must not go to any other machine than a server.
+            // A client agent has no server port, so it does not verify incoming connections. It must verify outgoing
+            // connections, so that its token is sent only to real servers.
             tls.internal_rpc.verify_incoming = false;
             tls.internal_rpc.verify_outgoing = true;
             let mut names = raw.dns_san.unwrap_or_default();
@@ -126,7 +129,8 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// Gives the certificate of `auto_encrypt` to the ports that have none. `for_grpc`: `tls.grpc.use_auto_cert` is not off.
+    /// Configures the HTTPS and gRPC listeners to use the `auto_encrypt` certificate if they have no certificate.
+    /// `for_grpc` is false if `tls.grpc.use_auto_cert` is disabled.
     pub(super) fn use_automatic_certificate(
         tls: &mut TlsConfig,
         network: &NetworkConfig,

@@ -1,4 +1,4 @@
-//! The section `docker`, and the gateway that `docker.acme_email` adds to the agent's services.
+//! Builds the `docker` section, and the gateway service that `docker.acme_email` adds to the agent.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,8 @@ use crate::raw::RawDocker;
 use crate::runtime::{DockerAcmeConfig, DockerConfig};
 
 impl ConfigBuilder<'_> {
-    /// Adds the gateway to `services`, unless the operator has defined it there.
+    /// Builds the Docker configuration. If ACME is configured, adds the gateway to `services` unless the operator has
+    /// already defined it.
     pub(super) fn docker(
         &mut self,
         raw: RawDocker,
@@ -48,7 +49,7 @@ impl ConfigBuilder<'_> {
         })
     }
 
-    /// Applies the rules of the entries that the values go into.
+    /// Validates the ACME settings with the rules of the `acme-certificate` config entries that will contain them.
     fn check_acme(&mut self, acme: &DockerAcmeConfig) {
         for (key, field, value, expected) in [
             (
@@ -72,7 +73,8 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// It listens at all addresses, whatever the agent binds: browsers and the authority are on other machines.
+    /// Builds the gateway's service definition. The gateway listens on all addresses regardless of the agent's bind
+    /// address, because browsers and the ACME CA connect from other machines.
     fn gateway(&self, token: &str) -> ServiceDefinition {
         let mut addresses = json!({"ipv4": {"address": "0.0.0.0"}});
         if self

@@ -1,4 +1,4 @@
-//! Name, datacenter and domain of the node, the members to join, and the settings of gossip encryption and TLS.
+//! Builds the node's name, datacenter and domain, the join addresses, and the gossip encryption and TLS settings.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::runtime::{
     TlsOptions, TlsVersion,
 };
 
-/// Limits of node metadata, as in Consul: number of pairs, and length of keys and of values in bytes.
+/// Limits on node metadata, as in Consul: the number of pairs, and the key and value lengths in bytes.
 const META_PAIRS_MAX: usize = 64;
 const META_KEY_MAX: usize = 128;
 const META_VALUE_MAX: usize = 512;
@@ -152,7 +152,7 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// `own`: this node's gossip addresses, as advertised and as bound.
+    /// Builds the LAN join settings. `own` contains this node's advertised and bound gossip addresses.
     pub(super) fn join(
         &mut self,
         own: [SocketAddr; 2],
@@ -215,7 +215,7 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// Removes the entries that name a cloud from `given`, and parses them.
+    /// Removes the cloud auto-join entries from `given` and returns them parsed.
     pub(super) fn take_clouds(
         &mut self,
         key: &str,
@@ -404,7 +404,7 @@ impl ConfigBuilder<'_> {
         };
         if let Some(version) = given.filter(is_old) {
             let message = format!("{key} {version:?}: weft supports TLS 1.2 and newer only");
-            // `tls.defaults` applies to three protocols, but its problems are reported once.
+            // Report the problem only once, even though `tls.defaults` applies to three protocols.
             if !self.problems.iter().any(|one| one.message == message) {
                 self.problem(
                     ProblemCode::Advice,
@@ -462,7 +462,8 @@ impl ConfigBuilder<'_> {
     }
 }
 
-/// Whether `address` is one of `own`: an IP address, with or without a port. The default port is Consul's gossip port.
+/// Returns `true` if `address`, an IP address with an optional port, is in `own`. The port defaults to Consul's gossip
+/// port, 8301.
 fn is_one_of(address: &str, own: [SocketAddr; 2]) -> bool {
     let bare = address.trim_start_matches('[').trim_end_matches(']');
     let with_port = || Some(SocketAddr::new(bare.parse().ok()?, 8301));
@@ -470,7 +471,8 @@ fn is_one_of(address: &str, own: [SocketAddr; 2]) -> bool {
     address.is_some_and(|address| own.contains(&address))
 }
 
-/// A host label of RFC 1123; underscores are allowed too, since Consul users have them in names.
+/// Returns `true` if `label` is a valid RFC 1123 host label. Underscores are also allowed, because Consul users have
+/// them in names.
 pub(super) fn is_dns_label(label: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     !label.is_empty() && label.len() <= 63 && label.chars().all(inner)

@@ -1,4 +1,4 @@
-//! `connect`: settings of the mesh's CA.
+//! Builds the mesh CA settings from the `connect` section.
 
 use serde_json::{Map, Value};
 use weft_identity::Secret;
@@ -8,7 +8,7 @@ use crate::problem::ProblemCode;
 use crate::raw::RawConnect;
 
 impl ConfigBuilder<'_> {
-    /// `connect.ca_config` as JSON; `None` if it is not set. The server role validates its keys.
+    /// Returns `connect.ca_config` as JSON, or `None` if it is not set. The server validates its keys later.
     pub(super) fn mesh_ca(&mut self, connect: &RawConnect) -> Option<Secret<String>> {
         let provider = connect.ca_provider.as_deref();
         if let Some(other) = provider.filter(|name| !matches!(*name, "" | "consul" | "vault")) {

@@ -1,8 +1,9 @@
-//! Builds a validated [`RuntimeConfig`] from the merged settings: defaults, ranges, conflicts.
+//! Builds a validated [`RuntimeConfig`] from the merged settings.
 //!
-//! Owns: every default, and every rule about values.
-//! Never: reads files, the environment or the machine's state; the caller passes them in.
-//! Source: Consul docs, "Agent configuration reference".
+//! This module applies all defaults and checks for out-of-range values and conflicts. It does not read files, the
+//! environment or the host's state. The caller passes these in.
+//!
+//! See Consul's "Agent configuration reference".
 
 mod acl;
 mod assemble;
@@ -45,9 +46,9 @@ pub struct MachineFacts {
     /// Default of `node_name`.
     pub host_name: String,
     pub interfaces: Vec<InterfaceAddress>,
-    /// Looks up `host:port`; `None`: no name is known.
+    /// Function that resolves `host:port` to an address. If `None`, host names cannot be resolved.
     pub resolve: Option<fn(&str) -> Option<std::net::SocketAddr>>,
-    /// Settings that need these features are refused.
+    /// Features that this platform lacks. Settings that require them are rejected.
     pub unsupported_features: &'static [PlatformFeature],
 }
 
@@ -113,7 +114,8 @@ fn kubernetes(raw: super::raw::RawKubernetes) -> Option<super::runtime::Kubernet
     })
 }
 
-/// Refuses a check whose command this agent may not run. The agent would refuse it too, but only late in its start.
+/// Rejects a script check that this agent is not allowed to run. Without this validation, the agent would only reject
+/// the check late in startup.
 fn check_script_permission(
     scripts: ScriptCheckPolicy,
     check: &CheckDefinition,
@@ -123,7 +125,7 @@ fn check_script_permission(
         .map_err(|error| format!("check {:?}: {error}", check.name))
 }
 
-/// The default of `default_intention_policy`.
+/// Returns the default for `default_intention_policy`, which follows the default ACL policy.
 fn implied_intention_policy(acl: &AclConfig) -> DefaultPolicy {
     if acl.enabled && acl.default_policy == AclDefaultPolicy::Deny {
         DefaultPolicy::Deny
@@ -233,7 +235,7 @@ impl ConfigBuilder<'_> {
         scripts: ScriptCheckPolicy,
     ) -> Vec<ServiceDefinition> {
         self.definitions(lists, |value| {
-            // The schema validates only the outer keys; unknown keys in nested blocks are found here.
+            // Reject unknown keys in nested blocks here, because the schema validates only the outer keys.
             let definition =
                 ServiceDefinition::parse(value, UnknownKeys::Refuse).map_err(|e| e.to_string())?;
             let sidecar = definition.sidecar.iter().flat_map(|one| &one.checks);
@@ -284,7 +286,7 @@ impl ConfigBuilder<'_> {
         watches
     }
 
-    /// Parses each item of `lists`, and records an error at the item's position.
+    /// Parses each item of `lists`. Parse errors are recorded with the item's source position.
     fn definitions<R, T>(
         &mut self,
         lists: &[(&str, Option<Vec<R>>)],

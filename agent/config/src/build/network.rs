@@ -10,7 +10,7 @@ use crate::problem::ProblemCode;
 use crate::raw::{RawAddresses, RawPorts};
 use crate::runtime::{ListenAddr, NetworkConfig, TlsConfig};
 
-/// Where an agent without `bind_addr` listens. Without encryption that is loopback (see `exposure`).
+/// Default bind address when `bind_addr` is not set. An agent without encryption binds to loopback (see `exposure`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DefaultBind {
     Loopback,
@@ -36,7 +36,7 @@ pub(super) struct AddressSettings<'a> {
 /// Default of `ports.grpc_tls` on servers, where peered clusters connect.
 const PEERING_PORT: i64 = 8_503;
 
-/// Whether the configuration sets the ports that servers open by default for other clusters.
+/// Indicates which of the default server ports for cross-cluster traffic are set explicitly in the configuration.
 #[derive(Clone, Copy)]
 struct DefaultPorts {
     peering: bool,
@@ -106,7 +106,8 @@ impl ConfigBuilder<'_> {
         let peering = peering_listeners(&settings, bind, &grpc_tls);
         let mut network = NetworkConfig {
             peering,
-            // Envoys may only connect if the port is configured: its default is for peers.
+            // Accept Envoy connections only if the port is set explicitly. The default port is for cluster peering
+            // only.
             grpc_tls: match ports.grpc_tls {
                 Some(_) => grpc_tls,
                 None => Vec::new(),
@@ -147,8 +148,10 @@ impl ConfigBuilder<'_> {
         network
     }
 
-    /// Disables HTTPS and gRPC over TLS, with a warning, if there is no certificate. It is not an error, because test
-    /// suites written for Consul set these ports without using them. Servers still use the port of gRPC for peers.
+    /// Disables the HTTPS and gRPC TLS listeners with a warning if they have no certificate.
+    ///
+    /// This is not an error, because test suites written for Consul set these ports without using them. Servers still
+    /// use the gRPC port for peering.
     pub(super) fn disable_tls_without_certificate(
         &mut self,
         network: &mut NetworkConfig,
@@ -186,7 +189,7 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// An inclusive range; `None` if either end is 0 or negative.
+    /// Returns the inclusive port range for sidecars, or `None` if either end is 0 or negative.
     fn sidecar_ports(&mut self, ports: &RawPorts) -> SidecarPorts {
         let min = "ports.sidecar_min_port";
         let max = "ports.sidecar_max_port";
@@ -232,7 +235,7 @@ impl ConfigBuilder<'_> {
         LOOPBACK
     }
 
-    /// The single IP address that a setting evaluates to; `None` if it is not set or invalid.
+    /// Evaluates a setting to a single IP address. Returns `None` if the setting is unset or invalid.
     fn single_address(&mut self, key: &str, given: Option<&str>) -> Option<IpAddr> {
         let given = given.filter(|text| !text.trim().is_empty())?;
         let text = match address_template::expand(given, &self.machine.interfaces) {
@@ -257,8 +260,8 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// The address to advertise, of the general key and those for IPv4 and IPv6. An address of another family than `bind`
-    /// only stands beside it, because the agent does not listen there.
+    /// Selects the address to advertise. The general key takes precedence over the IPv4 and IPv6 keys. A
+    /// family-specific address is selected only if the agent accepts that family on `bind`.
     fn first_address(
         &mut self,
         keys: &[&str; 3],
@@ -285,7 +288,7 @@ impl ConfigBuilder<'_> {
             );
             self.problem(ProblemCode::BadValue, keys[1], message, None);
         }
-        // `::` accepts both families.
+        // A socket bound to `::` accepts both IPv4 and IPv6.
         let is_served = |address: &IpAddr| {
             address.is_ipv6() == bind.is_ipv6() || bind.is_ipv6() && bind.is_unspecified()
         };
@@ -319,8 +322,8 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// Selects the advertised address like Consul: the only private IPv4 address, or else the only public one. For
-    /// `::`, IPv6 addresses, public ones first.
+    /// Selects the advertised address as Consul does: the only private IPv4 address, falling back to the only public
+    /// IPv4 address. When bound to `::`, selects an IPv6 address and prefers public addresses.
     fn guess_advertise(&self, v6: bool) -> Result<IpAddr, String> {
         let family = if v6 { "ipv6" } else { "ipv4" };
         let sources = if v6 {
@@ -328,7 +331,7 @@ impl ConfigBuilder<'_> {
         } else {
             ["GetPrivateInterfaces", "GetPublicInterfaces"]
         };
-        // Other machines cannot reach the bridges of containers, so these count only if there is nothing else.
+        // Use container bridges only as a last resort, because other machines cannot reach them.
         let all = &self.machine.interfaces;
         let mut outer = all.clone();
         outer.retain(|one| one.has_default_route || !is_container_bridge(&one.name));
@@ -435,7 +438,7 @@ impl ConfigBuilder<'_> {
         out
     }
 
-    /// Reports listeners with the same address and port, because the second one could not start.
+    /// Reports listeners that share an address and port, because the second listener would fail to bind.
     fn check_port_conflicts(
         &mut self,
         network: &mut NetworkConfig,
@@ -464,8 +467,8 @@ impl ConfigBuilder<'_> {
                 }
             }));
         }
-        // A configuration that was valid before these ports had a default stays so: peers and other datacenters just
-        // cannot connect then.
+        // Silently disable the default peering and WAN ports if they conflict, so that configurations from before these
+        // defaults remain valid. Peers and other datacenters then cannot connect.
         let is_free = |address: &SocketAddr| !taken.iter().any(|(_, one)| overlap(*one, *address));
         if !are_set.peering {
             network.peering.retain(is_free);
@@ -506,8 +509,10 @@ impl ConfigBuilder<'_> {
     }
 }
 
-/// Where a server accepts peered clusters: at `addresses.grpc_tls`. Without that setting also at `bind_addr`, as other
-/// servers do, because `client_addr` is usually not reachable from other machines.
+/// Returns the addresses on which a server accepts peering connections.
+///
+/// These are the `addresses.grpc_tls` listeners. If that setting is absent, the server also listens on `bind_addr`,
+/// because `client_addr` is usually not reachable from other machines.
 fn peering_listeners(
     settings: &AddressSettings<'_>,
     bind: IpAddr,
@@ -539,7 +544,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && (a.ip() == b.ip() || (everything && a.is_ipv4() == b.is_ipv4()))
 }
 
-/// The tagged addresses of a node, with the same names as in Consul.
+/// Builds the node's tagged addresses, using the same tag names as Consul.
 fn tagged_addresses(
     settings: &AddressSettings<'_>,
     lan: IpAddr,
@@ -566,7 +571,7 @@ fn tagged_addresses(
     out
 }
 
-/// The address of a recursor. Default port: 53.
+/// Parses the address of a recursor. The port defaults to 53.
 pub(super) fn parse_recursor(text: &str) -> Option<SocketAddr> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     text.parse().ok().or_else(|| {
@@ -576,7 +581,7 @@ pub(super) fn parse_recursor(text: &str) -> Option<SocketAddr> {
     })
 }
 
-/// Whether Docker or Podman gives a bridge this name.
+/// Returns `true` if `name` looks like the name of a Docker or Podman bridge interface.
 fn is_container_bridge(name: &str) -> bool {
     let is_network_id =
         |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());

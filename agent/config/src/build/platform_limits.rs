@@ -1,4 +1,4 @@
-//! Refuses the settings that the operating system cannot honor.
+//! Rejects settings that the operating system does not support.
 
 use weft_base::platform::{PlatformFeature, UnsupportedFeature};
 use weft_catalog::mesh::is_transparent;
@@ -8,7 +8,8 @@ use crate::problem::ProblemCode;
 use crate::runtime::RuntimeConfig;
 
 impl ConfigBuilder<'_> {
-    /// Also adapts the defaults that depend on the platform. `in_process` is `proxy.in_process` as it was written.
+    /// Rejects settings that need unsupported platform features, and adjusts platform-dependent defaults. `in_process`
+    /// is the configured value of `proxy.in_process`.
     pub(super) fn apply_platform_limits(
         &mut self,
         config: &mut RuntimeConfig,
@@ -41,7 +42,7 @@ impl ConfigBuilder<'_> {
                     "service {:?}: proxy.mode = \"transparent\"",
                     definition.service.name
                 );
-                // The position of the first service would mislead, so the message names the service instead.
+                // Name the service in the message, because a source position would always point at the first service.
                 self.require_feature("service.proxy.mode", &setting, TransparentCapture);
             }
         }

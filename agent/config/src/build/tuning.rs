@@ -1,4 +1,4 @@
-//! Raft, autopilot, DNS, HTTP, views, limits, checks and the log.
+//! Builds the settings for Raft, autopilot, DNS, HTTP, views, limits, health checks and logging.
 
 use std::collections::BTreeMap;
 
@@ -185,7 +185,7 @@ impl ConfigBuilder<'_> {
         out
     }
 
-    /// `own`: this agent's DNS addresses. They are refused as recursors, since queries would loop.
+    /// Parses the recursor addresses. Rejects the agent's own DNS addresses (`own`), because queries would loop.
     fn recursors(
         &mut self,
         given: &[String],
@@ -484,7 +484,7 @@ impl ConfigBuilder<'_> {
     }
 }
 
-/// For limits where 0 means unlimited, negative numbers mean the same, as in Consul.
+/// Maps negative values to 0. As in Consul, both mean "unlimited" for these limits.
 fn no_limit_below_zero(given: Option<i64>) -> Option<i64> {
     given.map(|number| number.max(0))
 }

@@ -9,7 +9,8 @@ use super::MachineFacts;
 use crate::merge::MergedConfig;
 use crate::problem::{AgentConfigProblem, ProblemCode};
 
-/// The state of a build: the merged settings with their positions, and the problems found so far.
+/// State for building the configuration: the merged settings with their source positions, and the problems found so
+/// far.
 pub(super) struct ConfigBuilder<'a> {
     pub(super) merged: &'a MergedConfig,
     pub(super) machine: &'a MachineFacts,
@@ -32,7 +33,7 @@ impl ConfigBuilder<'_> {
         self.problems.push(problem);
     }
 
-    /// A whole number within `range`; the default if it is not set or out of range.
+    /// Returns `given` if it is within `range`, and `default` otherwise. Records a problem for an out-of-range value.
     pub(super) fn count(
         &mut self,
         key: &str,
@@ -61,7 +62,7 @@ impl ConfigBuilder<'_> {
         self.problem(ProblemCode::BadValue, key, message, None);
     }
 
-    /// Like [`Self::count`], as a `u64` without an upper limit.
+    /// Like [`Self::count`], but returns a `u64` and has no upper limit.
     pub(super) fn count_u64(
         &mut self,
         key: &str,
@@ -73,7 +74,7 @@ impl ConfigBuilder<'_> {
         u64::try_from(count).unwrap_or_default()
     }
 
-    /// Like [`Self::count`], as a `usize` without an upper limit.
+    /// Like [`Self::count`], but returns a `usize` and has no upper limit.
     pub(super) fn count_usize(
         &mut self,
         key: &str,
@@ -84,7 +85,7 @@ impl ConfigBuilder<'_> {
         usize::try_from(self.count_u64(key, given, default, least)).unwrap_or(usize::MAX)
     }
 
-    /// Like [`Self::count`], as a `u32`.
+    /// Like [`Self::count`], but returns a `u32`.
     pub(super) fn count_u32(
         &mut self,
         key: &str,
@@ -95,7 +96,8 @@ impl ConfigBuilder<'_> {
         u32::try_from(self.count(key, given, default, range)).unwrap_or_default()
     }
 
-    /// A duration. The merge has already refused invalid texts.
+    /// Parses a duration, falling back to `default` if it is unset. Invalid strings were already rejected during the
+    /// merge.
     pub(super) fn duration(&mut self, key: &str, given: Option<&str>, default: &str) -> Duration {
         let text = given.filter(|text| !text.is_empty()).unwrap_or(default);
         weft_proto::duration::parse(text).unwrap_or_else(|error| {
@@ -104,7 +106,8 @@ impl ConfigBuilder<'_> {
         })
     }
 
-    /// A duration of at least `least`. Consul accepts shorter ones, so they are raised with a warning.
+    /// Parses a duration with a minimum of `least`. Shorter values are raised to the minimum with a warning rather than
+    /// rejected, because Consul accepts them.
     pub(super) fn duration_at_least(
         &mut self,
         key: &str,
@@ -126,17 +129,17 @@ impl ConfigBuilder<'_> {
         value.max(floor)
     }
 
-    /// A timeout; zero means none.
+    /// Parses a timeout. Returns `None` if it is unset or zero, which disables the timeout.
     pub(super) fn timeout(&mut self, key: &str, given: Option<&str>) -> Option<Duration> {
         Some(self.duration(key, given, "0s")).filter(|d| !d.is_zero())
     }
 
-    /// A rate per second; `None` (unlimited) if negative.
+    /// Returns the rate per second, or `None` (unlimited) if it is negative.
     pub(super) fn rate(given: Option<f64>) -> Option<f64> {
         given.filter(|rate| *rate >= 0.0)
     }
 
-    /// One of several names, in any letter case.
+    /// Looks up `given` in `words`, ignoring case. Returns `default` if it is unset or invalid.
     pub(super) fn choice<T: Copy>(
         &mut self,
         key: &str,
@@ -167,7 +170,7 @@ impl ConfigBuilder<'_> {
         default
     }
 
-    /// Permission bits, written as octal digits; `None` if empty.
+    /// Parses octal permission bits. Returns `None` if the value is empty or invalid.
     pub(super) fn file_mode(&mut self, key: &str, given: Option<String>) -> Option<u32> {
         let text = given.filter(|mode| !mode.is_empty())?;
         let mode = u32::from_str_radix(&text, 8)
@@ -180,7 +183,7 @@ impl ConfigBuilder<'_> {
         mode
     }
 
-    /// A path; `None` if empty.
+    /// Converts a string to a path. Returns `None` if it is empty.
     pub(super) fn path(given: Option<String>) -> Option<PathBuf> {
         given.filter(|path| !path.is_empty()).map(PathBuf::from)
     }

@@ -1,4 +1,4 @@
-//! The pool of all datacenters' servers (WAN): the addresses to join, and the timing of its gossip.
+//! Builds the join addresses and gossip timing for the WAN pool, which contains the servers of all datacenters.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,8 +7,8 @@ use crate::raw::RawGossip;
 use crate::runtime::{JoinConfig, RuntimeGossipConfig};
 
 impl ConfigBuilder<'_> {
-    /// `own`: this server's addresses in the pool, as advertised and as bound. `addresses`: `start_join_wan` and
-    /// `retry_join_wan`.
+    /// Builds the WAN join settings from `start_join_wan` and `retry_join_wan`. `own` contains this server's advertised
+    /// and bound WAN addresses.
     pub(super) fn join_wan(
         &mut self,
         own: [Option<SocketAddr>; 2],
@@ -46,7 +46,8 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    /// `lan`: the gossip of this datacenter, whose key the pool shares. The defaults are Consul's.
+    /// Builds the WAN gossip settings with Consul's defaults. The encryption key is shared with the LAN settings in
+    /// `lan`.
     pub(super) fn gossip_wan(
         &mut self,
         raw: RawGossip,

@@ -1,8 +1,8 @@
-//! The definition of a health check.
+//! Health check definitions: the fields and defaults of every check type.
 //!
-//! Owns: the fields of every type of check, and their defaults.
-//! Never: runs a check or parses user input; [`super::check_parse`] does the latter.
-//! Source: Consul docs, "Health check configuration reference".
+//! User input is parsed by [`super::check_parse`].
+//!
+//! See Consul's "Health check configuration reference".
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,20 +20,20 @@ pub const SCRIPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 pub const OUTPUT_MAX_DEFAULT: usize = 4_096;
 /// Largest accepted `output_max_size`, in bytes. The limit exists because output is written to the replicated log.
 pub const OUTPUT_MAX_LIMIT: usize = 262_144;
-/// Smallest effective `deregister_critical_service_after`, as in Consul. Shorter times are raised to it.
+/// Minimum for `deregister_critical_service_after`, as in Consul. Shorter values are raised to this minimum.
 pub const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 
-/// A registered check, of a service or of the node.
+/// A registered health check that belongs to a service or to the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckDefinition {
-    /// Unique on this node (`CheckID`).
+    /// Check ID (`CheckID`), unique on this node.
     pub id: String,
     pub name: String,
     /// Free text for operators.
     pub notes: String,
-    /// Id of the local service that this check belongs to; empty for a check of the node.
+    /// ID of the local service that this check belongs to. Empty for a node-level check.
     pub service_id: String,
-    /// ACL token for the registration; if empty, the token of the service, then the agent's own.
+    /// ACL token for the registration. If empty, falls back to the service's token and then to the agent's token.
     pub token: String,
     /// Status until the first result. `None` means critical.
     pub status: Option<CheckStatus>,
@@ -57,7 +57,7 @@ pub enum CheckKind {
     Script(ScriptCheck),
     /// An HTTP request. A 2xx response is passing, 429 is warning, any other is critical.
     Http(HttpCheck),
-    /// A TCP connection. Passing if any of the resolved addresses accepts it.
+    /// A TCP connection attempt. The check passes if any resolved address accepts the connection.
     Tcp(TcpCheck),
     /// A UDP datagram. A response or a timeout is passing; an ICMP error (port unreachable) is critical.
     Udp(UdpCheck),
@@ -71,12 +71,12 @@ pub enum CheckKind {
     OsService(OsServiceCheck),
     /// Mirrors the worst status among the checks of another service or node.
     Alias(AliasCheck),
-    /// Set by an operator to take the node or the service out of service; nothing is run.
+    /// Maintenance mode, set by an operator to take the node or service out of rotation. No probe is run.
     Maintenance,
 }
 
 impl CheckKind {
-    /// The value of Consul's `Type` field; `maintenance` for [`CheckKind::Maintenance`].
+    /// Returns the value of Consul's `Type` field, or `maintenance` for [`CheckKind::Maintenance`].
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         match self {
@@ -94,7 +94,7 @@ impl CheckKind {
         }
     }
 
-    /// Interval and timeout; `None` for checks that are not polled.
+    /// Returns the interval and timeout, or `None` for checks that are not polled.
     #[must_use]
     pub fn schedule(&self) -> Option<CheckSchedule> {
         match self {
@@ -110,19 +110,20 @@ impl CheckKind {
         }
     }
 
-    /// Time between runs; zero for checks that are not polled.
+    /// Returns the time between runs, or zero for checks that are not polled.
     #[must_use]
     pub fn interval(&self) -> Duration {
         self.schedule().unwrap_or_default().interval
     }
 
-    /// The timeout from the definition; zero if it has none.
+    /// Returns the configured timeout, or zero if no timeout is configured.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.schedule().unwrap_or_default().timeout
     }
 
-    /// Effective timeout of one run: the one from the definition, else the default of the check's type.
+    /// Returns the effective timeout for one run: the configured timeout, falling back to the default for the check
+    /// type.
     #[must_use]
     pub fn time_limit(&self) -> Duration {
         let written = self.timeout();
@@ -133,14 +134,14 @@ impl CheckKind {
         }
     }
 
-    /// Whether the check executes a user-defined command, on the host or in a container. Such checks are refused
-    /// unless `enable_script_checks` or `enable_local_script_checks` allows them.
+    /// Returns `true` if the check executes a user-defined command on the host or in a container. Such checks are
+    /// rejected unless `enable_script_checks` or `enable_local_script_checks` allows them.
     #[must_use]
     pub fn runs_commands(&self) -> bool {
         matches!(self, Self::Script(_) | Self::Docker(_))
     }
 
-    /// Whether each run starts a process on this host.
+    /// Returns `true` if each run starts a process on this host.
     pub fn starts_process(&self) -> bool {
         matches!(self, Self::Script(_) | Self::OsService(_))
     }
@@ -151,11 +152,11 @@ impl CheckKind {
 pub struct CheckSchedule {
     /// Time between runs, at least [`INTERVAL_MIN`].
     pub interval: Duration,
-    /// As written in the definition; zero means the default of the check's type.
+    /// The configured timeout. Zero selects the default for the check type.
     pub timeout: Duration,
 }
 
-/// How the TLS certificate of a check's target is verified.
+/// TLS verification settings for the target of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TargetTls {
     /// Server name for SNI and for verification. If empty, the host from the target's address is used.
@@ -165,7 +166,7 @@ pub struct TargetTls {
 }
 
 impl TargetTls {
-    /// The server name to verify, given the `host` from the target's address.
+    /// Returns the server name to verify, falling back to `host` from the target's address.
     pub fn name<'a>(&'a self, host: &'a str) -> &'a str {
         if self.server_name.is_empty() {
             host
@@ -180,7 +181,7 @@ impl TargetTls {
 pub struct ScriptCheck {
     /// Program and arguments; never empty. Not interpreted by a shell.
     pub args: Vec<String>,
-    /// The timeout defaults to [`SCRIPT_TIMEOUT_DEFAULT`].
+    /// Interval and timeout. The timeout defaults to [`SCRIPT_TIMEOUT_DEFAULT`].
     pub schedule: CheckSchedule,
 }
 
@@ -195,9 +196,9 @@ pub struct HttpCheck {
     pub body: String,
     /// The timeout defaults to [`TIMEOUT_DEFAULT`].
     pub schedule: CheckSchedule,
-    /// Used for `https://` URLs.
+    /// TLS settings for `https://` URLs.
     pub tls: TargetTls,
-    /// Evaluate a redirect as the response instead of following it.
+    /// If true, redirects are not followed and the redirect response determines the status.
     pub disable_redirects: bool,
 }
 
@@ -210,7 +211,7 @@ pub struct TcpCheck {
     pub schedule: CheckSchedule,
     /// Also require a successful TLS handshake.
     pub use_tls: bool,
-    /// Used if `use_tls` is set.
+    /// TLS settings, used if `use_tls` is set.
     pub tls: TargetTls,
 }
 
@@ -219,7 +220,7 @@ pub struct TcpCheck {
 pub struct UdpCheck {
     /// `host:port`.
     pub address: String,
-    /// The timeout defaults to [`TIMEOUT_DEFAULT`]. No response until then is passing.
+    /// The timeout defaults to [`TIMEOUT_DEFAULT`]. The check passes if no response arrives within the timeout.
     pub schedule: CheckSchedule,
 }
 
@@ -231,7 +232,7 @@ pub struct GrpcCheck {
     /// The timeout defaults to [`TIMEOUT_DEFAULT`].
     pub schedule: CheckSchedule,
     pub use_tls: bool,
-    /// Used if `use_tls` is set.
+    /// TLS settings, used if `use_tls` is set.
     pub tls: TargetTls,
 }
 
@@ -242,9 +243,9 @@ pub struct H2PingCheck {
     pub address: String,
     /// The timeout defaults to [`TIMEOUT_DEFAULT`].
     pub schedule: CheckSchedule,
-    /// Defaults to true, as in Consul.
+    /// Whether to connect over TLS. Defaults to true, as in Consul.
     pub use_tls: bool,
-    /// Used if `use_tls` is set.
+    /// TLS settings, used if `use_tls` is set.
     pub tls: TargetTls,
 }
 
@@ -270,7 +271,7 @@ pub struct OsServiceCheck {
     pub schedule: CheckSchedule,
 }
 
-/// The service or node whose health an alias check mirrors.
+/// The service or node that an alias check mirrors the health of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AliasCheck {
     /// Node name. If empty, the target is on this node, and its checks are read from the agent's local state.

@@ -1,7 +1,7 @@
-//! Converts checks to the JSON in which Consul's API registers them.
+//! Serializes checks to the JSON format of Consul's registration API.
 //!
-//! Owns: the format in which checks are saved under `data_dir`; [`super::check_parse`] reads it back.
-//! Never: used for API responses, because it contains the ACL token.
+//! Checks are persisted under `data_dir` in this format and read back by [`super::check_parse`]. The output contains
+//! the ACL token, so it must not be used in API responses.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub fn to_value(check: &CheckDefinition) -> Value {
     value
 }
 
-/// Hash of the check's type and parameters, such as its target. Stable over restarts.
+/// Returns a hash of the check's type and parameters, such as its target. The hash is stable across restarts.
 pub fn fingerprint(check: &CheckDefinition) -> String {
     let digest = Sha256::digest(kind(&check.kind).to_string());
     hex::encode(&digest[..8])

@@ -1,8 +1,8 @@
-//! Parses the definition of a check from JSON or HCL.
+//! Parses a check definition from JSON or HCL and validates the combination of fields.
 //!
-//! Owns: the names of all fields and the valid combinations. Error texts are Consul's where Consul has one.
-//! Never: decides whether this agent may run the check.
-//! Source: Consul docs, "Health check configuration reference"; Consul HTTP API, "Register Check".
+//! Error messages match Consul's where an equivalent exists. Whether this agent may run the check is decided elsewhere.
+//!
+//! See Consul's "Health check configuration reference", and "Register Check" in the Consul HTTP API docs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +59,8 @@ pub fn parse_check(
     unknown: UnknownKeys,
 ) -> Result<CheckDefinition, DefinitionError> {
     let mut fields = ObjectReader::open(path, value, unknown)?;
-    // `Definition` may repeat the parameters of a check that is registered by itself; only the outer ones are used.
+    // Ignore these fields. In a standalone check, `Definition` may duplicate the top-level parameters, and only the
+    // top-level values are used.
     fields.take(&["Definition", "EnterpriseMeta", "Namespace", "Partition"]);
     let raw = read(&mut fields)?;
     fields.finish()?;
@@ -101,7 +102,7 @@ fn read(fields: &mut ObjectReader<'_>) -> Result<RawCheck, DefinitionError> {
     })
 }
 
-/// Reads the fields that all types of check have.
+/// Reads the fields that are common to all check types.
 fn read_common(fields: &mut ObjectReader<'_>) -> Result<CheckDefinition, DefinitionError> {
     let deregister = fields.duration(&["DeregisterCriticalServiceAfter"])?;
     Ok(CheckDefinition {
@@ -124,9 +125,10 @@ fn read_common(fields: &mut ObjectReader<'_>) -> Result<CheckDefinition, Definit
 }
 
 impl RawCheck {
-    /// Names of the polled check types for which parameters are given.
+    /// Returns the names of the polled check types for which parameters are set.
     fn polled(&self) -> Vec<&'static str> {
-        // As in Consul, a container id without `args` selects no type: it only sets where the command runs.
+        // As in Consul, a container ID without `args` does not select a check type. It only specifies where the command
+        // runs.
         let script = !self.args.is_empty();
         [
             (script && self.docker.is_empty(), "args"),
@@ -255,7 +257,7 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
     })
 }
 
-/// Applies Consul's rules on `Interval` and `TTL`, with its error texts.
+/// Validates `Interval` and `TTL` using Consul's rules and error messages.
 fn judge_times(raw: &RawCheck, polled: bool) -> Result<(), DefinitionError> {
     let refuse = |message: &str| Err(DefinitionError::invalid("check.times", message));
     let has_ttl = !raw.ttl.is_zero();
@@ -293,8 +295,8 @@ fn judge_grpc(target: &str) -> Result<(), DefinitionError> {
     }
 }
 
-/// Accepts only letters, digits and the characters in `also`, and no leading `-` or `.`, because the name becomes
-/// part of a command line or a URL path.
+/// Validates a name that becomes part of a command line or URL path. Accepts only letters, digits and the characters in
+/// `also`, and rejects a leading `-` or `.`.
 fn judge_name(field: &str, name: &str, also: &str) -> Result<(), DefinitionError> {
     let fine = name.len() <= NAME_MAX_BYTES
         && !name.starts_with(['-', '.'])

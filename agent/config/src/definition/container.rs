@@ -1,6 +1,7 @@
-//! The container behind a registration.
+//! Describes the container that a service registration was created for.
 //!
-//! Never: comes from a file or a request. A client that could name a namespace would get into that container's network.
+//! This data is never accepted from a configuration file or an API request. A client that could specify a network
+//! namespace would gain access to that container's network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,26 +11,27 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_pod_records::PodService;
 
-/// Key in the metadata of an instance; the value is [`ContainerProject::name`].
+/// Instance metadata key that holds [`ContainerProject::name`].
 pub const PROJECT_META: &str = "weft-project";
-/// Key in the metadata of a container in the mesh. Its proxy accepts calls to all its ports by number, and with a warning it is called only
-/// if no instance is passing.
+/// Instance metadata key that marks a container in the mesh. The container's proxy accepts connections to all of its
+/// ports by number. A container with warning status receives traffic only if no instance is passing.
 pub const CONTAINER_META: &str = "weft-container";
 
 /// Marks a registration that the agent has made for a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerOrigin {
-    /// The engine's id of the container.
+    /// Container ID assigned by the container engine.
     pub id: String,
-    /// `None`: it is not in the mesh.
+    /// The container's network details, or `None` if the container is not in the mesh.
     pub network: Option<ContainerNetwork>,
-    /// Whether it has the identity of its service without being an instance. It is not in the catalog then.
+    /// True for a one-off container, which uses the identity of its service but is not registered in the catalog as an
+    /// instance.
     #[serde(default)]
     pub is_one_off: bool,
 }
 
-/// Where the proxy and the checks of a container in the mesh open their sockets.
+/// The network of a mesh container, in which its proxy and health checks open their sockets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerNetwork {
@@ -41,54 +43,55 @@ pub struct ContainerNetwork {
     pub addresses: Vec<IpAddr>,
     #[serde(default)]
     pub subnets: Vec<IpNet>,
-    /// Addresses in these subnets of containers that have ended.
+    /// Addresses in `subnets` that belonged to containers that have since exited.
     #[serde(default)]
     pub former_addresses: BTreeMap<IpAddr, AddressOwner>,
-    /// Whether it was sent its stop signal.
+    /// Whether the container has been sent its stop signal.
     #[serde(default)]
     pub is_stopping: bool,
-    /// The name that the engine's DNS has for it in its project; empty: none.
+    /// The container's name in the engine's DNS within its Compose project. Empty if it has no such name.
     #[serde(default)]
     pub compose_service: String,
-    /// `None`: the names that it looks up are those of `default`.
+    /// The container's project. If `None`, the container resolves names in the `default` namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ContainerProject>,
-    /// Pods are not saved with the registrations.
+    /// Pod details, if the container is a Kubernetes pod. Not persisted with the registration.
     #[serde(skip)]
     pub pod: Option<PodOrigin>,
 }
 
-/// The service that the address of a container has belonged to.
+/// The service that previously owned a container address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AddressOwner {
-    /// Its key.
+    /// Namespace-qualified key of the service.
     pub service: String,
     pub project: Option<String>,
 }
 
-/// The Compose project or Kubernetes namespace whose services a name without a namespace means.
+/// The Compose project or Kubernetes namespace in which unqualified service names are resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerProject {
     pub name: String,
-    /// Empty: it has none. Some or all of its services may be in `default` nevertheless.
+    /// The project's weft namespace, or empty if it has no namespace. Even if this is set, some or all of the project's
+    /// services may be in `default`.
     pub namespace: String,
-    /// Names that the project has even while they have no instance.
+    /// Service names that belong to the project, even while they have no instances.
     pub services: BTreeSet<String>,
     /// Whether other projects may call this container by the name of its service.
     pub is_shared: bool,
 }
 
-/// A proxy of a pod, which has one for each of its names.
+/// Details of one proxy of a pod. A pod has a separate proxy for each of its service names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodOrigin {
     pub address: IpAddr,
-    /// That of the other IP version.
+    /// The pod's address in the other IP family, if it is dual-stack.
     pub second_address: Option<IpAddr>,
     pub name: PodService,
-    /// Whether the pod makes its calls under this name.
+    /// Whether the pod uses this service name as its identity for outbound calls.
     pub is_caller: bool,
-    /// Whether it also accepts callers without a certificate.
+    /// Whether the proxy also accepts callers without a client certificate.
     pub is_permissive: bool,
 }

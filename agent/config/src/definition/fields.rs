@@ -1,8 +1,7 @@
 //! Reads JSON and HCL objects as leniently as Consul does.
 //!
-//! Owns: key matching (CamelCase, snake_case, any letter case), HCL's lists of blocks, durations as text or
-//! nanoseconds, and the detection of unknown keys.
-//! Never: knows what the fields mean.
+//! Keys match in CamelCase or snake_case, ignoring case. The reader also handles HCL's lists of blocks, accepts
+//! durations as strings or nanoseconds, and detects unknown keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +14,11 @@ use super::service::DefinitionError;
 /// Maximum number of entries in one list or map of a definition.
 const ENTRIES_MAX: usize = 8_192;
 
-/// How to treat unknown keys.
+/// Policy for handling unknown keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnknownKeys {
-    /// Skip them. Used for stored definitions, and for request bodies, whose unknown keys the HTTP API reports.
+    /// Ignore unknown keys. Used for stored definitions, and for request bodies, where the HTTP API reports unknown
+    /// keys separately.
     Ignore,
     /// Return an error that suggests the most similar known key. Used for configuration files.
     Refuse,
@@ -32,7 +32,7 @@ thread_local! {
     };
 }
 
-/// Reads the fields of one object. Each field that is looked up counts as known.
+/// Reads the fields of one object, and records which fields were requested so that unknown keys can be detected.
 pub struct ObjectReader<'a> {
     path: String,
     values: BTreeMap<String, (&'a str, &'a Value)>,
@@ -41,8 +41,8 @@ pub struct ObjectReader<'a> {
 }
 
 impl<'a> ObjectReader<'a> {
-    /// Opens `value` as an object; `null` is an empty one. In configuration files, a list of objects is merged into
-    /// one, because HCL turns blocks into lists.
+    /// Opens `value` as an object, treating `null` as an empty object. In configuration files, a list of objects is
+    /// merged into a single object, because HCL represents blocks as lists.
     pub fn open(
         path: &str,
         value: &'a Value,
@@ -84,7 +84,7 @@ impl<'a> ObjectReader<'a> {
         found
     }
 
-    /// The dotted path of a field, such as `service.check.Port`.
+    /// Returns the dotted path of a field, such as `service.check.Port`.
     pub fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() {
             name.to_owned()
@@ -126,7 +126,8 @@ impl<'a> ObjectReader<'a> {
         }
     }
 
-    /// A duration in Go's format (`"1m30s"`) or in whole nanoseconds; zero when absent.
+    /// Reads a duration in Go's format (`"1m30s"`) or as an integer number of nanoseconds. Returns zero if the field is
+    /// absent.
     pub fn duration(&mut self, names: &[&'static str]) -> Result<Duration, DefinitionError> {
         let Some(value) = self.take(names) else {
             return Ok(Duration::ZERO);
@@ -177,7 +178,7 @@ impl<'a> ObjectReader<'a> {
         Ok(out)
     }
 
-    /// A map of lists of strings, such as `{"K":["a","b"]}`. A single string is read as a list with one entry.
+    /// Reads a map of string lists, such as `{"K":["a","b"]}`. A single string is read as a list with one entry.
     pub fn header_map(
         &mut self,
         names: &[&'static str],
@@ -195,7 +196,7 @@ impl<'a> ObjectReader<'a> {
         Ok(out)
     }
 
-    /// A list of objects. A single object is read as a list with one entry.
+    /// Reads a list of objects. A single object is read as a list with one entry.
     pub fn list(&mut self, names: &[&'static str]) -> Result<Vec<&'a Value>, DefinitionError> {
         match self.take(names) {
             None => Ok(Vec::new()),
@@ -264,8 +265,8 @@ fn snake(name: &str) -> String {
     out
 }
 
-/// Returns the objects in `value`: none for `null`, a single one, or a list of them, which is how HCL represents
-/// blocks.
+/// Returns the objects in `value`, which may be `null`, a single object, or a list of objects (HCL's representation of
+/// blocks).
 fn objects<'a>(
     path: &str,
     value: &'a Value,
@@ -295,7 +296,7 @@ fn objects<'a>(
     Ok(maps)
 }
 
-/// In a list or map, Go reads `null` as an empty text.
+/// Converts a list or map element to a string. As in Go, `null` becomes an empty string.
 fn text_of(value: &Value) -> Option<String> {
     value
         .as_str()
@@ -303,7 +304,7 @@ fn text_of(value: &Value) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Reads a list of strings, or a single one. `path` names the value in an error.
+/// Reads a list of strings or a single string. `path` identifies the value in error messages.
 fn texts_of(value: &Value, path: impl Fn() -> String) -> Result<Vec<String>, DefinitionError> {
     let wrong = |path, expected, got| DefinitionError::WrongType {
         path,
@@ -328,7 +329,7 @@ fn texts_of(value: &Value, path: impl Fn() -> String) -> Result<Vec<String>, Def
     }
 }
 
-/// Reads a whole number, also when it is written as a float, as HCL and some clients do.
+/// Reads an integer. Also accepts floats without a fractional part, which HCL and some clients produce.
 fn whole_number(value: &Value) -> Option<i64> {
     let Value::Number(number) = value else {
         return None;

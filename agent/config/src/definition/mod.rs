@@ -1,8 +1,10 @@
-//! Definitions of services and checks, as registrations and configuration files contain them.
+//! Service and check definitions, as used in API registrations and configuration files.
 //!
-//! Owns: Consul's registration format, its defaults and its validation errors.
-//! Never: accesses the agent's local state, the network or files.
-//! Source: Consul HTTP API, "Register Service", "Register Check"; Consul docs, "Services configuration reference".
+//! Implements Consul's registration format, including its defaults and validation errors. Performs no I/O and does not
+//! access the agent's local state.
+//!
+//! See "Register Service" and "Register Check" in the Consul HTTP API docs, and Consul's "Services configuration
+//! reference".
 
 mod check;
 pub mod check_json;
@@ -42,12 +44,12 @@ pub use threshold::{CheckThresholds, ResultStreak};
 
 /// Name of the gateway that agents with `docker.acme_email` run for the routes of containers.
 pub const LABELS_GATEWAY: &str = "weft-edge";
-/// Description of an intention that the labels of a container have written.
+/// Description that marks an intention as generated from container labels.
 pub const LABELS_MARK: &str = "(labels of a container)";
 
 /// Port range for automatic assignment (`ports.sidecar_min_port`, `sidecar_max_port`). `None` disables it:
 /// registrations must then specify a port.
 pub type SidecarPorts = Option<RangeInclusive<u16>>;
 
-/// Default range, as in Consul.
+/// Default port range for sidecars, as in Consul.
 pub const SIDECAR_PORTS: RangeInclusive<u16> = 21_000..=21_255;

@@ -1,7 +1,7 @@
-//! Puts definitions of services and checks into their namespace.
+//! Applies the `Namespace` field of service and check definitions, by converting their names and IDs to
+//! namespace-qualified keys.
 //!
-//! Owns: the field `Namespace`, and which names and ids of a definition become keys.
-//! Never: checks whether the namespace exists; the catalog does.
+//! The catalog checks whether the namespace exists.
 
 use serde_json::Value;
 use weft_proto::service_name::{key_in, parse_namespace};
@@ -9,7 +9,8 @@ use weft_proto::service_name::{key_in, parse_namespace};
 use super::fields::normalized_key;
 use super::{CheckDefinition, CheckKind, DefinitionError, ServiceDefinition};
 
-/// The namespace of a definition as records have it; `requested` if it names none.
+/// Returns the definition's namespace in its stored form, falling back to `requested` if the definition does not
+/// specify a namespace.
 pub(super) fn of_definition(value: &Value, requested: &str) -> Result<String, DefinitionError> {
     let members = match value {
         Value::Array(blocks) => blocks.first().and_then(Value::as_object),
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_takes_its_checks_and_its_sidecar_along() {
+    fn service_namespace_applies_to_checks_and_sidecar() {
         let web = parse(&json!({"name": "web", "id": "web-1", "namespace": "Shop", "port": 80, "check": {"ttl": "5s"},
             "connect": {"sidecar_service": {"port": 21000}}}))
         .unwrap();
@@ -92,14 +93,15 @@ mod tests {
         );
         for service in [&web.service, &sidecar.service] {
             let saved = service_parse::to_value(service, "");
-            // An older agent ignores `Namespace`, and must not find `web` there.
+            // The saved name must be qualified, because an older agent ignores `Namespace` and would register the
+            // service as `web` in `default`.
             assert!(saved["Name"].as_str().unwrap().starts_with("shop/"));
             assert_eq!(parse(&saved).unwrap().service, *service);
         }
     }
 
     #[test]
-    fn a_slash_is_part_of_a_name_only_in_default() {
+    fn slash_in_service_name_is_allowed_only_in_default_namespace() {
         let old = parse(&json!({"Name": "team/api"})).unwrap().service;
         assert_eq!((&*old.name, &*old.namespace), ("team/api", ""));
         for wrong in [

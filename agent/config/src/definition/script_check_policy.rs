@@ -1,13 +1,10 @@
-//! Which checks may run commands on this host.
+//! Policy for checks that run commands on this host (`enable_script_checks` and `enable_local_script_checks`).
 //!
-//! [`ScriptCheckPolicy::admit`] decides it wherever a check enters the agent: when it is registered, when it is
-//! restored after a restart (both in `weft_local`), and when a configuration file is read. A check that was admitted
-//! runs without another decision. Watches that run commands need one of the two settings as well; the configuration is
-//! refused otherwise.
+//! [`ScriptCheckPolicy::admit`] is called wherever a check enters the agent: on registration, on restore after a
+//! restart (both in `weft_local`), and when a configuration file is read. The policy is not evaluated again when the
+//! check runs. Watches that run commands also require one of the two settings, or the configuration is rejected.
 //!
-//! Owns: the meaning of `enable_script_checks` and `enable_local_script_checks`.
-//! Never: reads the configuration.
-//! Source: Consul docs, "Health check configuration reference".
+//! See Consul's "Health check configuration reference".
 
 use super::CheckDefinition;
 
@@ -16,19 +13,20 @@ use super::CheckDefinition;
 pub enum RegistrationSource {
     /// The HTTP API. Saved under `data_dir`.
     Api,
-    /// A configuration file. Not saved; replaces a saved registration with the same id.
+    /// A configuration file. Such a registration is not persisted, and replaces a persisted registration with the same
+    /// ID.
     File,
 }
 
-/// Why a check may not run its command. Nothing changed.
+/// Error returned when the policy forbids a script check. No state was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptsRefused {
-    /// This agent allows no script checks.
+    /// Script checks are disabled on this agent.
     #[error(
         "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or 'enable_local_script_checks' to true"
     )]
     Disabled,
-    /// The check was sent to the HTTP API, through which this agent accepts no script checks.
+    /// The check was registered through the HTTP API, but this agent does not accept script checks from the API.
     #[error(
         "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
     )]
@@ -36,7 +34,7 @@ pub enum ScriptsRefused {
 }
 
 impl ScriptsRefused {
-    /// Stable reason id.
+    /// Returns the stable reason ID of this error.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -46,23 +44,21 @@ impl ScriptsRefused {
     }
 }
 
-/// Which checks may run commands, on this host or in its containers.
+/// Controls which checks may run commands on this host or in its containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ScriptCheckPolicy {
     /// No check may run commands.
     #[default]
     Disabled,
-    /// Only checks from configuration files (`enable_local_script_checks`).
+    /// Only checks from configuration files may run commands (`enable_local_script_checks`).
     ConfigFilesOnly,
-    /// Also checks registered through the HTTP API (`enable_script_checks`). Every client that may register checks
-    /// can then run commands.
+    /// Checks registered through the HTTP API may also run commands (`enable_script_checks`). Every client that may
+    /// register checks can then run commands.
     Enabled,
 }
 
 impl ScriptCheckPolicy {
-    /// Returns an error if `check` runs commands and may not.
-    ///
-    /// Errors: [`ScriptsRefused`].
+    /// Returns [`ScriptsRefused`] if `check` runs commands and the policy does not allow script checks from `source`.
     pub fn admit(
         self,
         check: &CheckDefinition,

@@ -1,8 +1,10 @@
-//! Service and check definitions, parsed into types whose values are always valid.
+//! Service and check definitions, parsed into validated types.
 //!
-//! Owns: Consul's registration format, its defaults and its validation errors.
-//! Never: accesses the agent's local state, the network or files.
-//! Source: Consul HTTP API, "Register Service", "Register Check"; Consul docs, "Services configuration reference".
+//! Implements Consul's registration format, including its defaults and validation errors. Performs no I/O and does not
+//! access the agent's local state.
+//!
+//! See "Register Service" and "Register Check" in the Consul HTTP API docs, and Consul's "Services configuration
+//! reference".
 
 use serde_json::Value;
 use weft_proto::v1;
@@ -13,10 +15,10 @@ use super::fields::UnknownKeys;
 use super::namespace;
 use super::service_parse::{self, prefix_check_error};
 
-/// Why a definition is invalid. Nothing changed; the user must correct the definition.
+/// Error returned for an invalid definition. No state was changed, and the user must correct the definition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DefinitionError {
-    /// An unknown key in a configuration file. Those of API requests only get a warning.
+    /// An unknown key in a configuration file. Unknown keys in API requests only produce a warning.
     #[error("invalid config key {path}{}", nearest.as_ref().map(|n| format!(" (did you mean {n}?)")).unwrap_or_default())]
     UnknownKey {
         /// Dotted path of the key, as written.
@@ -40,7 +42,8 @@ pub enum DefinitionError {
         count: usize,
         max: usize,
     },
-    /// The definition violates one of Consul's rules. The message is Consul's where Consul has one.
+    /// The definition violates one of Consul's validation rules. The message matches Consul's where an equivalent
+    /// exists.
     #[error("{message}")]
     Invalid {
         /// Stable reason id, e.g. `service.name.missing`.
@@ -57,7 +60,7 @@ impl DefinitionError {
         }
     }
 
-    /// Stable reason id of this error.
+    /// Returns the stable reason ID of this error.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -79,27 +82,28 @@ pub struct ServiceDefinition {
     pub checks: Vec<CheckDefinition>,
     /// ACL token of the registration; if empty, the agent's own token is used.
     pub token: String,
-    /// The sidecar proxy that is registered and deregistered together with the service (`Connect.SidecarService`).
-    /// Port 0 means that the agent assigns one.
+    /// The sidecar proxy that is registered and deregistered together with the service (`Connect.SidecarService`). If
+    /// its port is 0, the agent assigns a port.
     pub sidecar: Option<Box<ServiceDefinition>>,
-    /// This definition is such a sidecar proxy.
+    /// True if this definition is the sidecar proxy of another service.
     pub is_sidecar: bool,
     pub container: Option<std::sync::Arc<super::ContainerOrigin>>,
 }
 
 impl ServiceDefinition {
-    /// Parses a registration body (`PUT /v1/agent/service/register`) or one `service` block of a configuration
-    /// file. Keys may be CamelCase or snake_case, in any letter case.
+    /// Parses a registration body (`PUT /v1/agent/service/register`) or one `service` block of a configuration file.
+    /// Keys may be CamelCase or snake_case, and are case-insensitive.
     ///
-    /// Errors: [`DefinitionError`], whose text is the body of the 400 response, as in Consul.
-    /// Source: Consul HTTP API, "Register Service".
+    /// Returns a [`DefinitionError`] if the definition is invalid. As in Consul, its message becomes the body of the
+    /// 400 response.
+    ///
+    /// See "Register Service" in the Consul HTTP API docs.
     pub fn parse(value: &Value, unknown: UnknownKeys) -> Result<Self, DefinitionError> {
         Self::parse_in("", value, unknown)
     }
 
-    /// As [`Self::parse`]; a definition without `Namespace` is in `requested`. Names and ids become keys.
-    ///
-    /// Errors: as there.
+    /// Like [`Self::parse`], but uses the namespace `requested` if the definition has no `Namespace` field. Names and
+    /// IDs are converted to namespace-qualified keys.
     pub fn parse_in(
         requested: &str,
         value: &Value,
@@ -109,26 +113,26 @@ impl ServiceDefinition {
     }
 
     /// Validates the named ports of a service that is registered directly in the catalog, and sets `port` to the
-    /// default one.
+    /// default port.
     ///
-    /// Errors: [`DefinitionError`]; the service is unchanged.
+    /// Returns a [`DefinitionError`] and leaves the service unchanged if the ports are invalid.
     pub fn validate_ports(service: &mut v1::Service) -> Result<(), DefinitionError> {
         service_parse::validate_ports(service)
     }
 }
 
 impl CheckDefinition {
-    /// Parses a check that is registered by itself (`PUT /v1/agent/check/register` or a `check` block). The name is
-    /// required; the id defaults to it.
+    /// Parses a standalone check (`PUT /v1/agent/check/register` or a `check` block). The name is required, and the ID
+    /// defaults to the name.
     ///
-    /// Errors: [`DefinitionError`], whose text is the body of the 400 response, as in Consul.
+    /// Returns a [`DefinitionError`] if the definition is invalid. As in Consul, its message becomes the body of the
+    /// 400 response.
     pub fn parse(value: &Value, unknown: UnknownKeys) -> Result<Self, DefinitionError> {
         Self::parse_in("", value, unknown)
     }
 
-    /// As [`Self::parse`]; a check without `Namespace` belongs to a service in `requested`. Its ids become keys.
-    ///
-    /// Errors: as there.
+    /// Like [`Self::parse`], but uses the namespace `requested` if the check has no `Namespace` field. The check ID and
+    /// service ID are converted to namespace-qualified keys.
     pub fn parse_in(
         requested: &str,
         value: &Value,

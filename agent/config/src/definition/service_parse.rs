@@ -1,8 +1,8 @@
-//! Parses and validates service registrations.
+//! Parses service registrations and applies Consul's validation rules for services and proxies.
 //!
-//! Owns: Consul's validation rules for services and proxies.
-//! Never: depends on which services are registered.
-//! Source: Consul HTTP API, "Register Service"; Consul docs, "Services configuration reference".
+//! Validation does not depend on which other services are registered.
+//!
+//! See "Register Service" in the Consul HTTP API docs, and Consul's "Services configuration reference".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ const META_VALUE_MAX: usize = 512;
 const WEIGHT_MAX: i64 = 65_535;
 /// Maximum number of checks per service. Each needs a timer and a row in the catalog.
 const CHECKS_MAX: usize = 256;
-/// Maximum length of a port's name in bytes, which is that of a DNS label.
+/// Maximum length of a port name in bytes. Matches the length limit of a DNS label.
 const PORT_NAME_MAX: usize = 63;
 /// Maximum size of the `Proxy` object in canonical JSON, in bytes.
 const MESH_JSON_MAX: usize = 262_144;
@@ -64,7 +64,8 @@ pub(super) fn parse(
     Ok(definition)
 }
 
-/// Reads the service record and its nested sidecar, if there is one. Id and weights are not yet filled in.
+/// Reads the service record and its nested sidecar definition, if any. The default ID and weights are not filled in
+/// yet.
 pub fn record<'a>(
     fields: &mut ObjectReader<'a>,
     unknown: UnknownKeys,
@@ -155,7 +156,7 @@ fn connect<'a>(
     Ok((kept.to_owned(), sidecar))
 }
 
-/// Adds the service's address as the tagged addresses `lan_*` and `wan_*`, unless these are set.
+/// Sets the `lan_*` and `wan_*` tagged addresses to the service's address, unless they are already set.
 pub fn with_tagged_address(mut service: v1::Service) -> v1::Service {
     let tags = match service.address.parse() {
         Ok(IpAddr::V4(_)) => ["lan_ipv4", "wan_ipv4"],
@@ -334,8 +335,8 @@ fn locality(
     Ok((!locality.region.is_empty()).then_some(locality))
 }
 
-/// Validates the named ports of a service, and sets `port` to the default one, or else the first. Clients that do
-/// not support named ports use that one.
+/// Validates the named ports of a service and sets `port` to the default port, falling back to the first port. Clients
+/// without support for named ports use `port`.
 pub fn validate_ports(service: &mut v1::Service) -> Result<(), DefinitionError> {
     let refuse = |message: String| Err(DefinitionError::invalid("service.ports", message));
     let main = mesh::default_port(service).map_or(service.port, |port| port.port);
@@ -409,7 +410,8 @@ fn judge_reachable(service: &v1::Service) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-/// Checks that each upstream has a name, and that no two listen on the same address and port or socket.
+/// Checks that each upstream has a name, and that no two upstreams bind the same address and port or the same Unix
+/// socket.
 fn judge_upstreams(upstreams: &Value) -> Result<(), DefinitionError> {
     let mut bound = BTreeSet::new();
     for upstream in upstreams.as_array().into_iter().flatten() {
@@ -443,8 +445,8 @@ fn judge_upstreams(upstreams: &Value) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-/// Returns `Proxy` as canonical JSON, with Consul's spelling of keys, in sorted order. Empty if `Proxy` is absent
-/// or empty.
+/// Returns `Proxy` as canonical JSON, with keys sorted and in Consul's spelling. Returns an empty string if `Proxy` is
+/// absent or empty.
 fn proxy_json(fields: &mut ObjectReader<'_>) -> Result<String, DefinitionError> {
     let name = "Proxy";
     let Some(value) = fields.take(&[name]) else {
@@ -476,7 +478,7 @@ fn proxy_json(fields: &mut ObjectReader<'_>) -> Result<String, DefinitionError> 
     Ok(text)
 }
 
-/// Adds the members that Consul's API always returns for proxies and gateways.
+/// Adds the default fields that Consul's API always returns for proxies and gateways.
 fn in_full(proxy_json: &str) -> String {
     let mut proxy = serde_json::from_str(proxy_json).unwrap_or_else(|_| json!({}));
     let default = |object: &mut Value, name: &str, value: Value| {
@@ -495,14 +497,14 @@ fn in_full(proxy_json: &str) -> String {
     proxy.to_string()
 }
 
-/// Keys whose values are user-defined, so the keys within them are not changed.
+/// Keys with user-defined values. Nested keys inside these values are not normalized.
 const OPAQUE: [&str; 3] = ["config", "meta", "arguments"];
-/// Parts of key names that Consul writes in capitals.
+/// Acronyms that Consul writes in upper case within key names.
 const CAPITALS: [&str; 5] = ["id", "tls", "ttl", "http", "tcp"];
-/// Keys of lists of objects. In a configuration file, a list with one object may be a single block.
+/// Keys that hold lists of objects. In a configuration file, a one-element list may be written as a single block.
 const LISTS: [&str; 3] = ["Upstreams", "Paths", "EnvoyExtensions"];
 
-/// Converts keys to Consul's spelling. `fields`: the known keys at this level.
+/// Recursively converts keys to Consul's spelling. `fields` lists the known keys at this nesting level.
 fn canonical(value: &Value, fields: &[FieldSchema]) -> Value {
     match value {
         Value::Object(map) => Value::Object(
@@ -529,7 +531,8 @@ fn canonical(value: &Value, fields: &[FieldSchema]) -> Value {
     }
 }
 
-/// Converts `destination_service_id` to `DestinationServiceID`. Keys with capitals are not changed.
+/// Converts a key such as `destination_service_id` to `DestinationServiceID`. Keys that already contain upper-case
+/// letters are returned unchanged.
 fn camel(key: &str) -> String {
     if key.chars().any(char::is_uppercase) {
         return key.to_owned();
@@ -626,7 +629,8 @@ pub fn to_value(service: &v1::Service, token: &str) -> Value {
         "Name": service.name,
         "Tags": service.tags,
         "Address": service.address,
-        // With named ports, `port` is a copy of one of them, and `Port` and `Ports` are mutually exclusive.
+        // Write 0 if there are named ports, because `Port` and `Ports` are mutually exclusive and `port` only
+        // duplicates a named port.
         "Port": if service.ports.is_empty() { service.port } else { 0 },
         "Meta": service.meta.iter().collect::<BTreeMap<_, _>>(),
         "TaggedAddresses": addresses,
@@ -653,14 +657,15 @@ mod tests {
     use super::super::fields::READ;
     use super::*;
 
-    /// Finds all nested fields that the parser reads, by passing it objects at each field it has read so far.
+    /// Discovers all nested fields that the parser reads, by repeatedly parsing an input with an object at each field
+    /// found so far.
     #[test]
-    fn every_field_that_is_read_is_in_the_table_of_effects() {
+    fn every_parsed_field_is_listed_in_effect_table() {
         let read = || READ.with_borrow(Clone::clone);
         let mut tried = BTreeSet::from([String::new()]);
         drop(parse("", &json!({"Name": "x"}), UnknownKeys::Ignore));
         while let Some(field) = read().difference(&tried).next().cloned() {
-            // Checks have a separate parser, and a sidecar has the same fields as a service.
+            // Skip checks, which have a separate parser, and sidecars, which have the same fields as a service.
             let is_other = field.starts_with("Check") || field.contains("SidecarService");
             for inside in [json!({}), json!([{}])].into_iter().filter(|_| !is_other) {
                 let names = field.rsplit('.');

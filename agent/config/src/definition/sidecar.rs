@@ -1,8 +1,8 @@
 //! Sidecar proxies that are registered as part of a service (`Connect.SidecarService`).
 //!
-//! Owns: the default settings of such a proxy, and the settings that are not allowed.
-//! Never: chooses ports; `weft_local` does.
-//! Source: Consul docs, "Deploy sidecar services".
+//! Applies the sidecar defaults and rejects settings that a sidecar may not have. Ports are assigned by `weft_local`.
+//!
+//! See "Deploy sidecar services" in the Consul docs.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -21,12 +21,12 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Interval of the default TCP check of a sidecar, as in Consul.
 const LISTENING_EVERY: Duration = Duration::from_secs(10);
 
-/// The id of the sidecar of the service `parent`.
+/// Returns the ID of the sidecar for the service with the ID `parent`.
 pub fn id_of(parent: &str) -> String {
     format!("{parent}-sidecar-proxy")
 }
 
-/// Parses the sidecar of `parent`. Port 0 means that one must be assigned.
+/// Parses the sidecar definition of `parent`. A port of 0 in the result means that a port must still be assigned.
 pub fn parse(
     parent: &ServiceDefinition,
     value: &Value,
@@ -56,7 +56,7 @@ pub fn parse(
     Ok(sidecar)
 }
 
-/// Adds to an error text that the invalid check is the sidecar's, not the service's.
+/// Rewrites an "Invalid check" error message to indicate that the check belongs to the sidecar rather than the service.
 fn in_sidecar(error: DefinitionError) -> DefinitionError {
     match error {
         DefinitionError::Invalid { reason, message } => {
@@ -68,7 +68,7 @@ fn in_sidecar(error: DefinitionError) -> DefinitionError {
     }
 }
 
-/// Fills in settings that are not given for the sidecar from its service.
+/// Fills in the sidecar's unset fields from its parent service.
 fn inherit(sidecar: &mut v1::Service, parent: &v1::Service) {
     sidecar.id = id_of(&parent.id);
     if sidecar.kind.is_empty() {
@@ -97,7 +97,7 @@ fn inherit(sidecar: &mut v1::Service, parent: &v1::Service) {
     sidecar.proxy_json = proxy.to_string();
 }
 
-/// Sets the service that the proxy represents, and the address of the application, unless they are given.
+/// Sets the proxy's destination service and local application address from `parent`, unless they are already set.
 fn set_destination(proxy: &mut Map<String, Value>, parent: &v1::Service) {
     let is_set = |proxy: &Map<String, Value>, name: &str| {
         let value = proxy.get(name);
@@ -129,13 +129,13 @@ fn set_destination(proxy: &mut Map<String, Value>, parent: &v1::Service) {
     }
 }
 
-/// Whether a port must be assigned.
+/// Returns `true` if the sidecar has no port or socket path, so that a port must be assigned.
 pub fn needs_port(sidecar: &v1::Service) -> bool {
     sidecar.port == 0 && sidecar.ports.is_empty() && sidecar.socket_path.is_empty()
 }
 
-/// Returns the sidecar's definition with `port`, also as the target of its default check. `bind` is the listen
-/// address of proxies that specify none.
+/// Returns a copy of the sidecar definition that uses `port`, and points its default TCP check at that port. `bind` is
+/// the default listen address for proxies.
 pub fn on_port(sidecar: &ServiceDefinition, port: u16, bind: IpAddr) -> ServiceDefinition {
     let mut sidecar = sidecar.clone();
     sidecar.service.port = u32::from(port);
@@ -151,8 +151,8 @@ pub fn on_port(sidecar: &ServiceDefinition, port: u16, bind: IpAddr) -> ServiceD
     sidecar
 }
 
-/// Returns Consul's default checks: whether the proxy accepts TCP connections, and the health of its service. The
-/// address of the first is set by [`on_port`].
+/// Returns Consul's default sidecar checks: a TCP check of the proxy's listener, and an alias check of the parent
+/// service. [`on_port`] sets the address of the TCP check later.
 fn default_checks(sidecar: &v1::Service, parent: &str) -> Vec<CheckDefinition> {
     let listening = CheckKind::Tcp(TcpCheck {
         address: String::new(),
@@ -186,14 +186,14 @@ fn default_checks(sidecar: &v1::Service, parent: &str) -> Vec<CheckDefinition> {
     all.enumerate().map(check).collect()
 }
 
-/// The address at which this host can connect to the proxy. Must match the listen address that `mesh::compile`
+/// Returns the address at which this host can connect to the proxy. Must match the listen address that `mesh::compile`
 /// configures.
 fn listen_address(sidecar: &v1::Service, port: u16, bind: IpAddr) -> SocketAddr {
     let proxy: Value = serde_json::from_str(&sidecar.proxy_json).unwrap_or_default();
     let own = proxy["Config"]["bind_address"].as_str().unwrap_or_default();
     let own = own.parse().or_else(|_| sidecar.address.parse());
     let bound: IpAddr = own.unwrap_or(bind);
-    // With port mapping, the registered port differs from the one that the proxy listens on (`bind_port`).
+    // With port mapping, the proxy listens on `bind_port` rather than on the registered port.
     let own_port = proxy["Config"]["bind_port"].as_u64();
     let own_port = own_port.and_then(|port| u16::try_from(port).ok());
     let port = own_port.filter(|port| *port != 0).unwrap_or(port);

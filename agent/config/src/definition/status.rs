@@ -6,14 +6,14 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CheckStatus {
     Passing,
-    /// Working, but needs attention.
+    /// The target works, but needs attention.
     Warning,
-    /// Not working, or no result yet.
+    /// The check is failing or has no result yet.
     Critical,
 }
 
 impl CheckStatus {
-    /// `passing`, `warning`, `critical`.
+    /// Returns `passing`, `warning` or `critical`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -38,23 +38,23 @@ impl fmt::Display for CheckStatus {
     }
 }
 
-/// The worst status of a set of checks; maintenance outranks all others.
+/// The worst status in a set of checks. Maintenance takes precedence over every other status.
 ///
-/// Source: Consul HTTP API, "Get local service health".
+/// See "Get local service health" in the Consul HTTP API docs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AggregateStatus {
-    /// All checks are passing, or there are none. HTTP status 200.
+    /// All checks are passing, or there are no checks. Maps to HTTP status 200.
     Passing,
-    /// HTTP status 429.
+    /// The worst check status is warning. Maps to HTTP status 429.
     Warning,
-    /// HTTP status 503.
+    /// At least one check is critical. Maps to HTTP status 503.
     Critical,
-    /// Taken out of service by an operator. HTTP status 503.
+    /// An operator has enabled maintenance mode. Maps to HTTP status 503.
     Maintenance,
 }
 
 impl AggregateStatus {
-    /// `passing`, `warning`, `critical`, `maintenance`.
+    /// Returns `passing`, `warning`, `critical` or `maintenance`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

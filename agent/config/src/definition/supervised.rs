@@ -1,29 +1,31 @@
-//! What `weft run` and the agent agree on about the services that `weft run` supervises.
+//! Constants and types shared by `weft run` and the agent for supervised services.
 //!
-//! Owns: the names and texts by which their checks are recognized, and the response to a heartbeat.
+//! Includes the names and strings that identify these services' checks, and the heartbeat response.
 
 use serde::{Deserialize, Serialize};
 use weft_proto::v1;
 
 /// Name of the check that `weft run` registers.
 pub const RUN_CHECK: &str = "weft run";
-/// Beginning of that check's output until it has passed for the first time.
+/// Prefix of the `weft run` check's output until the check passes for the first time.
 pub const STARTING: &str = "weft run is waiting for the program to start";
-/// Reason and output of the maintenance mode during a drain, and the beginning of the check's output if it fails then.
+/// Reason and output of maintenance mode during a drain. Also the prefix of the `weft run` check's output if the check
+/// fails during the drain.
 pub const STOPPING: &str = "weft run is stopping the program";
-/// Key in the metadata of a worker's proxy. It has no port and no service instance, because a worker only makes calls.
+/// Metadata key that marks a worker's proxy. A worker only makes outbound calls, so its proxy has no port and no
+/// service instance.
 pub const WORKER_META: &str = "weft-worker";
 
-/// Whether this is the proxy of a worker, which must not be offered to callers.
+/// Returns `true` if `service` is a worker's proxy, which must not be returned to callers as an endpoint.
 #[must_use]
 pub fn is_worker(service: &v1::Service) -> bool {
     service.port == 0 && service.meta.contains_key(WORKER_META)
 }
 
-/// Whether `weft run`, and not an operator, has enabled the maintenance mode with this reason.
+/// Returns `true` if this maintenance reason was set by `weft run` rather than by an operator.
 #[must_use]
 pub fn is_drain_reason(reason: &str) -> bool {
-    // Version 0.1.0 uses the second text.
+    // Version 0.1.0 uses the second string as its reason.
     reason == STOPPING || reason == "weft run stops it"
 }
 
@@ -31,13 +33,13 @@ pub fn is_drain_reason(reason: &str) -> bool {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct HeartbeatResponse {
-    /// The catalog has the proxy and the current status of its checks.
+    /// True if the proxy and the current status of its checks are synced to the catalog.
     pub in_sync: bool,
     pub has_certificate: bool,
-    /// Conditions that keep the proxy from forwarding traffic.
+    /// Problems that prevent the proxy from forwarding traffic.
     pub problems: Vec<String>,
-    /// Upstreams without a healthy instance, among those that the token may read.
+    /// Upstreams without a healthy instance. Includes only upstreams that the token may read.
     pub unavailable_upstreams: Vec<String>,
-    /// Inbound HTTP requests and TCP connections in progress; `None`: unknown, or not requested.
+    /// Number of inbound HTTP requests and TCP connections in flight. `None` if unknown or not requested.
     pub open_requests: Option<u64>,
 }

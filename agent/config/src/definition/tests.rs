@@ -1,4 +1,4 @@
-//! Parsing of registration bodies.
+//! Tests for parsing service and check registrations.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn refused(value: Value) -> String {
 }
 
 #[test]
-fn a_full_registration_is_read_in_either_casing() {
+fn full_registration_parses_in_camel_case_and_snake_case() {
     let camel = json!({
         "ID": "web-1", "Name": "web", "Tags": ["v2", "http"], "Address": "10.0.0.7", "Port": 8080,
         "Meta": {"version": "2.3"}, "EnableTagOverride": true, "Weights": {"Passing": 10, "Warning": 0},
@@ -31,7 +31,7 @@ fn a_full_registration_is_read_in_either_casing() {
         "Check": {"HTTP": "http://127.0.0.1:8080/health", "Interval": "5s"},
         "Checks": [{"TTL": "15s", "DeregisterCriticalServiceAfter": "10m", "Status": "passing"}]
     });
-    // As an HCL file arrives: snake_case, blocks as lists.
+    // The same registration as parsed from HCL, with snake_case keys and blocks as lists.
     let snake = json!({
         "id": "web-1", "name": "web", "tags": ["v2", "http"], "address": "10.0.0.7", "port": 8080,
         "meta": [{"version": "2.3"}], "enable_tag_override": true, "weights": [{"passing": 10, "warning": 0}],
@@ -116,7 +116,7 @@ fn defaults_are_filled_in() {
 }
 
 #[test]
-fn invalid_services_get_consuls_error_texts() {
+fn invalid_services_produce_consul_error_messages() {
     let meta: Value = (0..65)
         .map(|n| (format!("k{n}"), json!("v")))
         .collect::<serde_json::Map<_, _>>()
@@ -214,7 +214,7 @@ fn invalid_services_get_consuls_error_texts() {
 }
 
 #[test]
-fn invalid_checks_get_consuls_error_texts() {
+fn invalid_checks_produce_consul_error_messages() {
     let cases = [
         (json!({"TTL": "1s"}), "Missing check name"),
         (
@@ -327,7 +327,7 @@ fn invalid_checks_get_consuls_error_texts() {
 }
 
 #[test]
-fn files_refuse_unknown_keys_and_name_the_nearest() {
+fn unknown_keys_in_files_are_rejected_with_suggestion() {
     let strict = |value: Value| {
         ServiceDefinition::parse(&value, UnknownKeys::Refuse)
             .unwrap_err()
@@ -345,7 +345,7 @@ fn files_refuse_unknown_keys_and_name_the_nearest() {
 }
 
 #[test]
-fn mesh_objects_become_canonical_json() {
+fn proxy_and_connect_are_converted_to_canonical_json() {
     let parsed = service(json!({
         "name": "w-proxy", "kind": "connect-proxy", "port": 1,
         "proxy": [{"destination_service_name": "w", "destination_service_id": "w1",
@@ -364,7 +364,7 @@ fn mesh_objects_become_canonical_json() {
 }
 
 #[test]
-fn a_saved_definition_reads_back_unchanged() {
+fn definitions_round_trip_through_json() {
     let parsed = service(json!({
         "ID": "a", "Name": "b", "Tags": ["x"], "Address": "h", "Meta": {"k": "v"}, "EnableTagOverride": true,
         "Ports": [{"Name": "http", "Port": 1, "Default": true}], "SocketPath": "/s",
@@ -388,7 +388,7 @@ fn a_saved_definition_reads_back_unchanged() {
     }
 }
 
-/// One check of each type, without default values.
+/// Returns one check of each type, with non-default values in all fields.
 fn every_kind() -> Vec<CheckKind> {
     let schedule = CheckSchedule {
         interval: Duration::from_secs(3),
@@ -456,7 +456,7 @@ fn every_kind() -> Vec<CheckKind> {
     ]
 }
 
-/// Checks that `body`, in CamelCase and in snake_case, is parsed as `kind`, whose type is `name`.
+/// Asserts that `camel` and `snake` parse to the same check, with the type `name` and a time limit of `limit` seconds.
 fn check_kind(camel: Value, snake: Value, name: &str, limit: u64) {
     let camel = parse_check("", &camel, UnknownKeys::Refuse).unwrap().kind;
     assert_eq!(
@@ -468,7 +468,7 @@ fn check_kind(camel: Value, snake: Value, name: &str, limit: u64) {
 }
 
 #[test]
-fn every_type_is_read_in_consuls_spellings() {
+fn every_check_type_parses_in_camel_case_and_snake_case() {
     check_kind(
         json!({"ScriptArgs": ["a"], "Interval": "5s"}),
         json!({"args": ["a"], "interval": "5s"}),

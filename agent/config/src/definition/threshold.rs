@@ -1,21 +1,19 @@
-//! Thresholds: how many consecutive results change a check's status.
+//! Counts consecutive successes and failures to decide when a check's status changes.
 //!
-//! Owns: the counters of consecutive successes and failures.
-//! Never: runs a check.
-//! Source: Consul docs, "Health check configuration reference", `success_before_passing`,
-//! `failures_before_critical`.
+//! See `success_before_passing` and `failures_before_critical` in Consul's "Health check configuration reference".
 
 use super::status::CheckStatus;
 
-/// Numbers of consecutive results that change a check's status. If all are zero, every result does.
+/// Numbers of consecutive results required to change a check's status. If all thresholds are zero, every result takes
+/// effect immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckThresholds {
-    /// Successes until the status improves; zero means one.
+    /// Consecutive successes required before the status improves. Zero is treated as one.
     pub success_before_passing: u32,
-    /// Failures until the status is `warning`. `None` means the same number as for `critical`, so `warning` is
-    /// skipped.
+    /// Consecutive failures required before the status becomes `warning`. If `None`, the status changes directly to
+    /// `critical` without a warning phase.
     pub failures_before_warning: Option<u32>,
-    /// Failures until the status is `critical`; zero means one.
+    /// Consecutive failures required before the status becomes `critical`. Zero is treated as one.
     pub failures_before_critical: u32,
 }
 
@@ -27,8 +25,8 @@ pub struct ResultStreak {
 }
 
 impl ResultStreak {
-    /// Counters of a check without a known status: its first result sets the status, as in Consul. Use the default
-    /// for a check with a known status, which a single result may not change.
+    /// Creates counters for a check with an unknown status, so that its first result sets the status immediately, as in
+    /// Consul. For a check with a known status, use `Default` so that the thresholds apply.
     #[must_use]
     pub fn unknown(thresholds: &CheckThresholds) -> Self {
         Self {
@@ -37,7 +35,7 @@ impl ResultStreak {
         }
     }
 
-    /// Counts `result`. Returns the status to set, or `None` to keep the current one.
+    /// Records `result`. Returns the new status, or `None` if the status remains unchanged.
     #[must_use]
     pub fn step(
         &mut self,

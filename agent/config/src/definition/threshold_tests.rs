@@ -1,8 +1,9 @@
-//! Tables of results and the status that follows from them, as in Consul.
+//! Table-driven tests for the status that follows from a sequence of check results, matching Consul's behavior.
 
 use super::{CheckStatus, CheckThresholds, ResultStreak};
 
-/// Checks the status after each of `results`, written as `p`, `w` and `c`. The first status is critical.
+/// Asserts that the status after each of `results` matches `shown`. Both strings use `p`, `w` and `c` for passing,
+/// warning and critical. The initial status is critical.
 fn check(success: u32, warning: Option<u32>, critical: u32, results: &str, shown: &str) {
     let thresholds = CheckThresholds {
         success_before_passing: success,
@@ -28,19 +29,19 @@ fn check(success: u32, warning: Option<u32>, critical: u32, results: &str, shown
 }
 
 #[test]
-fn without_thresholds_every_result_counts() {
+fn every_result_changes_status_without_thresholds() {
     check(0, None, 0, "pcwcp", "pcwcp");
     check(1, None, 1, "pcwcp", "pcwcp");
 }
 
 #[test]
-fn successes_are_counted_in_a_row() {
+fn success_threshold_requires_consecutive_successes() {
     check(3, None, 0, "pppcppp", "ccpcccp");
     check(2, None, 0, "wpwcw", "cpwcc");
 }
 
 #[test]
-fn failures_are_counted_in_a_row() {
+fn failure_thresholds_require_consecutive_failures() {
     check(0, None, 3, "pccpccc", "ppppppc");
     check(0, Some(1), 3, "pcccp", "pwwcp");
     check(0, Some(2), 3, "pcccwccc", "ppwcwwwc");
@@ -48,7 +49,7 @@ fn failures_are_counted_in_a_row() {
 }
 
 #[test]
-fn the_first_result_of_an_unknown_check_counts_at_once() {
+fn first_result_bypasses_thresholds_when_status_is_unknown() {
     let thresholds = CheckThresholds {
         success_before_passing: 3,
         failures_before_warning: Some(2),
@@ -73,8 +74,8 @@ fn the_first_result_of_an_unknown_check_counts_at_once() {
     }
 }
 
-/// Computes the status after `history` in another way than the code under test: from the length of the last run of
-/// successes or failures, and the status before it.
+/// Reference model that computes the status after `history` from the length of the last run of successes or failures,
+/// and the status before that run.
 fn shown(history: &[CheckStatus], thresholds: &CheckThresholds) -> CheckStatus {
     let Some((last, earlier)) = history.split_last() else {
         return CheckStatus::Critical;
@@ -103,7 +104,7 @@ fn shown(history: &[CheckStatus], thresholds: &CheckThresholds) -> CheckStatus {
 }
 
 #[test]
-fn every_combination_agrees_with_the_rule() {
+fn streak_matches_reference_model_for_all_combinations() {
     let words = [
         CheckStatus::Passing,
         CheckStatus::Warning,
@@ -120,7 +121,7 @@ fn every_combination_agrees_with_the_rule() {
             failures_before_warning: warning,
             failures_before_critical: critical,
         };
-        // All histories of seven results, in base three.
+        // Enumerate all histories of seven results by counting in base three.
         for code in 0..3_usize.pow(7) {
             let history: Vec<CheckStatus> =
                 (0..7).map(|n| words[code / 3_usize.pow(n) % 3]).collect();

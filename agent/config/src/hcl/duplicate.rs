@@ -1,4 +1,4 @@
-//! Keys that a text sets more than once.
+//! Describes keys that occur more than once in a configuration source.
 
 use std::fmt;
 
@@ -6,19 +6,19 @@ use weft_base::excerpt;
 
 use super::tree::{HclEntry, HclNode, HclValue, SourceSpan};
 
-/// A key whose value is replaced by a later occurrence of the key in the same text.
+/// A key that is overwritten by a later occurrence in the same source.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DuplicateKey {
     /// The keys of the enclosing blocks, outermost first.
     pub parents: Vec<String>,
-    /// The earlier occurrence, with the value that is lost.
+    /// The earlier occurrence, with the overwritten value.
     pub replaced: HclEntry,
     /// Position of the later occurrence.
     pub span: SourceSpan,
 }
 
 impl DuplicateKey {
-    /// A document with only the replaced entry, inside its enclosing blocks.
+    /// Builds a document that contains only the overwritten entry, nested in its enclosing blocks.
     pub(crate) fn replaced_document(&self) -> HclNode {
         let object = |entry: HclEntry| {
             self.replaced
@@ -46,7 +46,7 @@ impl fmt::Display for DuplicateKey {
     }
 }
 
-/// The end of a message about a duplicate, such as `, in lines 2 and 5`.
+/// Formats the line numbers of both occurrences as a message suffix, such as `, in lines 2 and 5`.
 #[must_use]
 pub fn both_lines(first: &SourceSpan, second: &SourceSpan) -> String {
     let lines = [first, second].map(|span| span.line_column().0);

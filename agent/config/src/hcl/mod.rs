@@ -1,8 +1,9 @@
-//! Parses configuration texts in HCL 1, the version that Consul uses, and in JSON.
+//! Parses configuration in HCL 1 (the version that Consul uses) and in JSON, preserving the source positions of keys
+//! and values.
 //!
-//! Owns: the grammar, and the source positions of keys and values.
-//! Never: opens a file, or knows which keys exist.
-//! Source: hashicorp/hcl (version 1), "Syntax"; RFC 8259 for JSON.
+//! The parser performs no I/O and is independent of the configuration schema.
+//!
+//! See "Syntax" in the documentation of hashicorp/hcl version 1, and RFC 8259 for JSON.
 
 mod duplicate;
 mod reader;
@@ -19,7 +20,7 @@ use tree::{HclNode, SourceSpan, SourceText};
 
 /// Maximum nesting of blocks, lists and objects.
 pub const DEPTH_MAX: usize = 64;
-/// Maximum length of one text.
+/// Maximum size of one configuration source.
 pub const SOURCE_SIZE_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// Syntax of a configuration text.
@@ -31,12 +32,12 @@ pub enum ConfigFormat {
     Json,
 }
 
-/// The text does not follow its grammar; nothing was read from it.
+/// Error returned when the input violates the grammar. No partial result is available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct SyntaxError {
     pub span: SourceSpan,
-    /// What was found, and what was expected.
+    /// Description of the expected and the actual input.
     pub message: String,
 }
 
@@ -49,17 +50,18 @@ impl From<&DuplicateKey> for SyntaxError {
     }
 }
 
-/// A parsed text, in which the last value of a duplicate key counts.
+/// A parsed document and its duplicate keys. For a duplicate key, `root` contains the last value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HclDocument {
     pub root: HclNode,
     pub duplicates: Vec<DuplicateKey>,
 }
 
-/// Parses a whole text into an object whose entries have source positions. Repeated blocks become a list.
+/// Parses a source into an object, recording the source position of each entry. Repeated blocks become a list.
 ///
 /// # Errors
-/// Those of [`read_with_duplicates`], and [`SyntaxError`] at the first duplicate key.
+///
+/// Returns a [`SyntaxError`] in the same cases as [`read_with_duplicates`], and for the first duplicate key.
 pub fn read(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, SyntaxError> {
     let document = read_with_duplicates(source, format)?;
     match document.duplicates.first() {
@@ -68,11 +70,12 @@ pub fn read(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, S
     }
 }
 
-/// Like [`read`], but leaves duplicate keys for the caller to report.
+/// Like [`read`], but returns duplicate keys for the caller to report.
 ///
 /// # Errors
-/// [`SyntaxError`] at the first position that does not follow the grammar or is nested deeper than [`DEPTH_MAX`], or if
-/// the text is longer than [`SOURCE_SIZE_MAX_BYTES`].
+///
+/// Returns a [`SyntaxError`] if the input violates the grammar, is nested deeper than [`DEPTH_MAX`], or is longer than
+/// [`SOURCE_SIZE_MAX_BYTES`].
 pub fn read_with_duplicates(
     source: &Arc<SourceText>,
     format: ConfigFormat,
@@ -80,10 +83,11 @@ pub fn read_with_duplicates(
     parser(source, format)?.document()
 }
 
-/// Like [`read`], but also refuses a key that is both an attribute and a block.
+/// Like [`read`], but also rejects a key that is used as both an attribute and a block.
 ///
 /// # Errors
-/// Those of [`read`], and [`SyntaxError`] at the second occurrence of such a key.
+///
+/// Returns a [`SyntaxError`] in the same cases as [`read`], and at the second occurrence of such a key.
 pub fn read_unique(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, SyntaxError> {
     Ok(parser(source, format)?.with_unique_keys().document()?.root)
 }

@@ -1,7 +1,6 @@
 //! A recursive descent parser for both HCL 1 and JSON.
 //!
-//! Owns: the structure of a text: keys, values, blocks and lists.
-//! Never: decodes the contents of strings (see `text`).
+//! Parses keys, values, blocks and lists. String literals are decoded by the `text` module.
 
 use std::sync::Arc;
 
@@ -16,10 +15,10 @@ use super::{DEPTH_MAX, DuplicateKey, HclDocument, SyntaxError, both_lines, text}
 /// Maximum number of duplicate keys in a text. Each is kept in memory with its path.
 const DUPLICATES_MAX: usize = 10_000;
 
-/// The rest of the text, with its offset from the start.
+/// The remaining input, with its offset from the start of the source.
 pub(super) type HclInput<'s> = LocatingSlice<&'s str>;
 
-/// A syntax error, before the source is added to its position.
+/// A syntax error with byte offsets, not yet associated with its source.
 #[derive(Debug)]
 pub(super) struct ParseFailure {
     pub(super) start: usize,
@@ -36,10 +35,10 @@ pub(super) struct HclParser<'s> {
     strict_json: bool,
     /// Whether strings follow JSON's rules, where `${` has no special meaning.
     json_strings: bool,
-    /// Whether to refuse a repeated key instead of using its last value.
+    /// Whether to reject a repeated key instead of using its last value.
     unique_keys: bool,
     depth: usize,
-    /// The keys and labels of the blocks that are open.
+    /// Keys and labels of the enclosing blocks at the current position.
     parents: Vec<String>,
     duplicates: Vec<DuplicateKey>,
 }
@@ -58,7 +57,7 @@ impl<'s> HclParser<'s> {
         }
     }
 
-    /// Refuses repeated keys.
+    /// Makes the parser reject repeated keys.
     pub(super) fn with_unique_keys(mut self) -> Self {
         self.unique_keys = true;
         self
@@ -155,7 +154,7 @@ impl<'s> HclParser<'s> {
         Ok(())
     }
 
-    /// Skips the separator between two entries: an optional comma in HCL, a mandatory one in JSON.
+    /// Skips the comma between two entries, which is optional in HCL and mandatory in JSON.
     fn separator(&mut self, close: Option<char>) -> ParseResult<()> {
         self.skip_blank()?;
         if self.peek() == Some(',') {
@@ -222,7 +221,7 @@ impl<'s> HclParser<'s> {
                 EntrySyntax::Labelled,
                 self.nested(|reader| reader.labelled())?,
             ),
-            // The label is not quoted: it may be the secret of a key that lacks its "=".
+            // Do not include the label in the message, because it may be a secret value after a missing "=".
             _ => return Err(self.unexpected("\"{\" after the label, or \"=\" before it")),
         };
         self.parents.pop();
@@ -445,7 +444,7 @@ impl<'s> HclParser<'s> {
     }
 }
 
-/// Explains how an unexpected character usually gets into a file.
+/// Returns a hint about the likely cause of the unexpected character at the start of `rest`.
 fn likely_cause(rest: &str, json: bool) -> Option<&'static str> {
     Some(match rest.chars().next()? {
         '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => {
@@ -463,7 +462,8 @@ fn likely_cause(rest: &str, json: bool) -> Option<&'static str> {
     })
 }
 
-/// The entry of `object` that `entry` would replace or be mixed with; blocks are collected instead.
+/// Returns the existing entry in `object` that conflicts with `entry`. Two blocks with the same key do not conflict,
+/// because they are collected into a list.
 fn conflicting_entry<'o>(object: &'o HclObject, entry: &HclEntry) -> Option<&'o HclEntry> {
     let is_value = |entry: &HclEntry| entry.form == EntrySyntax::Attribute;
     object
@@ -475,7 +475,8 @@ fn starts_key(c: char) -> bool {
     c == '"' || c == '_' || c.is_alphabetic()
 }
 
-/// Whether a number is valid JSON (RFC 8259 §6): no leading zeros, no `+`, digits on both sides of the decimal point.
+/// Returns `true` if `word` is a valid JSON number (RFC 8259 §6): no leading zeros, no `+`, and digits on both sides of
+/// the decimal point.
 fn json_number(word: &str) -> bool {
     let digits = word.strip_prefix('-').unwrap_or(word);
     let whole = digits.split(['.', 'e', 'E']).next().unwrap_or_default();

@@ -19,7 +19,8 @@ fn check_error(text: &str, format: ConfigFormat, expected: &str) {
     assert_eq!(format!("{line}:{column} {error}"), expected, "{text}");
 }
 
-/// Texts that are valid in both HCL 1 and HCL 2. The crate `hcl`, which reads HCL 2, must return the same values.
+/// Inputs that are valid in both HCL 1 and HCL 2. The `hcl` crate, which parses HCL 2, must produce the same values as
+/// this parser.
 const COMMON: &[&str] = &[
     "",
     "a = 1",
@@ -43,10 +44,10 @@ const COMMON: &[&str] = &[
 ];
 
 #[test]
-fn agrees_with_the_oracle_on_the_common_subset() {
+fn parser_matches_hcl_crate_on_common_subset() {
     for text in COMMON {
         let oracle: Value = hcl::from_str(text).unwrap();
-        // `hcl` may return a whole number where this parser returns a float; only their values have to be equal.
+        // Compare numbers by value, because the `hcl` crate may return an integer where this parser returns a float.
         let ours = read(&SourceText::text("t", *text), ConfigFormat::Hcl)
             .unwrap()
             .to_json();
@@ -64,7 +65,7 @@ fn normal(value: &Value) -> Value {
 }
 
 #[test]
-fn reads_what_only_hcl1_has() {
+fn parses_syntax_specific_to_hcl1() {
     check("\"datacenter\" = \"dc1\"", json!({"datacenter": "dc1"}));
     check(
         "\"service\" \"web\" { port = 80 }",
@@ -114,7 +115,7 @@ fn reads_what_only_hcl1_has() {
 }
 
 #[test]
-fn commas_may_end_entries_anywhere() {
+fn commas_after_entries_are_optional() {
     let expected = json!({"a": 1, "b": {"c": [2], "d": 3}, "e": 4});
     check(
         "a = 1,\nb = { c = [2,], d = 3, },\ne = 4,",
@@ -124,7 +125,7 @@ fn commas_may_end_entries_anywhere() {
 }
 
 #[test]
-fn json_is_understood_where_hcl_is_expected() {
+fn hcl_format_accepts_json_input() {
     let expected = json!({"a": "x/${y", "b": {"c": [1]}, "d": true});
     for text in [
         r#"{"a": "x\/${y", "b": {"c": [1]}, "d": true}"#,
@@ -137,7 +138,7 @@ fn json_is_understood_where_hcl_is_expected() {
 }
 
 #[test]
-fn line_ends_of_every_system_are_the_same() {
+fn lf_crlf_and_cr_line_endings_are_equivalent() {
     let text = "# comment\na = 1\nb = <<E\none\ntwo\nE\nc = 3\n";
     let expected = json!({"a": 1, "b": "one\ntwo\n", "c": 3});
     for line_end in ["\n", "\r\n", "\r"] {
@@ -146,7 +147,7 @@ fn line_ends_of_every_system_are_the_same() {
 }
 
 #[test]
-fn a_syntax_error_has_its_position_and_cause() {
+fn syntax_errors_include_position_and_cause() {
     for (text, expected) in [
         ("a = ", "1:5 expected a value, found the end of the text"),
         (
@@ -244,7 +245,7 @@ fn nesting_and_size_are_bounded() {
     assert!(error.message.contains("the limit is 8388608"), "{error}");
 }
 
-/// A JSON value as users write them, for round trips.
+/// Strategy that generates JSON values for round-trip tests.
 fn any_json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -263,7 +264,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn json_is_read_as_serde_reads_it(value in prop::collection::btree_map("[a-z_]{1,8}", any_json(), 0..6)) {
+    fn json_parser_matches_serde_json(value in prop::collection::btree_map("[a-z_]{1,8}", any_json(), 0..6)) {
         let expected = Value::Object(value.into_iter().collect());
         for text in [expected.to_string(), serde_json::to_string_pretty(&expected).unwrap()] {
             let ours = read(&SourceText::text("t", text), ConfigFormat::Json).unwrap().to_json();
@@ -272,20 +273,20 @@ proptest! {
     }
 
     #[test]
-    fn invalid_json_is_refused(text in "[\\[\\]{}:,\"a1 .-]{0,24}") {
+    fn json_parser_accepts_same_inputs_as_serde_json(text in "[\\[\\]{}:,\"a1 .-]{0,24}") {
         let ours = read_with_duplicates(&SourceText::text("t", format!("{{{text}}}")), ConfigFormat::Json);
         let serde: Result<Value, _> = serde_json::from_str(&format!("{{{text}}}"));
         prop_assert_eq!(ours.is_ok(), serde.is_ok());
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in any::<String>()) {
+    fn parser_does_not_panic_on_arbitrary_input(text in any::<String>()) {
         let _ = read(&SourceText::text("t", text.clone()), ConfigFormat::Hcl);
         let _ = read(&SourceText::text("t", text), ConfigFormat::Json);
     }
 
     #[test]
-    fn no_hcl_like_text_makes_it_panic(text in "([ab\"={}\\[\\],#/*<\\-\\\\$\n 0-9]|EOF|<<E|\\$\\{|true|é){0,60}") {
+    fn parser_does_not_panic_on_hcl_like_input(text in "([ab\"={}\\[\\],#/*<\\-\\\\$\n 0-9]|EOF|<<E|\\$\\{|true|é){0,60}") {
         if let Err(error) = read(&SourceText::text("t", text), ConfigFormat::Hcl) {
             let _ = (error.span.line_text(), error.span.width(), error.span.line_column());
         }
@@ -293,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn duplicate_keys_are_refused_with_both_lines() {
+fn duplicate_key_error_includes_both_line_numbers() {
     let expected = "3:3 key \"a.b\" is set twice, in lines 2 and 3";
     check_error("a {\n  b = 1\n  b = 2\n}", ConfigFormat::Hcl, expected);
     let json = "{\"a\": {\n  \"b\": {},\n  \"b\": {}}}";

@@ -1,7 +1,6 @@
-//! Parses strings: escapes, interpolations and heredocs.
+//! Decodes string literals, including escapes, interpolations and heredocs.
 //!
-//! Owns: decoding the source text of a string into its value.
-//! Never: evaluates `${…}` or `{{ … }}`; both are kept as written.
+//! `${…}` and `{{ … }}` are preserved as written, not evaluated.
 
 use winnow::stream::{Location, Stream};
 
@@ -45,7 +44,8 @@ fn unclosed(start: usize, end: usize) -> ParseFailure {
     }
 }
 
-/// Copies an interpolation `{…}` after its `$`, up to the matching brace, including any quotes in it.
+/// Copies the `{…}` part of a `${…}` interpolation verbatim, up to the matching closing brace. Quotes inside the braces
+/// do not end the string.
 fn interpolation(input: &mut HclInput<'_>, start: usize, out: &mut String) -> ParseResult<()> {
     let mut depth = 0_usize;
     while let Some(c) = input.next_token() {
@@ -135,8 +135,9 @@ fn digits(input: &mut HclInput<'_>, count: usize) -> Option<u32> {
     Some(value)
 }
 
-/// Parses `<<MARK` or `<<-MARK`: all lines up to the one with only the marker, with their line ends. With `-`, the
-/// indentation of the closing marker is removed from all lines, unless a line is indented less.
+/// Parses a heredoc (`<<MARK` or `<<-MARK`). The value consists of all lines before the closing marker, including their
+/// line endings. With `-`, the closing marker's indentation is removed from every line, unless some line has less
+/// indentation.
 pub(super) fn heredoc(input: &mut HclInput<'_>) -> ParseResult<String> {
     let start = input.current_token_start();
     let rest: &str = input;

@@ -1,7 +1,6 @@
-//! The parsed form of a configuration text, with the source position of every key and value.
+//! Syntax tree of a configuration source, with the source position of every key and value.
 //!
-//! Owns: sources, spans, and the tree of entries.
-//! Never: knows which keys exist or what they mean.
+//! The tree is independent of the configuration schema.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,20 +8,22 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 use weft_catalog::config_entry::form::same_name;
 
-/// A text with settings, and where it came from.
+/// The contents of a configuration source and the name of its origin.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SourceText {
-    /// A path, or another description: `-hcl`, `flag -http-port`, `CONSUL_LOCAL_CONFIG`.
+    /// A file path, or a description of the origin such as `-hcl`, `flag -http-port` or `CONSUL_LOCAL_CONFIG`.
     pub name: String,
-    /// The whole text; errors quote lines of it.
+    /// The complete contents. Error messages quote lines from this string.
     pub text: String,
     /// Whether errors show line numbers; false for the value of a flag.
     pub has_lines: bool,
 }
 
 impl SourceText {
-    /// A file or another text with lines. Removes a leading byte-order mark and converts all line ends to `\n`, as
-    /// Consul does; otherwise a comment in a file with `\r` line ends would include all following lines.
+    /// Creates a source from a file or other multi-line input.
+    ///
+    /// Removes a leading byte-order mark and converts all line endings to `\n`, as Consul does. Without this, a comment
+    /// in a file with `\r` line endings would extend to the end of the file.
     #[must_use]
     pub fn text(name: impl Into<String>, text: impl Into<String>) -> Arc<Self> {
         let mut text: String = text.into();
@@ -39,7 +40,7 @@ impl SourceText {
         })
     }
 
-    /// A single value from the command line or the environment.
+    /// Creates a source from a single command-line or environment value.
     #[must_use]
     pub fn flag(name: impl Into<String>, value: impl Into<String>) -> Arc<Self> {
         Arc::new(Self {
@@ -68,7 +69,7 @@ impl fmt::Debug for SourceSpan {
 }
 
 impl SourceSpan {
-    /// A span over all of `source`.
+    /// Returns a span that covers all of `source`.
     #[must_use]
     pub fn whole(source: &Arc<SourceText>) -> Self {
         Self {
@@ -78,7 +79,7 @@ impl SourceSpan {
         }
     }
 
-    /// Line and column of the start, both counted from 1; columns count characters.
+    /// Returns the 1-based line and column at which the span starts. Columns count characters.
     #[must_use]
     pub fn line_column(&self) -> (usize, usize) {
         let before = self.before();
@@ -87,7 +88,7 @@ impl SourceSpan {
         (line, column)
     }
 
-    /// The line in which the span starts, without its line end.
+    /// Returns the line in which the span starts, without the line ending.
     #[must_use]
     pub fn line_text(&self) -> &str {
         let from = self.before().rfind('\n').map_or(0, |at| at + 1);
@@ -95,14 +96,15 @@ impl SourceSpan {
         rest.split('\n').next().unwrap_or_default()
     }
 
-    /// The source text of the span.
+    /// Returns the source text that the span covers.
     #[must_use]
     pub fn source_text(&self) -> &str {
         let range = self.start..self.end;
         self.source.text.get(range).unwrap_or_default()
     }
 
-    /// Number of characters to underline: up to the end of the span or of its first line, and at least one.
+    /// Returns the number of characters to underline, which is the length of the span within its first line, and at
+    /// least 1.
     #[must_use]
     pub fn width(&self) -> usize {
         self.source_text()
@@ -136,22 +138,22 @@ pub enum HclValue {
     /// A number with a fraction or an exponent.
     Float(f64),
     Text(String),
-    /// `[a, b]`, or several blocks with the same key.
+    /// A list such as `[a, b]`, or several blocks with the same key.
     List(Vec<HclNode>),
-    /// `{ k = v }`, or a block.
+    /// An object such as `{ k = v }`, or a block.
     Object(HclObject),
 }
 
 /// The syntax of an entry. It determines how another entry with the same key is merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySyntax {
-    /// `key = value`: a later entry replaces this one.
+    /// `key = value`. A later entry with the same key replaces the value.
     Attribute,
-    /// `key { … }`: a later entry is appended, which makes the value a list.
+    /// `key { … }`. Blocks with the same key are collected into a list.
     Block,
-    /// `key "label" { … }`: a later entry is merged label by label.
+    /// `key "label" { … }`. Blocks with the same key are merged by label.
     Labelled,
-    /// An attribute that YAML's `<<` has copied from another map. The map's own entries override it.
+    /// An attribute copied from another map by a YAML merge key (`<<`). Explicit entries in the same map override it.
     Inherited,
 }
 
@@ -167,7 +169,7 @@ pub struct HclEntry {
 }
 
 impl HclEntry {
-    /// A copy of the entry with another value.
+    /// Returns a copy of the entry with `node` as its value.
     #[must_use]
     pub fn with_node(&self, node: HclNode) -> Self {
         Self {
@@ -231,7 +233,7 @@ impl HclObject {
         }
     }
 
-    /// Puts an entry before all others. It replaces one with the same key.
+    /// Inserts an entry at the front, replacing any existing entry with the same key.
     pub(crate) fn prepend(&mut self, entry: HclEntry) {
         self.entries.shift_insert(0, entry.key.clone(), entry);
     }
@@ -279,7 +281,7 @@ impl HclObject {
 }
 
 impl HclNode {
-    /// The value as JSON, without source positions.
+    /// Converts the value to JSON, discarding source positions.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
         match &self.value {
@@ -306,7 +308,7 @@ impl HclNode {
         }
     }
 
-    /// The entries of an object. Other values have no entries.
+    /// Returns the entries of an object, or an empty iterator for any other value.
     pub fn members(&self) -> impl Iterator<Item = &HclEntry> {
         self.as_object().into_iter().flat_map(HclObject::entries)
     }
@@ -317,7 +319,7 @@ impl HclNode {
         self.members().find(|entry| same_name(&entry.key, name))
     }
 
-    /// The items of a list. Any other value counts as a list with one item.
+    /// Returns the items of a list. Any other value is treated as a single-item list.
     #[must_use]
     pub fn items(&self) -> &[Self] {
         match &self.value {
@@ -326,7 +328,7 @@ impl HclNode {
         }
     }
 
-    /// Another value at the same source position.
+    /// Returns a node with the given value and the same source position.
     #[must_use]
     pub fn with_value(&self, value: HclValue) -> Self {
         Self {
@@ -335,7 +337,7 @@ impl HclNode {
         }
     }
 
-    /// Converts the value of each entry of an object. Other values are copied.
+    /// Applies `convert` to each entry of an object. Any other value is cloned unchanged.
     #[must_use]
     pub fn map_members(&self, mut convert: impl FnMut(&HclEntry) -> Self) -> Self {
         let Some(object) = self.as_object() else {
@@ -347,7 +349,7 @@ impl HclNode {
         self.with_value(HclValue::Object(entries.collect()))
     }
 
-    /// The text of a string without quotes, which only YAML has.
+    /// Returns the string if it was written without quotes, which is only possible in YAML.
     #[must_use]
     pub fn unquoted_text(&self) -> Option<&str> {
         match &self.value {
@@ -356,7 +358,8 @@ impl HclNode {
         }
     }
 
-    /// Converts the words that YAML 1.1 reads as booleans. Other values are copied.
+    /// Converts an unquoted YAML 1.1 boolean word, such as `yes` or `off`, to a boolean. Any other value is cloned
+    /// unchanged.
     #[must_use]
     pub fn with_yaml_boolean(&self) -> Self {
         match self.unquoted_text().map(str::to_ascii_lowercase).as_deref() {
@@ -366,7 +369,7 @@ impl HclNode {
         }
     }
 
-    /// The items of a list; any other value counts as a list of one.
+    /// Converts a list into its items. Any other value is treated as a single-item list.
     fn into_items(self) -> Vec<Self> {
         match self.value {
             HclValue::List(items) => items,
@@ -374,7 +377,7 @@ impl HclNode {
         }
     }
 
-    /// Name of the value's type for error messages, such as `a string`.
+    /// Returns the name of the value's type for error messages, such as `a string`.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         match &self.value {

@@ -1,7 +1,4 @@
-//! Settings of access control and of the audit log.
-//!
-//! Owns: the validated form of `acl` and `audit`.
-//! Never: decides about a request.
+//! Validated settings for access control (`acl`) and the audit log (`audit`).
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,13 +6,13 @@ use std::time::Duration;
 use weft_identity::Secret;
 use weft_proto::v1;
 
-/// `acl`: whether requests need a token, and the tokens of this agent.
+/// The `acl` section: ACL enforcement settings and the agent's tokens.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AclConfig {
     pub enabled: bool,
-    /// Applies where no rule of the token matches. Default: allow.
+    /// Policy that applies when no rule of the token matches. Default: allow.
     pub default_policy: AclDefaultPolicy,
-    /// Default: extend the cache.
+    /// Policy that applies when no server can resolve a token. Default: `extend-cache`.
     pub down_policy: AclDownPolicy,
     /// How long a resolved token is used before the servers resolve it again. Default: 30 s.
     pub token_ttl: Duration,
@@ -27,34 +24,35 @@ pub struct AclConfig {
     pub key_list_policy: bool,
     /// Whether tokens set over the API are kept in the data directory.
     pub token_persistence: bool,
-    /// Whether a secondary datacenter follows the tokens of the primary one, besides its policies and roles.
+    /// Whether a secondary datacenter replicates tokens from the primary datacenter, in addition to policies and roles.
     pub token_replication: bool,
-    /// Whether the secrets of tokens are stored, so that they can be read back. `None`: they are in a new cluster, and an
-    /// existing one stays as it is.
+    /// Whether token secrets are stored so that they can be read back. If `None`, a new cluster stores them and an
+    /// existing cluster retains its current setting.
     pub readable_secrets: Option<bool>,
-    /// Whether programs on this machine may register services without a token, with the rights of configuration files.
+    /// Whether local programs may register services without a token, with the same permissions as services in
+    /// configuration files.
     pub local_registration: bool,
     pub tokens: AclTokensConfig,
-    /// Tokens that the leader creates in a cluster without ACL data. They have the hash of their secret, not the secret.
+    /// Tokens that the leader creates in a cluster without ACL data. Each token contains only the hash of its secret.
     pub initial_tokens: Vec<v1::AclToken>,
 }
 
-/// `acl.tokens`: the secrets of the tokens that this agent uses itself.
+/// The `acl.tokens` section: secrets of the tokens that the agent itself uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclTokensConfig {
-    /// On servers: the leader creates a management token with this secret in a cluster without ACL data.
+    /// Secret of the management token that the leader creates in a cluster without ACL data. Used only on servers.
     pub initial_management: Option<Secret<String>>,
-    /// For requests without a token, and for the agent's own requests if no other token is set.
+    /// Token for requests without a token, and the fallback for the agent's own requests.
     pub default: Option<Secret<String>>,
-    /// For the registration of the node and other requests of the agent itself.
+    /// Token for registering the node and for other requests that the agent itself makes.
     pub agent: Option<Secret<String>>,
-    /// Permits the agent's local API while no server can be reached.
+    /// Token that grants access to the agent's local API while no server is reachable.
     pub agent_recovery: Option<Secret<String>>,
-    /// For services and checks in files that have no token.
+    /// Token for services and checks in configuration files that do not specify a token.
     pub config_file_service_registration: Option<Secret<String>>,
-    /// For replication from the primary datacenter.
+    /// Token for replication from the primary datacenter.
     pub replication: Option<Secret<String>>,
-    /// For DNS queries.
+    /// Token for DNS queries.
     pub dns: Option<Secret<String>>,
 }
 
@@ -65,26 +63,26 @@ pub enum AclDefaultPolicy {
     Deny,
 }
 
-/// What happens to requests with a token that no server can resolve at the moment.
+/// Handling of requests when no server is available to resolve their token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AclDownPolicy {
     Allow,
     Deny,
-    /// The permissions known from an earlier request apply, however old. Unknown tokens are denied.
+    /// Use cached permissions regardless of their age. Tokens that are not cached are denied.
     ExtendCache,
-    /// Like `ExtendCache`, and a request never waits for the servers if its token is known.
+    /// Like `ExtendCache`, but a request with a cached token never waits for the servers.
     AsyncCache,
 }
 
-/// `audit`: the log of changes and refusals.
+/// The `audit` section, which configures the log of changes and denied requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditConfig {
-    /// Always true: the settings of a disabled audit log are not kept.
+    /// Always true, because no `AuditConfig` is created when the audit log is disabled.
     pub enabled: bool,
     pub sink: AuditSinkConfig,
 }
 
-/// `audit.sink`: where the audit log is written.
+/// The `audit.sink` block, which configures the output of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditSinkConfig {
     pub path: AuditPath,
@@ -95,7 +93,7 @@ pub struct AuditSinkConfig {
     pub rotate_bytes: u64,
     /// Age at which a new file is started. Default: 24 h.
     pub rotate_duration: Duration,
-    /// Number of finished files that are kept. Default: `usize::MAX`.
+    /// Number of rotated files to keep. Default: `usize::MAX`.
     pub rotate_max_files: usize,
 }
 
@@ -107,11 +105,11 @@ pub enum AuditPath {
     Stdout,
 }
 
-/// What happens to requests that cannot be recorded, for example because the disk is full.
+/// Handling of requests that cannot be recorded, for example because the disk is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditOnFull {
-    /// `best-effort`: they are executed, and the missing records are counted.
+    /// Execute the request and count the dropped record (`best-effort`).
     Drop,
-    /// `guaranteed`: changes are refused.
+    /// Reject requests that would make changes (`guaranteed`).
     Refuse,
 }

@@ -1,10 +1,9 @@
-//! The keys of an agent's configuration files, from the top level down.
+//! Schema of the agent's configuration keys: the top-level table [`TOP`] and the tables of its sections.
 //!
-//! The documentation of this crate lists what else a new key needs.
+//! The keys of services, checks and watches are in [`definition_keys`](super::definition_keys). The crate documentation
+//! lists the steps for adding a key.
 //!
-//! Owns: [`TOP`] and the tables of its sections.
-//! Never: contains the keys of services, checks and watches; those are in [`definition_keys`](super::definition_keys).
-//! Source: Consul docs, "Agent configuration reference".
+//! See Consul's "Agent configuration reference".
 
 use super::definition_keys::{CHECK, SERVICE, WATCH};
 use super::schema_key::ValueKind::{
@@ -222,7 +221,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
     ),
     key("watches", Definitions(WATCH)).live(),
     inert("xds", Section(&[inert("update_max_per_second", Float)])),
-    // Consul reads these keys but replaces their values by its own.
+    // Consul accepts these keys but overrides them with built-in values.
     silent("ae_interval", Duration),
     silent("build_date", Text),
     silent("check_deregister_interval_min", Duration),
@@ -240,10 +239,10 @@ pub(crate) const TOP: &[SchemaKey] = &[
     silent("version", Text),
     silent("version_metadata", Text),
     silent("version_prerelease", Text),
-    // Keys that Consul has retired and that are still common in files.
+    // Keys that Consul has deprecated but that are still common in configuration files.
     old("acl_agent_master_token", Text, "acl.tokens.agent_recovery").live(),
     old("acl_agent_token", Text, "acl.tokens.agent").live(),
-    // It also enables ACLs.
+    // Setting `acl_datacenter` also enables ACLs.
     old("acl_datacenter", Text, "primary_datacenter"),
     old("acl_default_policy", Text, "acl.default_policy"),
     inert("acl_disabled_ttl", Duration),
@@ -339,7 +338,7 @@ const INITIAL_TOKEN: &[SchemaKey] = &[
     key("templated_policies", TextList),
 ];
 
-/// The keys of Consul Enterprise.
+/// Keys of an `audit.sink` block, as in Consul Enterprise.
 const AUDIT_SINK: &[SchemaKey] = &[
     key("delivery_guarantee", Text),
     key("format", Text),
@@ -469,7 +468,7 @@ const LIMITS: &[SchemaKey] = &[
     key("txn_max_req_len", Int).live(),
 ];
 
-/// Rates in requests per second.
+/// Keys of a rate limit section. Rates are in requests per second.
 const RATES: &[SchemaKey] = &[
     key("mode", Text),
     key("read_rate", Float),

@@ -1,8 +1,6 @@
-//! The keys of definitions of services, checks and watches.
+//! Schema of service, check and watch definitions: [`SERVICE`], [`CHECK`] and [`WATCH`].
 //!
-//! Owns: [`SERVICE`], [`CHECK`] and [`WATCH`].
-//! Never: contains a setting of the agent itself.
-//! Source: Consul docs, "Services configuration reference", "Health check configuration reference", "Watches".
+//! See "Services configuration reference", "Health check configuration reference" and "Watches" in the Consul docs.
 
 use super::schema_key::ValueKind::{
     Any, Bool, Definition, Definitions, Duration, Int, Text, TextList, TextMap,
@@ -45,7 +43,7 @@ pub(crate) static SERVICE: [SchemaKey; 20] = [
     ),
 ];
 
-/// `proxy` of a proxy service or of `connect.sidecar_service`.
+/// Keys of the `proxy` block in a proxy service or in `connect.sidecar_service`.
 const PROXY: &[SchemaKey] = &[
     key("access_logs", Any),
     key("config", Any),
@@ -127,7 +125,7 @@ pub(crate) const CHECK: &[SchemaKey] = &[
     key("os_service", Text),
     key("output_max_size", Int),
     silent("partition", Text),
-    // Known only to be refused with an explanation instead of as an unknown key.
+    // `script` is unsupported. It is listed so that it is rejected with an explanation instead of as an unknown key.
     key("script", Text),
     key("service_id", Text),
     key("shell", Text),

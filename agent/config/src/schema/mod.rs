@@ -1,7 +1,8 @@
-//! Every configuration key that weft knows: its type, whether it has an effect, and whether a reload applies it.
+//! Schema of all configuration keys. For each key, it records the type, whether the key has an effect, and whether it
+//! is reloadable.
 //!
-//! Owns: the tables that validation, merging, reload and environment variables are based on.
-//! Never: contains a default or a value.
+//! Validation, merging, reloading and environment variable handling are based on these tables. Defaults are applied in
+//! the `build` module.
 
 mod agent_keys;
 mod definition_keys;

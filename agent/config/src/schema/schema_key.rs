@@ -1,50 +1,46 @@
-//! A configuration key: its type, whether it has an effect, and whether a reload applies it.
-//!
-//! Owns: [`SchemaKey`], and the functions with which the tables are written.
-//! Never: names a key.
+//! Defines [`SchemaKey`] and the constructor functions used to write the schema tables.
 
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ValueKind {
-    /// A boolean, or a text such as `"true"`.
+    /// A boolean, or a string such as `"true"`.
     Bool,
-    /// A whole number, or a text with one.
+    /// An integer, or a string that contains an integer.
     Int,
-    /// A number, or a text with one.
+    /// A number, or a string that contains a number.
     Float,
-    /// A text. Numbers are accepted too, as in Consul.
+    /// A string. Numbers are also accepted, as in Consul.
     Text,
-    /// A text with a Go duration, such as `30s` or `1h30m`.
+    /// A string in Go's duration format, such as `30s` or `1h30m`.
     Duration,
-    /// A list of texts. A single text is accepted as a list of one.
+    /// A list of strings. A single string is accepted as a one-element list.
     TextList,
-    /// A map of texts.
+    /// A map of strings.
     TextMap,
     /// A block with these keys. Several blocks of the same key are merged.
     Section(&'static [SchemaKey]),
-    /// Blocks with a name, each with these keys: `sink "a" { … }`, or `{"sink": {"a": {…}}}` in JSON.
+    /// Named blocks that each have these keys, such as `sink "a" { … }`, or `{"sink": {"a": {…}}}` in JSON.
     NamedSections(&'static [SchemaKey]),
     /// Like `Section`, but letter case and underscores in key names do not matter (`CheckID`, `check_id`), as in API
     /// requests.
     Definition(&'static [SchemaKey]),
-    /// A list of `Definition` blocks.
-    /// Without keys, the blocks may have any; their own parser checks them.
+    /// A list of `Definition` blocks. If the key table is empty, any key is accepted and validated later by the
+    /// definition's parser.
     Definitions(&'static [SchemaKey]),
     /// Any value; not validated by the schema.
     Any,
 }
 
-/// What a key does in this version.
+/// The effect of a key in this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyEffect {
-    /// The key has its effect.
+    /// The key is supported.
     Honoured,
-    /// The key is accepted without effect, and a warning reports that.
+    /// The key is accepted but ignored, with a warning.
     Inert,
-    /// The key is accepted without effect and without a warning: it has no meaning in weft, but is common in Consul's
-    /// files.
+    /// The key is accepted and silently ignored. It has no meaning in weft, but is common in Consul configurations.
     Silent,
-    /// The old name of a key. It has its effect, and a warning names the new key.
+    /// A deprecated name for the given key. The value is applied, with a warning that names the new key.
     Renamed(&'static str),
 }
 
@@ -54,7 +50,7 @@ pub(crate) struct SchemaKey {
     pub(crate) name: &'static str,
     pub(crate) kind: ValueKind,
     pub(crate) effect: KeyEffect,
-    /// Whether a reload applies a new value; otherwise a restart is needed.
+    /// Whether a changed value takes effect on reload. If false, a restart is required.
     pub(crate) reloadable: bool,
 }
 
@@ -95,7 +91,7 @@ pub(super) const fn old(name: &'static str, kind: ValueKind, new: &'static str) 
 }
 
 impl SchemaKey {
-    /// A reload applies a new value.
+    /// Marks the key as reloadable.
     pub(super) const fn live(mut self) -> Self {
         self.reloadable = true;
         self

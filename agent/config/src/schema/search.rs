@@ -1,7 +1,4 @@
-//! Finding keys in the schema: by name, by dotted path, and by similarity for corrections.
-//!
-//! Owns: when two spellings of a name are the same key, and when a key is a plausible correction.
-//! Never: reads a value.
+//! Looks up keys in the schema by name or dotted path, and suggests corrections for misspelled keys.
 
 use weft_base::{likely_edits, nearest_name};
 
@@ -9,7 +6,7 @@ use super::KeyEffect;
 use super::agent_keys::TOP;
 use super::schema_key::{SchemaKey, ValueKind};
 
-/// The key called `name` in `table`. With `folded`, underscores, dashes and letter case do not matter.
+/// Finds the key `name` in `table`, ignoring case. If `folded` is true, underscores and dashes are also ignored.
 #[must_use]
 pub(crate) fn find(
     table: &'static [SchemaKey],
@@ -27,7 +24,7 @@ pub(crate) fn find(
         .or_else(|| table.iter().find(|key| key.name.eq_ignore_ascii_case(name)))
 }
 
-/// The key with the most similar name, if it is similar enough to be a plausible correction.
+/// Returns the most similar key name, if it is close enough to be a plausible correction.
 #[must_use]
 pub(crate) fn most_similar(table: &'static [SchemaKey], name: &str) -> Option<&'static str> {
     let wanted = snake(name);
@@ -38,7 +35,7 @@ pub(crate) fn most_similar(table: &'static [SchemaKey], name: &str) -> Option<&'
     ) {
         return Some(best);
     }
-    // Otherwise accept a key that contains all words, such as `deregister_critical_service_after` for
+    // Fall back to a key that contains all the words, such as `deregister_critical_service_after` for
     // `deregister_after`.
     let words: Vec<&str> = wanted.split('_').collect();
     let has_all = |key: &&SchemaKey| {
@@ -73,7 +70,7 @@ fn without_spelling(name: &str) -> String {
         .collect()
 }
 
-/// The key at a dotted path from the top level.
+/// Returns the key at a dotted path, starting from the top level.
 #[must_use]
 pub(crate) fn lookup(path: &str) -> Option<&'static SchemaKey> {
     let mut table = TOP;
@@ -91,13 +88,13 @@ pub(crate) fn lookup(path: &str) -> Option<&'static SchemaKey> {
     found
 }
 
-/// Whether the key at a dotted path is accepted and ignored.
+/// Returns `true` if the key at a dotted path is accepted but ignored.
 #[must_use]
 pub fn has_no_effect(path: &str) -> bool {
     lookup(path).is_some_and(|key| matches!(key.effect, KeyEffect::Inert | KeyEffect::Silent))
 }
 
-/// Every key outside definitions, with its dotted path; a section comes before its contents.
+/// Returns every key with its dotted path, except keys inside definitions. Each section precedes its nested keys.
 #[must_use]
 pub(crate) fn walk() -> Vec<(String, &'static SchemaKey)> {
     fn inner(table: &'static [SchemaKey], path: &str, out: &mut Vec<(String, &'static SchemaKey)>) {

@@ -1,4 +1,4 @@
-//! Access control, the audit log, and the key that seals secrets.
+//! Tests for the ACL, audit log and sealing key settings.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn warns(config: &RuntimeConfig, expected: &str) -> bool {
 }
 
 #[test]
-fn acls_have_consuls_defaults() {
+fn acl_defaults_match_consul() {
     let acl = ok("acl { enabled = true }").acl;
     assert!(acl.enabled && !acl.key_list_policy && !acl.token_persistence);
     assert_eq!(
@@ -40,7 +40,7 @@ fn acls_have_consuls_defaults() {
 }
 
 #[test]
-fn acls_are_configured_as_for_consul() {
+fn consul_acl_settings_are_parsed_and_validated() {
     let acl = ok(
         "acl { enabled = true default_policy = \"deny\" down_policy = \"async-cache\" token_ttl = \
          \"5s\"\nenable_key_list_policy = true enable_token_persistence = true \
@@ -78,7 +78,7 @@ fn acls_are_configured_as_for_consul() {
 }
 
 #[test]
-fn old_names_of_acl_settings_still_work() {
+fn deprecated_acl_keys_are_still_applied() {
     let config = ok(
         "acl_datacenter = \"DC1\" acl_default_policy = \"deny\" acl_down_policy = \"deny\" acl_ttl = \"7s\"\n\
          acl_token = \"one\" acl_agent_token = \"two\" acl_agent_master_token = \"three\" acl_master_token = \"four\"\n\
@@ -116,7 +116,7 @@ fn old_names_of_acl_settings_still_work() {
 }
 
 #[test]
-fn the_new_name_of_a_setting_wins_within_one_file() {
+fn current_key_overrides_deprecated_key_in_same_file() {
     for text in [
         "acl { tokens { initial_management = \"new\" master = \"old\" } }",
         "acl { tokens { master = \"old\" initial_management = \"new\" } }",
@@ -134,7 +134,7 @@ fn the_new_name_of_a_setting_wins_within_one_file() {
 }
 
 #[test]
-fn tokens_are_in_no_message() {
+fn token_secrets_are_redacted_in_errors_and_debug_output() {
     let check = |text: &str, expected: &str| {
         let all = errors(text);
         assert!(all.contains(expected) && !all.contains("s3cret"), "{all}");
@@ -163,7 +163,7 @@ fn tokens_are_in_no_message() {
     check(&long, "acl.tokens.dns is not a token");
     let config = ok("acl { tokens { agent = \"s3cret\" initial_management = \"s3cret\" } }");
     assert!(!format!("{config:?}").contains("s3cret"));
-    // Other lines are still shown.
+    // Lines without secrets are not redacted.
     let all = errors("service { name = \"token-shop\" prt = 1 }\nports {\n  htp = 1\n}");
     assert!(
         all.contains("prt = 1 }") && all.contains("htp = 1"),
@@ -172,7 +172,7 @@ fn tokens_are_in_no_message() {
 }
 
 #[test]
-fn tokens_of_a_new_cluster_have_hashes_instead_of_secrets() {
+fn initial_tokens_are_configured_with_secret_hashes() {
     let id = "accessor_id = \"6B9E7C1A-0000-4000-8000-000000000001\"";
     let hash = format!("secret_sha256 = \"{}\"", "ab".repeat(32));
     let acl = |rest: &str| format!("acl {{ enabled = true\ninitial_tokens = [{{ {rest} }}] }}");
@@ -218,7 +218,7 @@ fn tokens_of_a_new_cluster_have_hashes_instead_of_secrets() {
 }
 
 #[test]
-fn settings_that_do_not_protect_are_reported() {
+fn ineffective_security_settings_produce_warnings() {
     let unused = "acl.default_policy has no effect: ACLs are disabled";
     assert!(warns(&ok("acl { default_policy = \"deny\" }"), unused));
     let open_port = "ACLs do not protect the server port";
@@ -235,7 +235,7 @@ fn settings_that_do_not_protect_are_reported() {
 }
 
 #[test]
-fn plain_http_on_the_network_starts_with_a_warning_only_if_acls_deny() {
+fn non_loopback_plain_http_requires_default_deny_policy() {
     let with = |policy: &str| {
         ok(&format!(
             "client_addr = \"0.0.0.0\" acl {{ enabled = true default_policy = \"{policy}\" }}"
@@ -250,7 +250,7 @@ fn plain_http_on_the_network_starts_with_a_warning_only_if_acls_deny() {
 }
 
 #[test]
-fn the_default_policy_applies_to_intentions_too() {
+fn intention_policy_defaults_to_acl_default_policy() {
     for (text, expected) in [
         (
             "acl { enabled = true default_policy = \"deny\" }",
@@ -268,7 +268,7 @@ fn the_default_policy_applies_to_intentions_too() {
 }
 
 #[test]
-fn a_reload_applies_tokens_only() {
+fn agent_token_is_reloadable_but_other_acl_keys_need_restart() {
     let old = ok("acl { enabled = true tokens { agent = \"a\" initial_management = \"a\" } }");
     let new = ok(
         "acl { enabled = true token_ttl = \"5s\" tokens { agent = \"b\" initial_management = \"b\" } }",
@@ -282,7 +282,7 @@ fn a_reload_applies_tokens_only() {
 }
 
 #[test]
-fn the_audit_log_is_configured_as_for_consul_enterprise() {
+fn audit_section_accepts_consul_enterprise_syntax() {
     let expected = AuditConfig {
         enabled: true,
         sink: AuditSinkConfig {
@@ -314,7 +314,7 @@ fn the_audit_log_is_configured_as_for_consul_enterprise() {
 }
 
 #[test]
-fn a_wrong_audit_log_is_refused() {
+fn invalid_audit_settings_are_rejected() {
     for (text, expected) in [
         ("audit { enabled = true }", "needs a sink"),
         (
@@ -343,7 +343,7 @@ fn a_wrong_audit_log_is_refused() {
 }
 
 #[test]
-fn the_sealing_key_can_be_a_credential_of_systemd() {
+fn sealing_key_file_defaults_to_systemd_credential() {
     let directory = tempfile::tempdir().unwrap();
     let key_file = |rest: &str| {
         let credentials = directory.path().display().to_string();
@@ -365,7 +365,7 @@ fn the_sealing_key_can_be_a_credential_of_systemd() {
 }
 
 #[test]
-fn allowed_hosts_are_names() {
+fn allowed_hosts_must_be_host_names() {
     let config = ok("http_config { allowed_hosts = [\"Consul.Example.com.\", \"weft\"] }");
     assert_eq!(config.http.allowed_hosts, ["consul.example.com", "weft"]);
     check_error(

@@ -1,10 +1,10 @@
-//! Services, checks and watches in configuration files.
+//! Tests for services, checks and watches in configuration files.
 
 use super::{check_error, load_files, ok};
 use crate::definition::ScriptCheckPolicy;
 
 #[test]
-fn services_are_read_in_every_form() {
+fn services_are_parsed_from_blocks_labels_and_lists() {
     let config = ok(
         "service { name = \"a\" port = 1 check { ttl = \"5s\" } }\nservice \"b\" { port = 2 }\nservice \"c\" { port = 3 }\n\
                      services = [{ Name = \"d\", EnableTagOverride = true, Meta = { x = \"y\" } }]\n\
@@ -29,7 +29,7 @@ fn services_are_read_in_every_form() {
 }
 
 #[test]
-fn a_command_that_would_not_be_run_is_found_before_the_start() {
+fn script_check_is_rejected_at_load_when_scripts_are_disabled() {
     let of_service =
         r#"service { name = "web" check { name = "disk" args = ["df"] interval = "5s" } }"#;
     let of_node = r#"check { name = "disk" args = ["df"] interval = "5s" }"#;
@@ -41,7 +41,7 @@ fn a_command_that_would_not_be_run_is_found_before_the_start() {
 }
 
 #[test]
-fn check_settings_decide_which_targets_are_reachable() {
+fn link_local_and_agent_tls_checks_are_opt_in() {
     let checks = ok("").checks;
     assert!(!checks.link_local && !checks.agent_tls);
     let checks = ok("enable_link_local_checks = true enable_agent_tls_for_checks = true").checks;
@@ -49,7 +49,7 @@ fn check_settings_decide_which_targets_are_reachable() {
 }
 
 #[test]
-fn script_checks_need_permission() {
+fn script_check_policy_follows_enable_settings() {
     for (text, scripts) in [
         ("", ScriptCheckPolicy::Disabled),
         ("enable_script_checks = false", ScriptCheckPolicy::Disabled),
@@ -68,7 +68,7 @@ fn script_checks_need_permission() {
 }
 
 #[test]
-fn watches_append_and_commands_need_permission() {
+fn watches_are_merged_across_files_and_validated() {
     let one = "bind_addr = \"127.0.0.1\"\nenable_local_script_checks = true\n\
                watches = [{ type = \"key\" key = \"a\" args = [\"/bin/x\"] }]";
     let two = r#"{"watches": [{"type": "service", "service": "web", "tag": "v1", "passingonly": "true",
@@ -103,7 +103,7 @@ fn watches_append_and_commands_need_permission() {
 }
 
 #[test]
-fn an_email_address_adds_the_gateway_for_containers() {
+fn docker_acme_email_adds_gateway_service() {
     let docker = |keys: &str| format!("docker {{ enabled = true {keys} }}\n");
     assert!(ok(&docker("")).services.is_empty());
     let with_email = docker(r#"acme_email = "ops@shop.example""#);

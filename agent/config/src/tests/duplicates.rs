@@ -1,4 +1,4 @@
-//! Duplicate keys in the files of an agent.
+//! Tests for duplicate keys in agent configuration files.
 
 use super::{errors, load_files, ok};
 use crate::{ProblemCode, RuntimeConfig};
@@ -9,7 +9,7 @@ fn duplicates(config: &RuntimeConfig) -> Vec<&str> {
 }
 
 #[test]
-fn duplicate_keeps_the_last_value_and_warns_with_both_lines() {
+fn duplicate_key_uses_last_value_and_warns_with_line_numbers() {
     let config = ok("datacenter = \"a\"\n\ndatacenter = \"b\"");
     assert_eq!(config.datacenter, "b");
     let expected = "key \"datacenter\" is set twice, in lines 1 and 3; only one value takes effect";
@@ -17,7 +17,7 @@ fn duplicate_keeps_the_last_value_and_warns_with_both_lines() {
 }
 
 #[test]
-fn duplicates_are_found_in_every_spelling_and_section() {
+fn duplicates_are_detected_across_spellings_and_sections() {
     for (text, key) in [
         ("datacenter = \"a\"\nDatacenter = \"b\"", "datacenter"),
         ("ports { http = 1 }\nports { http = 2 }", "ports.http"),
@@ -59,7 +59,7 @@ fn duplicates_are_found_in_every_spelling_and_section() {
 }
 
 #[test]
-fn repetitions_that_lose_no_value_are_valid() {
+fn repeated_keys_are_allowed_when_no_value_is_overwritten() {
     for text in [
         "service { name = \"a\" port = 1 }\nservice { name = \"b\" port = 2 }",
         "ports { http = 1 }\nports { dns = 2 }",
@@ -80,7 +80,7 @@ fn repetitions_that_lose_no_value_are_valid() {
 }
 
 #[test]
-fn duplicate_that_drops_a_security_setting_is_an_error() {
+fn duplicate_key_that_drops_security_setting_is_rejected() {
     for (text, setting) in [
         (
             "acl = { enabled = true }\nacl = { tokens { agent = \"a\" } }",
@@ -129,7 +129,7 @@ fn duplicate_that_drops_a_security_setting_is_an_error() {
 }
 
 #[test]
-fn duplicate_that_keeps_or_strengthens_security_is_a_warning() {
+fn duplicate_key_only_warns_when_security_is_not_weakened() {
     for text in [
         "acl { enabled = true enabled = true }",
         "acl { enabled = false enabled = true }",
@@ -143,7 +143,7 @@ fn duplicate_that_keeps_or_strengthens_security_is_a_warning() {
 }
 
 #[test]
-fn reported_duplicates_are_bounded_without_hiding_a_dropped_security_setting() {
+fn duplicate_warning_limit_does_not_hide_security_errors() {
     let many = "datacenter = \"a\"\n".repeat(500);
     assert_eq!(duplicates(&ok(&many)).len(), 50);
     let text = format!("{many}acl {{ enabled = true enabled = false }}");

@@ -1,4 +1,4 @@
-//! Configuration texts are loaded for one machine; each file tests a part of the result.
+//! Tests that load configurations for a fixed mock machine. Each submodule covers one part of the result.
 
 mod access;
 mod definitions;
@@ -32,8 +32,8 @@ fn machine() -> MachineFacts {
     }
 }
 
-/// Loads `files`, pairs of name and text, from a new directory, and `flags`, pairs of key and value. Also returns the
-/// directory's path.
+/// Writes `files` (name and contents) to a temporary directory and loads them together with `flags` (key and value).
+/// Returns the result and the directory's path.
 fn load_files(
     files: &[(&str, &str)],
     flags: &[(&'static str, &str)],
@@ -72,7 +72,7 @@ fn ok(text: &str) -> RuntimeConfig {
     result.unwrap_or_else(|problems| panic!("{problems}"))
 }
 
-/// The text of all problems, without the path of the directory.
+/// Loads an invalid configuration and returns the rendered problems, with the directory path removed.
 #[track_caller]
 fn errors(text: &str) -> String {
     let (result, directory) = load_files(&[("a.hcl", text)], &[("data_dir", "/d")]);

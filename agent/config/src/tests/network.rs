@@ -1,4 +1,4 @@
-//! Addresses and ports, and what may be reached from the network.
+//! Tests for addresses, ports and network exposure.
 
 use super::{errors, machine, ok};
 use crate::address_template::InterfaceAddress;
@@ -43,7 +43,7 @@ fn addresses_are_resolved_and_advertised() {
 }
 
 #[test]
-fn an_ipv6_address_stands_beside_the_one_at_which_the_agent_listens() {
+fn advertise_addr_ipv6_is_only_tagged_when_bound_to_ipv4() {
     let network = ok(
         "bind_addr = \"10.0.0.7\" advertise_addr_ipv6 = \"fd00::5\" advertise_addr_wan_ipv6 = \
          \"fd00::6\"",
@@ -69,7 +69,7 @@ fn check_exposure(text: &str, expected: &[&str]) {
 }
 
 #[test]
-fn loopback_is_open_the_network_is_not() {
+fn unencrypted_listeners_are_allowed_only_on_loopback() {
     const KEY: &str = "encrypt = \"pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=\"\n";
     const TLS: &str = "tls { defaults { ca_file = \"a\" cert_file = \"b\" key_file = \"c\" verify_incoming = true verify_outgoing = true } }\n";
     check_exposure("server = true", &[]);
@@ -129,7 +129,7 @@ fn loopback_is_open_the_network_is_not() {
 }
 
 #[test]
-fn recursors_are_taken_with_their_order_and_never_ourselves() {
+fn recursors_keep_order_and_reject_own_dns_address() {
     let dns = ok("recursors = [\"192.0.2.1\", \"[2001:db8::1]:5353\"]
         dns_config { recursor_strategy = \"random\" recursor_timeout = \"3s\" }")
     .dns;
@@ -151,7 +151,7 @@ fn recursors_are_taken_with_their_order_and_never_ourselves() {
 }
 
 #[test]
-fn https_without_a_certificate_is_disabled_with_a_warning() {
+fn https_without_certificate_is_disabled_with_warning() {
     let warned = |config: &RuntimeConfig| {
         let mut warnings = config.warnings.iter();
         warnings.any(|one| one.message.contains("HTTPS is off"))
@@ -174,7 +174,7 @@ fn https_without_a_certificate_is_disabled_with_a_warning() {
 }
 
 #[test]
-fn servers_accept_peers_where_other_servers_reach_them() {
+fn peering_listeners_include_server_bind_address() {
     for (text, expected) in [
         ("server = false", ""),
         ("server = true", "127.0.0.1:8503"),
@@ -207,7 +207,7 @@ fn servers_accept_peers_where_other_servers_reach_them() {
 }
 
 #[test]
-fn default_ports_for_other_clusters_leave_everything_else_as_it_was() {
+fn default_peering_and_wan_ports_do_not_affect_other_listeners() {
     let pair = "cert_file = \"c\" key_file = \"k\"";
     let network = ok(&format!("server = true tls {{ defaults {{ {pair} }} }}")).network;
     assert!(network.grpc_tls.is_empty(), "no Envoy may connect");
@@ -223,7 +223,7 @@ fn default_ports_for_other_clusters_leave_everything_else_as_it_was() {
 }
 
 #[test]
-fn start_join_is_retry_join_and_no_node_joins_itself() {
+fn start_join_is_merged_into_retry_join_without_own_address() {
     let config = ok(
         "bind_addr = \"10.0.0.7\" allow_unencrypted = true start_join = [\"10.0.0.7\", \"b\"]\n\
          retry_join = [\"a\", \"10.0.0.7:8301\", \"10.0.0.7:9301\", \"provider=k8s\", \"10.0.0.8\"]",
@@ -234,7 +234,7 @@ fn start_join_is_retry_join_and_no_node_joins_itself() {
 }
 
 #[test]
-fn bridges_of_containers_are_not_advertised() {
+fn container_bridges_are_not_advertised() {
     for (name, is_ignored) in [
         ("docker0", true),
         ("br-0123456789ab", true),
@@ -263,7 +263,7 @@ fn bridges_of_containers_are_not_advertised() {
 }
 
 #[test]
-fn the_metrics_port_is_off_by_default_and_has_its_own_address() {
+fn metrics_port_is_opt_in_and_has_separate_address() {
     assert!(ok("").network.metrics.is_empty());
     let network = ok(r#"ports { metrics = 9102 } addresses { metrics = "0.0.0.0" }"#).network;
     assert_eq!(network.metrics[0].to_string(), "0.0.0.0:9102");

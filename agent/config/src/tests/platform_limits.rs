@@ -1,4 +1,4 @@
-//! Settings on a platform that lacks Linux's features.
+//! Tests for settings on platforms that lack Linux-specific features.
 
 use weft_base::platform::PlatformFeature;
 
@@ -14,7 +14,7 @@ fn load_without_features(text: &str) -> Result<RuntimeConfig, AgentConfigProblem
 }
 
 #[test]
-fn unsupported_settings_are_refused_by_name() {
+fn unsupported_settings_are_rejected_with_key_in_error() {
     for (text, expected) in [
         (
             "docker { enabled = true }",
@@ -55,7 +55,7 @@ fn unsupported_settings_are_refused_by_name() {
 }
 
 #[test]
-fn proxies_run_in_the_agent_if_a_separate_process_is_unsupported() {
+fn proxies_run_in_process_when_separate_process_is_unsupported() {
     for text in [
         "",
         "docker { enabled = false }",

@@ -1,11 +1,11 @@
-//! What is refused or reported, and with which text.
+//! Tests for configuration errors and warnings, including their messages.
 
 use super::{check_error, errors, load_files, machine, ok};
 use crate::runtime::RaftLogstoreBackend;
 use crate::{ConfigSources, load};
 
 #[test]
-fn an_unknown_key_is_shown_with_line_caret_and_nearest_match() {
+fn unknown_key_error_shows_line_caret_and_suggestion() {
     let expected = "error[WFT2004]: a.hcl:2:3 unknown key \"retry_jion\"\n\
                     \x20 2 |   retry_jion = [\"10.0.0.11\"]\n\
                     \x20   |   ^^^^^^^^^^ did you mean \"retry_join\"?";
@@ -30,7 +30,7 @@ fn every_error_is_reported_at_once() {
 }
 
 #[test]
-fn json_files_have_positions_too() {
+fn errors_in_json_files_include_position() {
     let (result, directory) = load_files(
         &[(
             "a.json",
@@ -46,7 +46,7 @@ fn json_files_have_positions_too() {
 }
 
 #[test]
-fn secrets_are_not_shown() {
+fn gossip_key_is_redacted_in_errors_and_debug_output() {
     let all = errors("encrypt = \"c2VjcmV0\"\nports { http = \"x\" }");
     assert!(
         all.contains("encrypt is not a gossip key") && !all.contains("c2VjcmV0"),
@@ -62,7 +62,7 @@ fn secrets_are_not_shown() {
 }
 
 #[test]
-fn a_wrong_flag_is_named_as_the_user_wrote_it() {
+fn invalid_flag_error_includes_flag_name() {
     let (result, _) = load_files(&[], &[("data_dir", "/d"), ("ports.http", "eighty")]);
     let text = result.unwrap_err().to_string();
     assert!(
@@ -73,7 +73,7 @@ fn a_wrong_flag_is_named_as_the_user_wrote_it() {
     );
 }
 
-/// Files, each with a part of its error.
+/// Invalid configurations, each with a substring of the expected error.
 const INVALID_VALUES: &[(&str, &str)] = &[
     (
         "bootstrap_expect = 3",
@@ -203,7 +203,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn values_are_checked() {
+fn invalid_values_are_rejected() {
     for (text, expected) in INVALID_VALUES {
         check_error(text, expected);
     }
@@ -214,7 +214,7 @@ fn values_are_checked() {
             .to_string()
             .contains("data_dir is not set\n  fix: add -data-dir")
     );
-    // Settings are not reported as missing while a file cannot be parsed: it may contain them.
+    // Missing settings are not reported while a file fails to parse, because that file may define them.
     let (result, _) = load_files(&[("a.hcl", "data_dir = "), ("b.hcl", "sarver = true")], &[]);
     let all = result.unwrap_err().to_string();
     assert!(
@@ -228,7 +228,7 @@ fn values_are_checked() {
 }
 
 #[test]
-fn known_keys_without_effect_warn_once_each() {
+fn ignored_and_deprecated_keys_warn_once_each() {
     let config = ok(
         "bind_addr = \"127.0.0.1\" reporting = {}\nacl { disabled_ttl = \"1m\" }\n\
                      segments = null\ndisable_update_check = true\nca_file = \"/ca\"\n\
@@ -249,7 +249,7 @@ fn known_keys_without_effect_warn_once_each() {
 }
 
 #[test]
-fn unreadable_and_oddly_named_files_are_reported() {
+fn unreadable_files_and_unknown_extensions_are_reported() {
     let request = |path: &str| ConfigSources {
         paths: vec![path.into()],
         ..ConfigSources::default()
@@ -272,13 +272,13 @@ fn unreadable_and_oddly_named_files_are_reported() {
 
 proptest::proptest! {
     #[test]
-    fn no_text_makes_loading_panic(text in "(server|ports|http|bind_addr|service|check|name|tls|encrypt|[={}\\[\\]\", \n0-9a-c]){0,40}") {
+    fn load_does_not_panic_on_arbitrary_input(text in "(server|ports|http|bind_addr|service|check|name|tls|encrypt|[={}\\[\\]\", \n0-9a-c]){0,40}") {
         let _ = load_files(&[("a.hcl", &text)], &[]);
     }
 }
 
 #[test]
-fn auto_keys_without_effect_are_reported() {
+fn invalid_auto_config_and_auto_encrypt_settings_are_reported() {
     for (text, refusal) in [
         (
             "auto_config { enabled = true intro_token = \"eyJhbGciOi.x.y\" }",
@@ -332,7 +332,7 @@ fn auto_keys_without_effect_are_reported() {
 }
 
 #[test]
-fn a_key_with_missing_parts_gets_a_suggestion() {
+fn misspelled_or_abbreviated_key_produces_suggestion() {
     for (key, meant) in [
         ("deregister_after", "deregister_critical_service_after"),
         (
@@ -350,7 +350,7 @@ fn a_key_with_missing_parts_gets_a_suggestion() {
 }
 
 #[test]
-fn error_quotes_only_a_short_part_of_a_long_line() {
+fn long_source_lines_are_truncated_in_errors() {
     let long = "x".repeat(400_000);
     for text in [
         format!("node_meta {{ a = \"{long}\" }} bind_adr = 1 domain = \"{long}\""),

@@ -1,4 +1,4 @@
-//! Defaults, and what the values of the keys become.
+//! Tests for default values and for the conversion of keys to runtime settings.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use crate::runtime::{BootstrapSetting, ListenAddr, MinimumLogLevel, TlsVersion};
 use crate::{ConfigSources, config_changes, exposed_listeners, exposure_warnings, load};
 
 #[test]
-fn defaults_are_those_of_the_documentation() {
+fn defaults_match_documentation() {
     let config = ok("# nothing is set");
     assert_eq!(
         (config.datacenter.as_str(), config.domain.as_str()),
@@ -45,7 +45,7 @@ fn defaults_are_those_of_the_documentation() {
 }
 
 #[test]
-fn the_settings_of_the_meshs_ca_are_handed_on_as_json() {
+fn connect_ca_config_is_passed_through_as_json() {
     let given = |text: &str| ok(text).mesh_ca.map(|json| json.reveal().clone());
     assert_eq!(
         given("bind_addr = \"127.0.0.1\" connect { enabled = true }"),
@@ -59,7 +59,7 @@ fn the_settings_of_the_meshs_ca_are_handed_on_as_json() {
 }
 
 #[test]
-fn legacy_tls_keys_reach_every_part() {
+fn legacy_tls_keys_apply_to_matching_protocols() {
     let config = ok(
         "ca_file = \"ca\" cert_file = \"c\" key_file = \"k\" verify_incoming_rpc = true verify_outgoing = true\n\
                      tls { https { cert_file = \"web\" } }",
@@ -73,7 +73,7 @@ fn legacy_tls_keys_reach_every_part() {
 }
 
 #[test]
-fn dev_is_a_server_that_may_be_changed() {
+fn dev_mode_runs_single_server_with_overridable_defaults() {
     let load_dev = |hcl: &str| {
         load(
             &ConfigSources {
@@ -110,14 +110,15 @@ fn dev_is_a_server_that_may_be_changed() {
     let open = load_dev("client_addr = \"0.0.0.0\"").unwrap();
     assert_eq!(exposed_listeners(&open), []);
     assert_eq!(exposure_warnings(&open).len(), 2);
-    // Containers for tests start like this: gossip, server RPC, the HTTP API and gRPC are open, each with a warning.
+    // Test containers typically start this way. Gossip, server RPC, the HTTP API and gRPC are all exposed, each with a
+    // warning.
     let open = load_dev("bind_addr = \"0.0.0.0\" client_addr = \"0.0.0.0\"").unwrap();
     assert_eq!(exposed_listeners(&open), []);
     assert_eq!(exposure_warnings(&open).len(), 4);
 }
 
 #[test]
-fn a_reload_knows_what_it_may_change() {
+fn config_changes_are_classified_as_reloadable_or_restart() {
     let old = ok(
         "log_level = \"info\" datacenter = \"a\" limits { rpc_max_calls = 1 } discard_check_output = true tls { https { ca_file = \"x\" } }",
     );
@@ -137,7 +138,7 @@ fn a_reload_knows_what_it_may_change() {
 }
 
 #[test]
-fn every_honoured_key_is_in_the_mirror() {
+fn every_supported_schema_key_has_raw_config_field() {
     use crate::schema::{KeyEffect, ValueKind, walk};
     for (path, key) in walk() {
         let parents_honoured = path.match_indices('.').all(|(at, _)| {
@@ -176,7 +177,7 @@ fn every_honoured_key_is_in_the_mirror() {
 }
 
 #[test]
-fn stale_discovery_and_unchecked_keys_can_be_enabled() {
+fn discovery_max_stale_and_kv_key_validation_are_configurable() {
     let (plain, _) = load_files(&[("a.hcl", "data_dir = \"/tmp/x\"")], &[]);
     let plain = plain.unwrap();
     assert!(plain.validate_kv_keys && plain.discovery_max_stale.is_zero());
@@ -199,7 +200,7 @@ fn stale_discovery_and_unchecked_keys_can_be_enabled() {
 }
 
 #[test]
-fn the_web_ui_is_on_with_dev_and_off_otherwise() {
+fn web_ui_is_enabled_by_default_only_in_dev_mode() {
     let dev = |hcl: &str| {
         let sources = ConfigSources {
             dev: true,
@@ -231,7 +232,7 @@ fn the_web_ui_is_on_with_dev_and_off_otherwise() {
 }
 
 #[test]
-fn auto_config_is_joining_by_token() {
+fn auto_config_is_translated_to_join_token_settings() {
     let config = ok(
         "data_dir = \"d\" retry_join = [\"a\"] auto_config { enabled = true intro_token = \"abc\" server_addresses = [\"10.0.0.1:8300\", \"s.example\"] }",
     );
@@ -248,7 +249,7 @@ fn auto_config_is_joining_by_token() {
 }
 
 #[test]
-fn to_expect_one_server_is_to_bootstrap() {
+fn bootstrap_expect_one_is_equivalent_to_bootstrap() {
     for text in [
         "server = true bootstrap = true bootstrap_expect = 1",
         "server = true bootstrap_expect = 1",
@@ -263,7 +264,7 @@ fn to_expect_one_server_is_to_bootstrap() {
 }
 
 #[test]
-fn a_read_replica_joins_with_the_settings_of_the_other_servers() {
+fn read_replica_ignores_bootstrap_expect_and_joins_cluster() {
     let replica = ok("server = true bootstrap_expect = 3 read_replica = true");
     assert!(replica.read_replica);
     assert_eq!(replica.bootstrap, BootstrapSetting::Join);
@@ -283,7 +284,7 @@ fn a_read_replica_joins_with_the_settings_of_the_other_servers() {
 }
 
 #[test]
-fn whole_numbers_may_be_written_with_a_point_or_an_exponent() {
+fn integers_may_use_decimal_point_or_exponent() {
     let config = ok(
         "ports { http = 9500.0 dns = \"9600.0\" serf_lan = 9.301e3 } limits { kv_max_value_size = 1e+07 }",
     );
@@ -298,7 +299,7 @@ fn whole_numbers_may_be_written_with_a_point_or_an_exponent() {
 }
 
 #[test]
-fn numbers_that_are_texts_stay_as_they_were_written() {
+fn numbers_in_string_fields_are_preserved_as_written() {
     let config =
         ok("node_meta { version = 1.10 build = 007 hex = 0x1F } unix_sockets { mode = 0660 }");
     let meta: Vec<&str> = config.node.meta.values().map(String::as_str).collect();
@@ -307,7 +308,7 @@ fn numbers_that_are_texts_stay_as_they_were_written() {
 }
 
 #[test]
-fn the_locality_is_part_of_the_nodes_metadata() {
+fn locality_is_added_to_node_metadata() {
     let config = ok("locality { region = \"eu\" zone = \"a\" } node_meta { rack = \"r1\" }");
     let meta = config.node.meta.iter();
     let meta: Vec<String> = meta.map(|(key, value)| format!("{key}={value}")).collect();
@@ -315,7 +316,7 @@ fn the_locality_is_part_of_the_nodes_metadata() {
 }
 
 #[test]
-fn an_empty_text_where_a_duration_may_stand_is_the_default() {
+fn empty_duration_string_selects_default() {
     let config = ok(
         "retry_interval = \"\" gossip_lan { probe_interval = \"\" } dns_config { node_ttl = \"\" }\n\
          service { name = \"a\" check { ttl = \"5s\" deregister_critical_service_after = \"\" } }",
@@ -326,7 +327,7 @@ fn an_empty_text_where_a_duration_may_stand_is_the_default() {
 }
 
 #[test]
-fn limits_and_versions_of_tls_are_written_as_for_consul() {
+fn negative_limits_and_legacy_tls_versions_are_accepted() {
     let config = ok(
         "limits { http_max_conns_per_client = -1 rpc_max_conns_per_client = -1 rpc_rate = -1 }\n\
          tls { defaults { tls_min_version = \"TLS_AUTO\" } https { tls_min_version = \"tls11\" } }",
@@ -343,14 +344,14 @@ fn limits_and_versions_of_tls_are_written_as_for_consul() {
 }
 
 #[test]
-fn zero_is_the_default_where_it_is_in_consul() {
+fn zero_selects_default_as_in_consul() {
     let config = ok("performance { raft_multiplier = 0 } http_config { max_header_bytes = 0 }");
     assert_eq!(config.raft.multiplier, 1);
     assert_eq!(config.http.max_header_bytes, 65_536);
 }
 
 #[test]
-fn first_entries_add_up_and_are_validated() {
+fn bootstrap_config_entries_are_appended_and_validated() {
     let config = ok(
         r#"config_entries { bootstrap = [{ kind = "proxy-defaults" name = "global" config { protocol = "http" } }] }
         config_entries { bootstrap { kind = "service-intentions" name = "*" sources = [{ name = "*" action = "deny" }] } }"#,

@@ -1,11 +1,11 @@
-//! Files, flags and environment variables: how they are read, and which one wins.
+//! Tests for reading files, flags and environment variables, and for their precedence.
 
 use super::{load_files, machine};
 use crate::runtime::MinimumLogLevel;
 use crate::{ConfigSources, FlagSetting, load};
 
 #[test]
-fn later_sources_win_lists_append_maps_merge() {
+fn later_sources_override_scalars_and_extend_lists_and_maps() {
     let files = [
         (
             "1.hcl",
@@ -47,7 +47,7 @@ fn later_sources_win_lists_append_maps_merge() {
 }
 
 #[test]
-fn hcl_flags_and_environment_have_their_rank() {
+fn flags_override_environment_which_overrides_hcl_flags() {
     let env = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let request = ConfigSources {
         hcl: vec![
@@ -88,7 +88,7 @@ fn hcl_flags_and_environment_have_their_rank() {
 }
 
 #[test]
-fn files_are_read_as_windows_saves_them() {
+fn files_with_bom_utf16_and_crlf_are_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let write =
         |name: &str, bytes: &[u8]| std::fs::write(directory.path().join(name), bytes).unwrap();
@@ -121,7 +121,7 @@ fn files_are_read_as_windows_saves_them() {
 }
 
 #[test]
-fn skipped_items_that_look_like_configuration_get_a_warning() {
+fn skipped_files_that_look_like_config_produce_warning() {
     let directory = tempfile::tempdir().unwrap();
     let acl = "# Access control\nacl { enabled = true }";
     for name in ["conf.d", "tls", "..data"] {
@@ -166,7 +166,7 @@ fn skipped_items_that_look_like_configuration_get_a_warning() {
 }
 
 #[test]
-fn misspelt_variable_gets_a_warning_and_a_gossip_key_may_end_with_a_line_break() {
+fn misspelled_env_var_warns_and_gossip_key_allows_trailing_newline() {
     let env = [
         ("WEFT_DATA_DIR", "/d"),
         ("WEFT_BIND_ADDR", "127.0.0.1"),

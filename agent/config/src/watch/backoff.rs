@@ -19,7 +19,7 @@ pub struct WatchBackoff {
 }
 
 impl WatchBackoff {
-    /// `seed` of the random number generator should differ between watches.
+    /// Creates a backoff. Each watch should use a different `seed`, so that the jitter differs.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound_and_differ_between_watchers() {
+    fn backoff_grows_to_limit_with_per_watch_jitter() {
         let mut a = WatchBackoff::new(1);
         let mut b = WatchBackoff::new(2);
         let mut last = Duration::ZERO;

@@ -1,9 +1,9 @@
-//! Detects changes in the responses to a watch's blocking queries.
+//! Detects changes in the responses to a watch's blocking queries, and tracks the index for the next query.
 //!
-//! Owns: the index of the next query, and whether a response contains new data.
-//! Never: sends, sleeps or reads a clock.
-//! Source: Consul docs, "Blocking queries", "Watches"; Consul HTTP API, "List Events" (indexes of events are not
-//! ordered).
+//! Performs no I/O and does not read a clock.
+//!
+//! See "Blocking queries" and "Watches" in the Consul docs, and "List Events" in the Consul HTTP API docs, which notes
+//! that event indexes are not ordered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use super::plan::{WatchPlan, WatchRequest};
 
 /// `wait` parameter of blocking queries.
 const WAIT: &str = "5m";
-/// Timeout of a blocking query: `WAIT`, the jitter of up to 1/16 that a server adds to it, and some reserve.
+/// Timeout for a blocking query. This is `WAIT`, plus the server's jitter of up to 1/16 of `WAIT`, plus a safety
+/// margin.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5 * 60 + 20 + 30);
 /// Maximum size of a response in bytes.
 pub const ANSWER_MAX_BYTES: usize = 256 << 20;
@@ -29,7 +30,7 @@ pub struct WatchUpdate {
     pub json: Arc<str>,
 }
 
-/// Why a response cannot be used.
+/// Error returned when a watch response cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchResponseError {
     /// The agent returned an error status.
@@ -47,7 +48,7 @@ pub enum WatchResponseError {
 }
 
 impl WatchResponseError {
-    /// Whether retrying the same request may succeed.
+    /// Returns `true` if retrying the same request may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -83,13 +84,13 @@ impl ChangeDetector {
         }
     }
 
-    /// The data that is watched.
+    /// Returns the plan that describes the watched data.
     #[must_use]
     pub const fn plan(&self) -> &WatchPlan {
         &self.plan
     }
 
-    /// The next query.
+    /// Returns the next request to send.
     #[must_use]
     pub fn next_query(&self) -> WatchRequest {
         let mut question = self.plan.request();
@@ -100,15 +101,15 @@ impl ChangeDetector {
         question
     }
 
-    /// Call this after a failed query. The next one does not block, and is reported only if its data differs from
-    /// the last.
+    /// Resets the index after a failed query. The next query does not block, and produces an update only if the data
+    /// has changed.
     pub const fn failed(&mut self) {
         self.index = 0;
     }
 
-    /// Processes a response. Returns its data if that changed, or if this is the first response.
+    /// Processes a response. Returns an update if the data has changed or this is the first response.
     ///
-    /// Errors have the same effect as [`Self::failed`].
+    /// On error, the index is reset as by [`Self::failed`].
     pub fn process_response(
         &mut self,
         status: StatusCode,
@@ -134,8 +135,8 @@ impl ChangeDetector {
             serde_json::from_slice(body).map_err(WatchResponseError::NotJson)?
         };
         let json: Arc<str> = self.shaped(value, last_index).to_string().into();
-        // An index that decreases means that the servers' state was restored, so start again from zero. Indexes of
-        // events are not ordered.
+        // A decreasing index means that the servers' state was restored, so restart from zero. Event watches are
+        // exempt, because event indexes are not ordered.
         let back = index < last_index && !matches!(self.plan, WatchPlan::Event(_));
         self.index = if back { 0 } else { index };
         if self.last.as_ref() == Some(&json) {
@@ -166,7 +167,7 @@ impl ChangeDetector {
     }
 }
 
-/// Adds an empty `Session` to a key without a lock, as in Consul's handlers. The HTTP API omits it.
+/// Adds an empty `Session` field to an unlocked key, as Consul does for handlers. The HTTP API omits the field.
 fn with_session(mut pair: Value) -> Value {
     if let Value::Object(members) = &mut pair {
         members.entry("Session").or_insert_with(|| json!(""));
@@ -174,7 +175,8 @@ fn with_session(mut pair: Value) -> Value {
     pair
 }
 
-/// Returns the events after the one with the index `asked`, or all events if that one is no longer in the list.
+/// Returns the events that follow the event with the index `last_index`, or all events if that event is no longer in
+/// the list.
 fn unseen(events: Value, last_index: u64) -> Value {
     let Value::Array(mut events) = events else {
         return events;
@@ -189,7 +191,8 @@ fn unseen(events: Value, last_index: u64) -> Value {
     Value::Array(events)
 }
 
-/// The index that `/v1/event/list` returns if this event is the newest: the XOR of both halves of its id.
+/// Returns the index that `/v1/event/list` reports when this event is the newest. The index is the XOR of the two
+/// halves of the event ID.
 fn index_of_event(id: &str) -> Option<u64> {
     let hex: String = id.chars().filter(|c| *c != '-').collect();
     let (low, high) = hex.split_at_checked(16)?;
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_changed_response_is_an_update() {
+    fn update_is_emitted_only_when_response_changes() {
         let mut f = follower("nodes");
         assert_eq!(last_index(&f), None);
         assert_eq!(next_body(&mut f, 5, "[1]").as_deref(), Some("[1]"));
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_index_or_a_failure_resets_the_watch() {
+    fn watch_index_is_reset_on_lower_index_or_error() {
         let mut f = follower("nodes");
         next_body(&mut f, 9, "[1]");
         assert_eq!(next_body(&mut f, 3, "[1]"), None);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_one_object_or_null() {
+    fn key_watch_yields_single_object_or_null() {
         let mut f = follower("key");
         let absent = f
             .process_response(StatusCode::NOT_FOUND, Some(4), b"")
@@ -286,7 +289,7 @@ mod tests {
         assert_eq!((absent.index, &*absent.json), (4, "null"));
         let shown = next_body(&mut f, 5, r#"[{"Key":"a","Flags":0}]"#).unwrap();
         assert_eq!(shown, r#"{"Flags":0,"Key":"a","Session":""}"#);
-        // A path that is not there has no index.
+        // A 404 without an index indicates an unknown API path rather than a missing key.
         assert!(
             f.process_response(StatusCode::NOT_FOUND, None, b"")
                 .is_err()

@@ -1,7 +1,6 @@
-//! Definition of a watch in the agent's configuration.
+//! Parses the entries of `watches` in the agent's configuration.
 //!
-//! Owns: the format of the entries of `watches`.
-//! Never: starts a watch, or decides whether its handler may run commands.
+//! The caller decides whether a handler may run commands.
 
 use std::time::Duration;
 
@@ -21,14 +20,14 @@ pub struct WatchDefinition {
     pub plan: WatchPlan,
     /// ACL token for reading the data; if empty, the agent's own token is used.
     pub token: String,
-    /// Datacenter to query; empty for the agent's own.
+    /// Datacenter to query. If empty, the agent's datacenter is used.
     pub datacenter: String,
-    /// Allow stale reads, which any server may answer.
+    /// Whether to allow stale reads, which any server may serve.
     pub stale: bool,
     pub handler: WatchHandler,
 }
 
-/// What to call when the watched data changes.
+/// The handler that is invoked when the watched data changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchHandler {
     /// A command. It receives the data on stdin and the index in `CONSUL_INDEX`.
@@ -41,7 +40,7 @@ pub enum WatchHandler {
 impl WatchDefinition {
     /// Parses one entry of `watches`.
     ///
-    /// Errors: missing, contradictory or unknown settings.
+    /// Returns an error if settings are missing, contradictory or unknown.
     pub fn parse(value: &Value) -> Result<Self, DefinitionError> {
         let mut fields = ObjectReader::open("", value, UnknownKeys::Refuse)?;
         let parameters = read_parameters(&mut fields)?;
@@ -57,7 +56,7 @@ impl WatchDefinition {
         Ok(definition)
     }
 
-    /// Whether the handler runs a command on this host.
+    /// Returns `true` if the handler runs a command on this host.
     #[must_use]
     pub const fn runs_commands(&self) -> bool {
         matches!(self.handler, WatchHandler::Script(_))
@@ -109,7 +108,8 @@ fn handler(fields: &mut ObjectReader<'_>) -> Result<WatchHandler, DefinitionErro
     }
 }
 
-/// `handler` is run by a shell; `args` are a program and its arguments.
+/// Builds a script handler from either `line` (the `handler` key), which is run by a shell, or `args`, which is a
+/// program and its arguments.
 fn script(line: &str, args: Vec<String>) -> Result<WatchHandler, DefinitionError> {
     match (line, args) {
         ("", args) if args.is_empty() => Err(invalid("a watch needs args, the command it runs")),
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn handlers_are_commands_or_requests() {
+    fn parses_script_and_http_handlers() {
         let watch = WatchDefinition::parse(&json!({
             "type": "key", "key": "a", "args": ["/bin/x", "-y"], "token": "t", "datacenter": "dc1", "stale": true
         }));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contradictory_watch_is_refused() {
+    fn invalid_watch_definitions_are_rejected() {
         for (value, expected) in [
             (json!({}), "needs a type"),
             (json!({"type": "nodes"}), "needs args"),

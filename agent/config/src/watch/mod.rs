@@ -1,8 +1,9 @@
-//! Watches: which blocking query each type repeats, and when its result has changed.
+//! Watches, which repeat a blocking query and detect changes in its result.
 //!
-//! Owns: the format of `watches`, the queries, the detection of changes, and the delay of retries.
-//! Never: sends, sleeps or calls a handler.
-//! Source: Consul docs, "Watches".
+//! Covers the `watches` configuration format, the queries, change detection and retry backoff. The caller sends the
+//! requests, sleeps and invokes the handlers.
+//!
+//! See "Watches" in the Consul docs.
 
 mod backoff;
 mod change_detector;

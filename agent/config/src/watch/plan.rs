@@ -1,7 +1,4 @@
-//! Types of watches and their queries.
-//!
-//! Owns: the supported types, the parameters of each, and its HTTP request.
-//! Never: sends a request.
+//! Defines the supported watch types, their parameters, and the HTTP request that each type uses.
 
 /// Parameters of a watch, named like the configuration keys and command-line flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,10 +8,10 @@ pub struct WatchParameters {
     pub key: Option<String>,
     pub prefix: Option<String>,
     pub service: Option<String>,
-    /// Tags that an instance must have, all of them (`tag`).
+    /// Required tags (`tag`). An instance must have all of these tags.
     pub tags: Vec<String>,
     pub passing_only: Option<bool>,
-    /// Status of checks: `any`, `passing`, `warning` or `critical`.
+    /// Health check status to match: `any`, `passing`, `warning` or `critical`.
     pub state: Option<String>,
     /// Name of a user event.
     pub name: Option<String>,
@@ -35,26 +32,26 @@ pub enum WatchPlan {
     /// The instances of a service, with their health.
     Service {
         name: String,
-        /// Tags that an instance must have, all of them.
+        /// Required tags. An instance must have all of these tags.
         tags: Vec<String>,
-        /// Only instances with all checks passing.
+        /// Whether to include only instances with all checks passing.
         passing_only: bool,
         filter: Option<String>,
     },
     /// The checks of a service, with an optional filter.
     ServiceChecks(String, Option<String>),
-    /// The checks with a status (`any` for all), with an optional filter.
+    /// The checks with the given status (`any` matches every status), with an optional filter.
     ChecksByStatus(String, Option<String>),
-    /// User events, optionally only those with this name.
+    /// User events, optionally filtered by name.
     Event(Option<String>),
 }
 
-/// Why the parameters of a watch are invalid.
+/// Error returned for invalid watch parameters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchPlanError {
     #[error("a watch needs a type: {TYPES}")]
     NoType,
-    /// One of Consul's types for service mesh proxies. Weft's proxies do not need them.
+    /// The watch type is one of Consul's service mesh types, which weft's proxies do not need.
     #[error(
         "watches of type {0} belong to the mesh and are not supported; supported types: {TYPES}"
     )]
@@ -77,7 +74,7 @@ pub enum WatchPlanError {
         /// Name of the parameter.
         name: &'static str,
     },
-    /// A watch of type `checks` has both parameters.
+    /// A watch of type `checks` specifies both `service` and `state`.
     #[error("a watch of type checks takes service or state, not both")]
     ServiceAndState,
 }
@@ -93,7 +90,7 @@ const MESH_TYPES: [&str; 4] = [
 /// Path and query parameters of an HTTP request, not yet percent-encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchRequest {
-    /// Begins with `/v1/`.
+    /// Request path, starting with `/v1/`.
     pub path: String,
     /// Query parameters in order.
     pub query: Vec<(&'static str, String)>,
@@ -102,7 +99,8 @@ pub struct WatchRequest {
 impl WatchPlan {
     /// Validates the parameters of a watch.
     ///
-    /// Errors: the type is unknown, a parameter is missing, or a parameter would be ignored.
+    /// Returns an error if the type is unknown, a required parameter is missing, or a parameter does not apply to the
+    /// type.
     pub fn new(mut given: WatchParameters) -> Result<Self, WatchPlanError> {
         let kind = std::mem::take(&mut given.kind);
         let mut take = ParameterReader {
@@ -130,7 +128,7 @@ impl WatchPlan {
         Ok(plan)
     }
 
-    /// The query, without the parameters `index` and `wait`.
+    /// Returns the request for this watch, without the `index` and `wait` parameters.
     #[must_use]
     pub fn request(&self) -> WatchRequest {
         let mut query: Vec<(&'static str, String)> = Vec::new();
@@ -174,7 +172,7 @@ impl WatchPlan {
         }
     }
 
-    /// The type as in the configuration, such as `keyprefix`.
+    /// Returns the watch type as written in the configuration, such as `keyprefix`.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -189,7 +187,7 @@ impl WatchPlan {
     }
 }
 
-/// Reads parameters. Those that are left over at the end are not valid for this type.
+/// Consumes the parameters of a watch. Any parameter that remains at the end is invalid for the watch type.
 struct ParameterReader<'a> {
     kind: &'a str,
     parameters: WatchParameters,
@@ -263,7 +261,7 @@ impl ParameterReader<'_> {
     }
 }
 
-/// Removes a leading slash, which Consul's API paths have but keys do not.
+/// Removes a leading slash, because KV keys do not start with a slash.
 fn without_leading_slash(key: String) -> String {
     key.strip_prefix('/').map_or(key.clone(), str::to_owned)
 }
@@ -295,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_has_its_request() {
+    fn each_watch_type_builds_expected_request() {
         asks(
             WatchParameters {
                 key: some("/a/b"),
@@ -350,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed_or_ignored() {
+    fn missing_and_unexpected_parameters_are_rejected() {
         let missing = |kind: &str, name| WatchPlanError::Missing {
             kind: kind.into(),
             name,
