@@ -20,7 +20,7 @@ pub const INHERITED_TAGS: &str = "tags in Consul";
 
 /// Name of weft's subdirectory inside Consul's data directory.
 const SUBDIRECTORY: &str = "weft-data";
-/// File in weft's subdirectory that stores the [`last_run`] value at the time Consul's data was copied.
+/// File in weft's subdirectory that stores the [`last_run_fingerprint`] value at the time Consul's data was copied.
 const ORIGIN_FILE: &str = "copied-from-consul";
 const KEYRING_FILE: &str = "serf/local.keyring";
 const WAN_KEYRING_FILE: &str = "serf/remote.keyring";
@@ -28,11 +28,12 @@ const REGISTRATION_FOLDERS: [&str; 3] = ["services", "checks", "checks/state"];
 
 /// Returns the effective data directory for the `configured` `data_dir`. This is a subdirectory if `configured` belongs
 /// to Consul.
-pub(crate) fn own_directory(configured: PathBuf) -> PathBuf {
+pub(crate) fn effective_data_dir(configured: PathBuf) -> PathBuf {
     let inside = configured.join(SUBDIRECTORY);
     // Older weft versions wrote directly to Consul's directory. Keep using it if it contains weft's `registrations`.
-    let is_consuls =
-        || !configured.join("registrations").exists() && last_run(&configured).is_some();
+    let is_consuls = || {
+        !configured.join("registrations").exists() && last_run_fingerprint(&configured).is_some()
+    };
     if inside.join(ORIGIN_FILE).exists() || is_consuls() {
         inside
     } else {
@@ -42,7 +43,7 @@ pub(crate) fn own_directory(configured: PathBuf) -> PathBuf {
 
 /// Returns a fingerprint that changes whenever a Consul agent runs in `directory`, or `None` if Consul has never run
 /// there.
-fn last_run(directory: &Path) -> Option<String> {
+fn last_run_fingerprint(directory: &Path) -> Option<String> {
     let members = fs::read_to_string(directory.join("serf/local.snapshot")).ok()?;
     // Only Consul's `local.snapshot` contains these lines. weft's file of the same name does not.
     let is_consuls = members
@@ -62,7 +63,7 @@ pub fn newer_consul_directory(data_dir: &Path) -> Option<&Path> {
     let consul = data_dir
         .parent()
         .filter(|_| data_dir.ends_with(SUBDIRECTORY))?;
-    let run = last_run(consul)?;
+    let run = last_run_fingerprint(consul)?;
     let is_newer = fs::read_to_string(data_dir.join(ORIGIN_FILE))
         .map_or_else(|_| !data_dir.exists(), |copied| copied != run);
     is_newer.then_some(consul)
@@ -76,7 +77,7 @@ pub fn take_over(data_dir: &Path) -> io::Result<()> {
     let mut files = ConsulAgentFiles::read(consul, None)?;
     files.0.insert(
         ORIGIN_FILE.into(),
-        last_run(consul).unwrap_or_default().into(),
+        last_run_fingerprint(consul).unwrap_or_default().into(),
     );
     set_aside(data_dir)?;
     files.write(data_dir, None)
@@ -227,7 +228,7 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
         let start = || {
-            let own = own_directory(root.to_owned());
+            let own = effective_data_dir(root.to_owned());
             take_over(&own).unwrap();
             fs::read_to_string(own.join("services/web")).unwrap()
         };
@@ -261,7 +262,7 @@ mod tests {
             let volume = tempfile::tempdir().unwrap();
             write(volume.path(), "serf/local.snapshot", members);
             write(volume.path(), other, "");
-            assert_eq!(own_directory(volume.path().to_owned()), volume.path());
+            assert_eq!(effective_data_dir(volume.path().to_owned()), volume.path());
         }
     }
 

@@ -38,7 +38,7 @@ fn authorizer(rules: Vec<v1::AclRule>, allow: bool) -> TokenAuthorizer {
 }
 
 /// Returns one character per entry in [`NAMES`]: `w` for write access, `r` for read access, or `-` for no access.
-fn rights(rules: Vec<v1::AclRule>, allow: bool) -> String {
+fn access_summary(rules: Vec<v1::AclRule>, allow: bool) -> String {
     let authorizer = authorizer(rules, allow);
     let letter = |name: &str| {
         let may = |access| {
@@ -106,11 +106,11 @@ fn most_specific_matching_namespace_block_takes_precedence() {
         let rules = parse(text).unwrap();
         assert_eq!(
             parse(&identity::rules_text(&rules))
-                .map(|rules| rights(rules, false))
+                .map(|rules| access_summary(rules, false))
                 .unwrap(),
             expected
         );
-        assert_eq!(rights(rules, false), expected, "{text}");
+        assert_eq!(access_summary(rules, false), expected, "{text}");
     }
 }
 
@@ -122,18 +122,29 @@ fn restriction_on_all_services_applies_to_every_namespace() {
         (r#"service_prefix "" { policy = "read" }"#, "rrrrrr"),
         (r#"service "db" { policy = "deny" }"#, "-wwwww"),
     ] {
-        assert_eq!(rights(parse(text).unwrap(), true), expected, "{text}");
+        assert_eq!(
+            access_summary(parse(text).unwrap(), true),
+            expected,
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn only_namespaced_identity_grants_access_to_namespace() {
-    assert_eq!(rights(identity::service_rules("shop/db"), false), "rrwr--");
+    assert_eq!(
+        access_summary(identity::service_rules("shop/db"), false),
+        "rrwr--"
+    );
     let names_no_namespace =
         |template: &&identity::TemplateInfo| template.name != identity::NAMESPACE_READ_TEMPLATE;
     for template in identity::TEMPLATES.iter().filter(names_no_namespace) {
         let rules = identity::template_rules(template.name, "db").unwrap();
-        assert!(rights(rules, false).ends_with("----"), "{}", template.name);
+        assert!(
+            access_summary(rules, false).ends_with("----"),
+            "{}",
+            template.name
+        );
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
     let allow_unencrypted = raw.allow_unencrypted.unwrap_or(false);
     let data_dir = values.data_dir(raw.data_dir.take());
     let (tls, network) = tls_and_network(values, &mut raw, &gossip, data_dir.as_deref());
-    refuse_unsupported(values, &raw);
+    reject_unsupported(values, &raw);
     let own_dns = network.dns.clone();
     let datacenter = values
         .datacenter("datacenter", raw.datacenter.as_deref())
@@ -37,10 +37,10 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
 
     let (bootstrap, read_replica) = server_role(values, &raw);
     let node = node(values, &mut raw);
-    let (join, join_wan, enrolment) = joining(values, &mut raw, &network);
+    let (join, join_wan, enrolment) = join_settings(values, &mut raw, &network);
     let performance = raw.performance.take().unwrap_or_default();
     let raft = raft(values, &mut raw, &performance);
-    let leave = leaving(values, &raw, &performance);
+    let leave = leave_settings(values, &raw, &performance);
     let log = log(values, &mut raw);
     let (scripts, checks) = checks(values, &raw);
     let default_intention_policy = intention_policy(values, &raw, &acl);
@@ -237,7 +237,7 @@ fn tls_and_network(
 }
 
 /// Rejects unsupported settings that would isolate or route traffic, such as partitions and segments.
-fn refuse_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
+fn reject_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
     let is_named = |name: &Option<String>| {
         name.as_deref()
             .is_some_and(|name| !matches!(name, "" | "default"))
@@ -327,7 +327,7 @@ fn node(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> NodeConfig {
 }
 
 /// Builds the LAN join settings, the WAN join settings and the join token settings.
-fn joining(
+fn join_settings(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
     network: &NetworkConfig,
@@ -380,7 +380,7 @@ fn raft(
     )
 }
 
-fn leaving(
+fn leave_settings(
     values: &mut ConfigBuilder<'_>,
     raw: &RawConfig,
     performance: &RawPerformance,

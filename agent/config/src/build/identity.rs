@@ -162,12 +162,12 @@ impl ConfigBuilder<'_> {
         rejoin_after_leave: Option<bool>,
     ) -> JoinConfig {
         let max = self.count_u32("retry_max", max, 0, 0..=i64::from(u32::MAX));
-        let mut clouds = self.take_clouds("retry_join", &mut retry_join);
-        clouds.extend(self.take_clouds("start_join", &mut start_join));
+        let mut clouds = self.take_cloud_join_entries("retry_join", &mut retry_join);
+        clouds.extend(self.take_cloud_join_entries("start_join", &mut start_join));
         let mut addresses = self.join_addresses("retry_join", retry_join);
         addresses.extend(self.join_addresses("start_join", start_join));
         // Some guides configure the first server to join itself. Consul accepts that, so weft drops the address.
-        addresses.retain(|address| !is_one_of(address, own));
+        addresses.retain(|address| !is_own_gossip_address(address, own));
         JoinConfig {
             retry_join: addresses,
             clouds,
@@ -216,7 +216,7 @@ impl ConfigBuilder<'_> {
     }
 
     /// Removes the cloud auto-join entries from `given` and returns them parsed.
-    pub(super) fn take_clouds(
+    pub(super) fn take_cloud_join_entries(
         &mut self,
         key: &str,
         given: &mut Vec<String>,
@@ -464,7 +464,7 @@ impl ConfigBuilder<'_> {
 
 /// Returns `true` if `address`, an IP address with an optional port, is in `own`. The port defaults to Consul's gossip
 /// port, 8301.
-fn is_one_of(address: &str, own: [SocketAddr; 2]) -> bool {
+fn is_own_gossip_address(address: &str, own: [SocketAddr; 2]) -> bool {
     let bare = address.trim_start_matches('[').trim_end_matches(']');
     let with_port = || Some(SocketAddr::new(bare.parse().ok()?, 8301));
     let address: Option<SocketAddr> = address.parse().ok().or_else(with_port);

@@ -226,7 +226,7 @@ impl ConfigBuilder<'_> {
                 Some("add -data-dir=/var/lib/weft, or use -dev"),
             );
         }
-        path.map(|path| crate::consul_data::own_directory(path.into()))
+        path.map(|path| crate::consul_data::effective_data_dir(path.into()))
     }
 
     fn services(

@@ -140,11 +140,11 @@ impl ConfigBuilder<'_> {
             ),
             sidecar_ports: self.sidecar_ports(ports),
         };
-        let are_set = DefaultPorts {
+        let explicitly_set = DefaultPorts {
             peering: ports.grpc_tls.is_some(),
             serf_wan: ports.serf_wan.is_some(),
         };
-        self.check_port_conflicts(&mut network, settings.server, are_set);
+        self.check_port_conflicts(&mut network, settings.server, explicitly_set);
         network
     }
 
@@ -443,7 +443,7 @@ impl ConfigBuilder<'_> {
         &mut self,
         network: &mut NetworkConfig,
         server: bool,
-        are_set: DefaultPorts,
+        explicitly_set: DefaultPorts,
     ) {
         let mut taken: Vec<(&str, SocketAddr)> = vec![("serf_lan", network.serf_lan)];
         if server {
@@ -470,16 +470,16 @@ impl ConfigBuilder<'_> {
         // Silently disable the default peering and WAN ports if they conflict, so that configurations from before these
         // defaults remain valid. Peers and other datacenters then cannot connect.
         let is_free = |address: &SocketAddr| !taken.iter().any(|(_, one)| overlap(*one, *address));
-        if !are_set.peering {
+        if !explicitly_set.peering {
             network.peering.retain(is_free);
         }
-        if !are_set.serf_wan {
+        if !explicitly_set.serf_wan {
             network.serf_wan = network.serf_wan.filter(is_free);
         }
         if server {
-            let wan = network.serf_wan.filter(|_| are_set.serf_wan);
+            let wan = network.serf_wan.filter(|_| explicitly_set.serf_wan);
             taken.extend(wan.map(|address| ("serf_wan", address)));
-            let peering = network.peering.iter().filter(|_| are_set.peering);
+            let peering = network.peering.iter().filter(|_| explicitly_set.peering);
             taken.extend(peering.map(|address| ("grpc_tls", *address)));
         }
         for (nth, (name, address)) in taken.iter().enumerate() {

@@ -20,8 +20,8 @@ impl ConfigBuilder<'_> {
         let max = self.count_u32("retry_max_wan", max, 0, 0..=i64::from(u32::MAX));
         let [mut start_join, mut retry_join] =
             [start_join, retry_join].map(Option::unwrap_or_default);
-        let mut clouds = self.take_clouds("retry_join_wan", &mut retry_join);
-        clouds.extend(self.take_clouds("start_join_wan", &mut start_join));
+        let mut clouds = self.take_cloud_join_entries("retry_join_wan", &mut retry_join);
+        clouds.extend(self.take_cloud_join_entries("start_join_wan", &mut start_join));
         let mut addresses = self.join_addresses("retry_join_wan", retry_join);
         addresses.extend(self.join_addresses("start_join_wan", start_join));
         let is_own = |text: &String| {

@@ -64,7 +64,7 @@ pub fn parse_check(
     fields.take(&["Definition", "EnterpriseMeta", "Namespace", "Partition"]);
     let raw = read(&mut fields)?;
     fields.finish()?;
-    judge(raw)
+    validate_check(raw)
 }
 
 fn read(fields: &mut ObjectReader<'_>) -> Result<RawCheck, DefinitionError> {
@@ -151,7 +151,7 @@ impl RawCheck {
     }
 }
 
-fn judge(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
+fn validate_check(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
     if !raw.script.is_empty() {
         return Err(DefinitionError::invalid(
             "check.script.legacy",
@@ -159,7 +159,7 @@ fn judge(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
         ));
     }
     let polled = raw.polled();
-    judge_times(&raw, !polled.is_empty())?;
+    validate_times(&raw, !polled.is_empty())?;
     if polled.len() > 1 {
         return Err(DefinitionError::invalid(
             "check.type.several",
@@ -169,7 +169,7 @@ fn judge(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
             ),
         ));
     }
-    let thresholds = judge_thresholds(&raw)?;
+    let thresholds = validate_thresholds(&raw)?;
     raw.schedule.interval = raw.schedule.interval.max(INTERVAL_MIN);
     let common = CheckDefinition {
         thresholds,
@@ -209,7 +209,7 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
             schedule: pace,
         }),
         Some("grpc") => {
-            judge_grpc(&raw.grpc)?;
+            validate_grpc_target(&raw.grpc)?;
             CheckKind::Grpc(GrpcCheck {
                 target: raw.grpc,
                 schedule: pace,
@@ -224,22 +224,22 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
             tls,
         }),
         Some("os_service") => {
-            judge_name("os_service", &raw.os_service, "-_.@:\\")?;
+            validate_name("os_service", &raw.os_service, "-_.@:\\")?;
             CheckKind::OsService(OsServiceCheck {
                 unit: raw.os_service,
                 schedule: pace,
             })
         }
         Some("args") => {
-            judge_args(&raw.args)?;
+            validate_args(&raw.args)?;
             CheckKind::Script(ScriptCheck {
                 args: raw.args,
                 schedule: pace,
             })
         }
         Some(_) => {
-            judge_args(&raw.args)?;
-            judge_name("docker_container_id", &raw.docker, "-_.")?;
+            validate_args(&raw.args)?;
+            validate_name("docker_container_id", &raw.docker, "-_.")?;
             CheckKind::Docker(DockerCheck {
                 container: raw.docker,
                 args: raw.args,
@@ -258,7 +258,7 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
 }
 
 /// Validates `Interval` and `TTL` using Consul's rules and error messages.
-fn judge_times(raw: &RawCheck, polled: bool) -> Result<(), DefinitionError> {
+fn validate_times(raw: &RawCheck, polled: bool) -> Result<(), DefinitionError> {
     let refuse = |message: &str| Err(DefinitionError::invalid("check.times", message));
     let has_ttl = !raw.ttl.is_zero();
     if !raw.schedule.interval.is_zero() && has_ttl {
@@ -282,7 +282,7 @@ fn judge_times(raw: &RawCheck, polled: bool) -> Result<(), DefinitionError> {
 }
 
 /// Accepts `host:port` and `host:port/service`.
-fn judge_grpc(target: &str) -> Result<(), DefinitionError> {
+fn validate_grpc_target(target: &str) -> Result<(), DefinitionError> {
     let address = target.split('/').next().unwrap_or_default();
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(()),
@@ -297,7 +297,7 @@ fn judge_grpc(target: &str) -> Result<(), DefinitionError> {
 
 /// Validates a name that becomes part of a command line or URL path. Accepts only letters, digits and the characters in
 /// `also`, and rejects a leading `-` or `.`.
-fn judge_name(field: &str, name: &str, also: &str) -> Result<(), DefinitionError> {
+fn validate_name(field: &str, name: &str, also: &str) -> Result<(), DefinitionError> {
     let fine = name.len() <= NAME_MAX_BYTES
         && !name.starts_with(['-', '.'])
         && name
@@ -314,7 +314,7 @@ fn judge_name(field: &str, name: &str, also: &str) -> Result<(), DefinitionError
     ))
 }
 
-fn judge_args(args: &[String]) -> Result<(), DefinitionError> {
+fn validate_args(args: &[String]) -> Result<(), DefinitionError> {
     let refuse = |why: String| Err(DefinitionError::invalid("check.args", why));
     if args.first().is_none_or(String::is_empty) {
         return refuse("args must begin with a program".to_owned());
@@ -331,7 +331,7 @@ fn judge_args(args: &[String]) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-fn judge_thresholds(raw: &RawCheck) -> Result<CheckThresholds, DefinitionError> {
+fn validate_thresholds(raw: &RawCheck) -> Result<CheckThresholds, DefinitionError> {
     let critical = raw.check.thresholds.failures_before_critical;
     if raw
         .failures_before_warning

@@ -11,7 +11,10 @@ use super::{CheckDefinition, CheckKind, DefinitionError, ServiceDefinition};
 
 /// Returns the definition's namespace in its stored form, falling back to `requested` if the definition does not
 /// specify a namespace.
-pub(super) fn of_definition(value: &Value, requested: &str) -> Result<String, DefinitionError> {
+pub(super) fn definition_namespace(
+    value: &Value,
+    requested: &str,
+) -> Result<String, DefinitionError> {
     let members = match value {
         Value::Array(blocks) => blocks.first().and_then(Value::as_object),
         other => other.as_object(),

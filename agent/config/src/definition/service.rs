@@ -148,7 +148,7 @@ impl CheckDefinition {
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
-        let namespace = namespace::of_definition(value, requested)?;
+        let namespace = namespace::definition_namespace(value, requested)?;
         if !namespace.is_empty() && check.service_id.is_empty() {
             return Err(namespace::invalid(
                 "a check without a ServiceID belongs to the node, which is in the namespace default",

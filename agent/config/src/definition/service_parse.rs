@@ -46,14 +46,14 @@ pub(super) fn parse(
     unknown: UnknownKeys,
 ) -> Result<ServiceDefinition, DefinitionError> {
     let mut fields = ObjectReader::open("", value, unknown)?;
-    let namespace = namespace::of_definition(value, requested)?;
+    let namespace = namespace::definition_namespace(value, requested)?;
     let (service, nested) = record(&mut fields, unknown, "")?;
     let mut definition = complete(fields, service, unknown)?;
-    judge_reachable(&definition.service)?;
+    validate_reachable(&definition.service)?;
     definition.service = with_tagged_address(definition.service);
     if let Some(nested) = nested {
         let sidecar = sidecar::parse(&definition, nested, unknown)?;
-        if namespace::of_definition(nested, &namespace)? != namespace {
+        if namespace::definition_namespace(nested, &namespace)? != namespace {
             return Err(namespace::invalid(
                 "a SidecarService is in the namespace of its service",
             ));
@@ -122,9 +122,9 @@ pub fn complete(
         return Err(DefinitionError::invalid("service.ports", message));
     }
     validate_ports(&mut service)?;
-    judge_kind(&service)?;
+    validate_kind(&service)?;
     if !service.kind.is_empty() {
-        service.proxy_json = in_full(&service.proxy_json);
+        service.proxy_json = with_default_proxy_fields(&service.proxy_json);
     }
     fields.take(&["EnterpriseMeta", "Namespace", "Partition"]);
     let definition = ServiceDefinition {
@@ -368,7 +368,7 @@ pub fn validate_ports(service: &mut v1::Service) -> Result<(), DefinitionError> 
     Ok(())
 }
 
-fn judge_kind(service: &v1::Service) -> Result<(), DefinitionError> {
+fn validate_kind(service: &v1::Service) -> Result<(), DefinitionError> {
     let refuse = |message: String| Err(DefinitionError::invalid("service.kind", message));
     if !KINDS.contains(&service.kind.as_str()) {
         return refuse(format!("invalid service kind {:?}", service.kind));
@@ -396,10 +396,10 @@ fn judge_kind(service: &v1::Service) -> Result<(), DefinitionError> {
         let message = "A Proxy cannot also be Connect Native, only typical services";
         return refuse(message.to_owned());
     }
-    judge_upstreams(&proxy["Upstreams"])
+    validate_upstreams(&proxy["Upstreams"])
 }
 
-fn judge_reachable(service: &v1::Service) -> Result<(), DefinitionError> {
+fn validate_reachable(service: &v1::Service) -> Result<(), DefinitionError> {
     if service.kind == "connect-proxy"
         && sidecar::needs_port(service)
         && !super::supervised::is_worker(service)
@@ -412,7 +412,7 @@ fn judge_reachable(service: &v1::Service) -> Result<(), DefinitionError> {
 
 /// Checks that each upstream has a name, and that no two upstreams bind the same address and port or the same Unix
 /// socket.
-fn judge_upstreams(upstreams: &Value) -> Result<(), DefinitionError> {
+fn validate_upstreams(upstreams: &Value) -> Result<(), DefinitionError> {
     let mut bound = BTreeSet::new();
     for upstream in upstreams.as_array().into_iter().flatten() {
         let text = |key: &str| upstream[key].as_str().unwrap_or_default().to_owned();
@@ -479,7 +479,7 @@ fn proxy_json(fields: &mut ObjectReader<'_>) -> Result<String, DefinitionError> 
 }
 
 /// Adds the default fields that Consul's API always returns for proxies and gateways.
-fn in_full(proxy_json: &str) -> String {
+fn with_default_proxy_fields(proxy_json: &str) -> String {
     let mut proxy = serde_json::from_str(proxy_json).unwrap_or_else(|_| json!({}));
     let default = |object: &mut Value, name: &str, value: Value| {
         if let Some(map) = object.as_object_mut() {
@@ -500,7 +500,7 @@ fn in_full(proxy_json: &str) -> String {
 /// Keys with user-defined values. Nested keys inside these values are not normalized.
 const OPAQUE: [&str; 3] = ["config", "meta", "arguments"];
 /// Acronyms that Consul writes in upper case within key names.
-const CAPITALS: [&str; 5] = ["id", "tls", "ttl", "http", "tcp"];
+const ACRONYMS: [&str; 5] = ["id", "tls", "ttl", "http", "tcp"];
 /// Keys that hold lists of objects. In a configuration file, a one-element list may be written as a single block.
 const LISTS: [&str; 3] = ["Upstreams", "Paths", "EnvoyExtensions"];
 
@@ -539,7 +539,7 @@ fn camel(key: &str) -> String {
     }
     key.split('_')
         .map(|word| {
-            if CAPITALS.contains(&word) {
+            if ACRONYMS.contains(&word) {
                 return word.to_uppercase();
             }
             let mut letters = word.chars();

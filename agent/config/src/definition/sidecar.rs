@@ -19,7 +19,7 @@ use super::{
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Interval of the default TCP check of a sidecar, as in Consul.
-const LISTENING_EVERY: Duration = Duration::from_secs(10);
+const TCP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the ID of the sidecar for the service with the ID `parent`.
 pub fn id_of(parent: &str) -> String {
@@ -157,7 +157,7 @@ fn default_checks(sidecar: &v1::Service, parent: &str) -> Vec<CheckDefinition> {
     let listening = CheckKind::Tcp(TcpCheck {
         address: String::new(),
         schedule: CheckSchedule {
-            interval: LISTENING_EVERY,
+            interval: TCP_CHECK_INTERVAL,
             timeout: Duration::ZERO,
         },
         use_tls: false,

@@ -65,7 +65,7 @@ impl<'s> HclParser<'s> {
 
     /// Parses the whole text.
     pub(super) fn document(mut self) -> Result<HclDocument, SyntaxError> {
-        self.whole_text()
+        self.parse_root()
             .map(|object| HclDocument {
                 root: HclNode {
                     span: SourceSpan::whole(self.source),
@@ -83,7 +83,7 @@ impl<'s> HclParser<'s> {
             })
     }
 
-    fn whole_text(&mut self) -> ParseResult<HclObject> {
+    fn parse_root(&mut self) -> ParseResult<HclObject> {
         self.skip_blank()?;
         if !self.strict_json && self.peek() != Some('{') {
             return self.entries(None);

@@ -16,7 +16,7 @@ pub(crate) fn find(
     if folded {
         return table
             .iter()
-            .find(|key| without_spelling(key.name) == without_spelling(name));
+            .find(|key| fold_key_name(key.name) == fold_key_name(name));
     }
     table
         .iter()
@@ -63,7 +63,7 @@ fn snake(name: &str) -> String {
     out
 }
 
-fn without_spelling(name: &str) -> String {
+fn fold_key_name(name: &str) -> String {
     name.chars()
         .filter(|c| !matches!(c, '_' | '-'))
         .flat_map(char::to_lowercase)

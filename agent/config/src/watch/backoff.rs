@@ -6,9 +6,9 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 /// Delay after the first failure. It grows with the square of the number of consecutive failures, as in Consul.
-const FIRST: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum delay, before jitter is added.
-const LONGEST: Duration = Duration::from_secs(180);
+const MAX_DELAY: Duration = Duration::from_secs(180);
 
 /// Counts consecutive failures and computes the retry delay. Random jitter keeps many watches from retrying at the
 /// same time.
@@ -36,9 +36,9 @@ impl WatchBackoff {
     /// Counts a failure and returns the delay before the retry, including up to 25 % of jitter.
     pub fn pause(&mut self) -> Duration {
         self.failures = self.failures.saturating_add(1);
-        let pause = FIRST
+        let pause = INITIAL_DELAY
             .saturating_mul(self.failures.saturating_mul(self.failures))
-            .min(LONGEST);
+            .min(MAX_DELAY);
         weft_base::jittered(pause, 1.0..=1.25, &mut self.rng)
     }
 }
@@ -60,7 +60,7 @@ mod tests {
             assert!(one >= least && one <= least.mul_f64(1.25), "{nth}: {one:?}");
             last = one;
         }
-        assert!(last >= LONGEST);
+        assert!(last >= MAX_DELAY);
         a.reset();
         assert!(a.pause() < Duration::from_secs(2));
     }

@@ -93,12 +93,12 @@ impl ChangeDetector {
     /// Returns the next request to send.
     #[must_use]
     pub fn next_query(&self) -> WatchRequest {
-        let mut question = self.plan.request();
+        let mut next_request = self.plan.request();
         if self.index > 0 {
-            question.query.push(("index", self.index.to_string()));
-            question.query.push(("wait", WAIT.to_owned()));
+            next_request.query.push(("index", self.index.to_string()));
+            next_request.query.push(("wait", WAIT.to_owned()));
         }
-        question
+        next_request
     }
 
     /// Resets the index after a failed query. The next query does not block, and produces an update only if the data
@@ -134,7 +134,7 @@ impl ChangeDetector {
         } else {
             serde_json::from_slice(body).map_err(WatchResponseError::NotJson)?
         };
-        let json: Arc<str> = self.shaped(value, last_index).to_string().into();
+        let json: Arc<str> = self.to_handler_format(value, last_index).to_string().into();
         // A decreasing index means that the servers' state was restored, so restart from zero. Event watches are
         // exempt, because event indexes are not ordered.
         let back = index < last_index && !matches!(self.plan, WatchPlan::Event(_));
@@ -151,7 +151,7 @@ impl ChangeDetector {
     }
 
     /// Converts a response to the format in which Consul passes it to handlers.
-    fn shaped(&self, value: Value, last_index: u64) -> Value {
+    fn to_handler_format(&self, value: Value, last_index: u64) -> Value {
         match &self.plan {
             WatchPlan::Key(_) => match value {
                 Value::Array(mut pairs) if !pairs.is_empty() => with_session(pairs.swap_remove(0)),
@@ -161,7 +161,7 @@ impl ChangeDetector {
                 Value::Array(pairs) => pairs.into_iter().map(with_session).collect(),
                 other => other,
             },
-            WatchPlan::Event(_) => unseen(value, last_index),
+            WatchPlan::Event(_) => new_events(value, last_index),
             _ => value,
         }
     }
@@ -177,7 +177,7 @@ fn with_session(mut pair: Value) -> Value {
 
 /// Returns the events that follow the event with the index `last_index`, or all events if that event is no longer in
 /// the list.
-fn unseen(events: Value, last_index: u64) -> Value {
+fn new_events(events: Value, last_index: u64) -> Value {
     let Value::Array(mut events) = events else {
         return events;
     };
@@ -204,7 +204,7 @@ mod tests {
     use super::super::plan::WatchParameters;
     use super::*;
 
-    fn follower(kind: &str) -> ChangeDetector {
+    fn detector(kind: &str) -> ChangeDetector {
         let key = (kind == "key").then(|| "a".to_owned());
         let last_index = WatchParameters {
             kind: kind.into(),
@@ -214,15 +214,15 @@ mod tests {
         ChangeDetector::new(WatchPlan::new(last_index).unwrap())
     }
 
-    fn next_body(follower: &mut ChangeDetector, index: u64, body: &str) -> Option<String> {
-        let next_body = follower.process_response(StatusCode::OK, Some(index), body.as_bytes());
+    fn next_body(detector: &mut ChangeDetector, index: u64, body: &str) -> Option<String> {
+        let next_body = detector.process_response(StatusCode::OK, Some(index), body.as_bytes());
         next_body
             .unwrap()
             .map(|next_body| next_body.json.to_string())
     }
 
-    fn last_index(follower: &ChangeDetector) -> Option<String> {
-        let query = follower.next_query().query;
+    fn last_index(detector: &ChangeDetector) -> Option<String> {
+        let query = detector.next_query().query;
         query
             .into_iter()
             .find(|(name, _)| *name == "index")
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn update_is_emitted_only_when_response_changes() {
-        let mut f = follower("nodes");
+        let mut f = detector("nodes");
         assert_eq!(last_index(&f), None);
         assert_eq!(next_body(&mut f, 5, "[1]").as_deref(), Some("[1]"));
         assert_eq!(last_index(&f).as_deref(), Some("5"));
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn watch_index_is_reset_on_lower_index_or_error() {
-        let mut f = follower("nodes");
+        let mut f = detector("nodes");
         next_body(&mut f, 9, "[1]");
         assert_eq!(next_body(&mut f, 3, "[1]"), None);
         assert_eq!(last_index(&f), None);
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn key_watch_yields_single_object_or_null() {
-        let mut f = follower("key");
+        let mut f = detector("key");
         let absent = f
             .process_response(StatusCode::NOT_FOUND, Some(4), b"")
             .unwrap()
@@ -302,7 +302,7 @@ mod tests {
         let two = "5b7e1bd8-3ea1-1f75-0c12-4f42b36c3d2a";
         let list = |ids: &[&str]| json!(ids.iter().map(|id| json!({"ID": id})).collect::<Vec<_>>());
         let index = |id| index_of_event(id).unwrap();
-        let mut f = follower("event");
+        let mut f = detector("event");
         assert_eq!(next_body(&mut f, 1, "[]").as_deref(), Some("[]"));
         let first = next_body(&mut f, index(one), &list(&[one]).to_string()).unwrap();
         assert_eq!(first, list(&[one]).to_string());

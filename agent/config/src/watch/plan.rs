@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn asks(parameters: WatchParameters, expected: &str) {
+    fn assert_request(parameters: WatchParameters, expected: &str) {
         let question = WatchPlan::new(parameters).unwrap().request();
         let query = question
             .query
@@ -294,51 +294,51 @@ mod tests {
 
     #[test]
     fn each_watch_type_builds_expected_request() {
-        asks(
+        assert_request(
             WatchParameters {
                 key: some("/a/b"),
                 ..parameters("key")
             },
             "/v1/kv/a/b?",
         );
-        asks(
+        assert_request(
             WatchParameters {
                 prefix: some("a/"),
                 ..parameters("keyprefix")
             },
             "/v1/kv/a/?recurse=",
         );
-        asks(
+        assert_request(
             WatchParameters {
                 filter: some("x"),
                 ..parameters("services")
             },
             "/v1/catalog/services?filter=x",
         );
-        asks(parameters("nodes"), "/v1/catalog/nodes?");
+        assert_request(parameters("nodes"), "/v1/catalog/nodes?");
         let service = WatchParameters {
             service: some("web"),
             tags: vec!["a".into(), "b".into()],
             passing_only: Some(true),
             ..parameters("service")
         };
-        asks(service, "/v1/health/service/web?tag=a&tag=b&passing=1");
-        asks(
+        assert_request(service, "/v1/health/service/web?tag=a&tag=b&passing=1");
+        assert_request(
             WatchParameters {
                 service: some("web"),
                 ..parameters("checks")
             },
             "/v1/health/checks/web?",
         );
-        asks(
+        assert_request(
             WatchParameters {
                 state: some("critical"),
                 ..parameters("checks")
             },
             "/v1/health/state/critical?",
         );
-        asks(parameters("checks"), "/v1/health/state/any?");
-        asks(
+        assert_request(parameters("checks"), "/v1/health/state/any?");
+        assert_request(
             WatchParameters {
                 name: some("deploy"),
                 ..parameters("event")
