@@ -14,7 +14,7 @@ use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
 /// Tokens that expire within this period are reported.
-const EXPIRY_NOTICE: Duration = Duration::from_hours(1);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(1);
 /// Minimum number of denied requests per minute that triggers a warning. Occasional denials are normal.
 const REFUSED_MIN: u64 = 10;
 
@@ -148,7 +148,7 @@ fn login_keys(facts: &CheckFacts) -> CheckResult {
 /// log in again.
 fn expiring_tokens(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
-    let soon = facts.time_after(EXPIRY_NOTICE);
+    let soon = facts.time_after(EXPIRY_WARNING_PERIOD);
     let tokens = facts.rows(ACL_TOKENS)?.into_iter();
     let own = tokens.filter(|token| field_text(token, "AuthMethod").is_empty());
     let ending = own.filter_map(|token| {

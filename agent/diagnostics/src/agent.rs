@@ -21,7 +21,7 @@ use crate::facts::{LATER_CHECKS, LATER_HISTORY, OWN_FINDINGS, UNRESOLVED};
 use crate::metrics::history::AgentHistory;
 use crate::services::SIDECAR_SUFFIX;
 use crate::services::changes::{HealthCheckRow, parse};
-use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
+use crate::verdict::{CheckProblem, fail_if_marked, pass_if_no_problems};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
 const FREE_MIN_PERCENT: f64 = 5.0;
@@ -239,7 +239,7 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
         return Ok(CheckVerdict::Failed(vec![problem.with_remedy(remedy)]));
     }
     facts.response(SELF)?;
-    facts.wait_for_others()?;
+    facts.defer_until_facts_complete()?;
     let errors = facts.responses.iter();
     let denied = errors.filter_map(|(path, answer)| {
         let error = answer.as_ref().err()?;
@@ -403,7 +403,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
     failing.retain(|check| {
         !check.is_passing() && !inactive.contains(&check.service_id) && !is_repetition(check)
     });
-    drop_checks_of_starts(facts, &mut failing);
+    drop_checks_of_starting_instances(facts, &mut failing);
     if failing.is_empty() {
         return Ok(CheckVerdict::Passed(listed(&inactive)));
     }
@@ -420,7 +420,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
                 .suspecting("node", &check.node),
         }
     });
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 /// Removes health checks from `failing` that belong to starting instances or have since passed.
@@ -428,7 +428,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
 /// The health checks and the history are fetched concurrently, so an instance may register or become healthy between
 /// the two requests. This function fetches the history again and keeps only checks that fail both before and after that
 /// request.
-fn drop_checks_of_starts(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) {
+fn drop_checks_of_starting_instances(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) {
     if failing.is_empty() {
         return;
     }
@@ -566,5 +566,5 @@ fn loopback_services(facts: &CheckFacts) -> CheckResult {
         ))
         .about("service", &field_text(service, "Service"))
     });
-    pass_without(hidden, CheckVerdict::Warning)
+    pass_if_no_problems(hidden, CheckVerdict::Warning)
 }

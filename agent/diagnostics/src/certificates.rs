@@ -50,7 +50,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         id: "ca.root_ends",
         condition: "the root certificate is valid for at least two months",
         hint: "run weft ca drill, then weft ca rotate; connections are not interrupted. During a migration from Consul this is refused: finish the migration first",
-        evaluate: root_ends,
+        evaluate: root_expiry,
     },
     DiagnosticCheck {
         id: "acme.certificates",
@@ -133,7 +133,7 @@ fn root(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-fn root_ends(facts: &CheckFacts) -> CheckResult {
+fn root_expiry(facts: &CheckFacts) -> CheckResult {
     let (_, ends) = require_active_root(facts)?;
     Ok(if ends < facts.in_days(0) {
         CheckVerdict::failed(format!("the root certificate expired {ends}"))
@@ -255,7 +255,11 @@ fn agent(facts: &CheckFacts) -> CheckResult {
 }
 
 /// Returns the value of a metric for one TLS interface.
-fn of_interface(facts: &CheckFacts, metric: &str, interface: &str) -> Result<i64, CheckVerdict> {
+fn interface_metric(
+    facts: &CheckFacts,
+    metric: &str,
+    interface: &str,
+) -> Result<i64, CheckVerdict> {
     Ok(facts.metric_with_labels(metric, |labels| labels["interface"] == interface)? as i64)
 }
 
@@ -263,7 +267,7 @@ fn server_renewal(facts: &CheckFacts) -> CheckResult {
     // Do not warn if the certificate is valid for as long as its CA, as in Helm chart installations. Renewal could not
     // extend its validity.
     let [own, ca] = [CERTIFICATE_EXPIRES, CA_EXPIRES]
-        .map(|metric| of_interface(facts, metric, "internal_rpc").ok());
+        .map(|metric| interface_metric(facts, metric, "internal_rpc").ok());
     let ends_with_ca = own.zip(ca).is_some_and(|(own, ca)| own >= ca);
     Ok(match facts.metric("weft_tls_server_can_renew")? {
         0.0 if !ends_with_ca => CheckVerdict::warning(
@@ -281,7 +285,7 @@ fn replacement(facts: &CheckFacts) -> CheckResult {
 }
 
 fn cluster_ca(facts: &CheckFacts) -> CheckResult {
-    let end = of_interface(facts, CA_EXPIRES, "internal_rpc")?;
+    let end = interface_metric(facts, CA_EXPIRES, "internal_rpc")?;
     let ends = rfc3339(UnixMillis(end.unsigned_abs() * 1_000));
     Ok(match end - (facts.now.get() / 1_000).cast_signed() {
         ..0 => CheckVerdict::failed(format!("the CA of servers and agents expired {ends}")),
@@ -307,7 +311,7 @@ fn files(facts: &CheckFacts) -> CheckResult {
         for (name, metric) in [("CertFile", CERTIFICATE_EXPIRES), ("CAFile", CA_EXPIRES)] {
             let in_use: &mut Option<i64> =
                 paths.entry(field_text(&tls[listener], name)).or_default();
-            *in_use = in_use.or(of_interface(facts, metric, interface).ok());
+            *in_use = in_use.or(interface_metric(facts, metric, interface).ok());
         }
     }
     paths.remove("");

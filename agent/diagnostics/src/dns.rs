@@ -51,7 +51,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 ];
 
 /// Returns the address of the agent's DNS server and the DNS name of the agent's node.
-fn own_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
+fn local_dns_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
     let config = &facts.response(SELF)?["DebugConfig"];
     let node = field_text(config, "NodeName");
     let domain = field_text(config, "DNSDomain");
@@ -63,7 +63,7 @@ fn own_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
 }
 
 fn answers(facts: &CheckFacts) -> CheckResult {
-    let (server, name) = own_server(facts)?;
+    let (server, name) = local_dns_server(facts)?;
     let tokens = facts.rows(OWN_TOKENS).unwrap_or_default();
     if let Some(token) = tokens.into_iter().find(|token| token["Use"] == "dns") {
         if token["State"] == "gone" {
@@ -131,7 +131,7 @@ fn resolver(facts: &CheckFacts) -> CheckResult {
     if !has_forwarded && facts.scope != CheckScope::Command {
         return Err(not_set_up());
     }
-    let (_, name) = own_server(facts)?;
+    let (_, name) = local_dns_server(facts)?;
     let name = name.trim_end_matches('.');
     match facts.test(LocalTest::Resolve(name.to_owned()))? {
         Ok(_) => Ok(CheckVerdict::passed()),

@@ -13,7 +13,7 @@ use super::known_services::KnownServices;
 use super::services::changes::removals;
 use super::services::services_without_instances;
 use super::text::field_text;
-use super::verdict::{CheckResult, CheckVerdict, pass_without};
+use super::verdict::{CheckResult, CheckVerdict, pass_if_no_problems};
 use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Maximum number of services for which routes are checked.
@@ -130,7 +130,7 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
             }
         }
     }
-    pass_without(unknown, CheckVerdict::Warning)
+    pass_if_no_problems(unknown, CheckVerdict::Warning)
 }
 
 /// Returns the services that a router, splitter or resolver routes to. Targets in other datacenters or peers are
@@ -185,7 +185,7 @@ fn references(facts: &CheckFacts) -> CheckResult {
             );
         }
     }
-    pass_without(unknown, CheckVerdict::Warning)
+    pass_if_no_problems(unknown, CheckVerdict::Warning)
 }
 
 /// Warns about subsets that receive traffic but have no instances. Services without any healthy instance are reported
@@ -226,7 +226,7 @@ fn subsets(facts: &CheckFacts) -> CheckResult {
             }
         }
     }
-    pass_without(empty, CheckVerdict::Warning)
+    pass_if_no_problems(empty, CheckVerdict::Warning)
 }
 
 fn audit_mode(facts: &CheckFacts) -> CheckResult {
@@ -243,7 +243,7 @@ fn audit_mode(facts: &CheckFacts) -> CheckResult {
         };
         CheckProblem::new(text).about("entry", &entry_name(entry))
     });
-    pass_without(audited, CheckVerdict::Warning)
+    pass_if_no_problems(audited, CheckVerdict::Warning)
 }
 
 /// Reports failed status conditions of gateways and routes. ACME certificates are covered by a separate check.

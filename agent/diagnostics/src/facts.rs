@@ -193,7 +193,7 @@ struct MissingFacts {
     paths: BTreeSet<String>,
     tests: BTreeSet<LocalTest>,
     /// True if the most recently evaluated check requested a missing fact.
-    is_noted: bool,
+    needs_more_facts: bool,
 }
 
 impl CheckFacts {
@@ -207,7 +207,7 @@ impl CheckFacts {
 
     /// Evaluates a check. Returns `None` if the check needs facts that [`CheckFacts::fetch_missing`] must fetch first.
     pub(crate) fn evaluate(&self, check: &AgentCheck) -> Option<CheckVerdict> {
-        self.missing.lock().is_noted = false;
+        self.missing.lock().needs_more_facts = false;
         let mut verdict = check.verdict(self);
         if let CheckVerdict::Warning(problems) | CheckVerdict::Failed(problems) = &mut verdict
             && self.machine_checks.contains(check.id)
@@ -220,7 +220,7 @@ impl CheckFacts {
                 *problem = std::mem::take(problem).about("node", &node);
             }
         }
-        (!self.missing.lock().is_noted).then_some(verdict)
+        (!self.missing.lock().needs_more_facts).then_some(verdict)
     }
 
     /// Fetches the missing facts that checks have requested.
@@ -228,17 +228,17 @@ impl CheckFacts {
         let missing = std::mem::take(self.missing.get_mut());
         self.now = clock.wall();
         self.is_complete = missing.paths.is_empty() && missing.tests.is_empty();
-        let silence = self.silence();
+        let unreachable_error = self.unreachable_error();
         let locked = self.access_error().cloned();
         let scope = self.scope;
         let responses = missing.paths.into_iter().map(|path| {
             // Skip requests if the token is unusable, because list endpoints would return misleading empty results
             // instead of an error.
-            let silence = silence
+            let unreachable_error = unreachable_error
                 .clone()
                 .or_else(|| locked.clone().filter(|_| path != OWN_FINDINGS));
             async move {
-                let response = match silence {
+                let response = match unreachable_error {
                     Some(why) => Err(why),
                     None => request(source, &path, scope).await,
                 };
@@ -251,7 +251,7 @@ impl CheckFacts {
             .collect()
             .await;
         self.responses.extend(responses);
-        self.is_remote = !source.is_local() || self.silence().is_some();
+        self.is_remote = !source.is_local() || self.unreachable_error().is_some();
         if !self.is_remote {
             let results = missing.tests.into_iter().map(|test| async move {
                 let result = test.run().await;
@@ -262,7 +262,7 @@ impl CheckFacts {
     }
 
     /// Returns the error if the agent is unreachable, or `None` if it responds.
-    pub(crate) fn silence(&self) -> Option<String> {
+    pub(crate) fn unreachable_error(&self) -> Option<String> {
         let why = self.responses.get(SELF)?.as_ref().err()?;
         self.access_error().is_none().then(|| why.clone())
     }
@@ -282,7 +282,7 @@ impl CheckFacts {
             None => {
                 let mut missing = self.missing.lock();
                 missing.paths.insert(path.to_owned());
-                missing.is_noted = true;
+                missing.needs_more_facts = true;
                 Err(CheckVerdict::skipped("not requested"))
             }
         }
@@ -305,7 +305,7 @@ impl CheckFacts {
         if let Some(result) = self.tests.get(&test) {
             return Ok(result);
         }
-        if self.is_passive && test.is_noticeable() {
+        if self.is_passive && test.is_observable() {
             return Err(CheckVerdict::skipped(
                 "the test would affect other programs",
             ));
@@ -313,7 +313,7 @@ impl CheckFacts {
         if !self.is_remote {
             let mut missing = self.missing.lock();
             missing.tests.insert(test);
-            missing.is_noted = true;
+            missing.needs_more_facts = true;
         }
         Err(CheckVerdict::skipped("the agent is on another machine"))
     }
@@ -330,11 +330,11 @@ impl CheckFacts {
     }
 
     /// Defers the calling check until the facts for all other checks have been collected.
-    pub(crate) fn wait_for_others(&self) -> Result<(), CheckVerdict> {
+    pub(crate) fn defer_until_facts_complete(&self) -> Result<(), CheckVerdict> {
         if self.is_complete {
             return Ok(());
         }
-        self.missing.lock().is_noted = true;
+        self.missing.lock().needs_more_facts = true;
         Err(CheckVerdict::skipped("other checks were not complete"))
     }
 

@@ -19,7 +19,7 @@ use super::text::{field_text, listed, rounded_duration};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::facts::UPGRADE;
 use crate::services::changes::CheckTimelines;
-use crate::verdict::{CheckProblem, pass_without};
+use crate::verdict::{CheckProblem, pass_if_no_problems};
 
 /// Maximum clock difference that certificates and sessions tolerate (reason `clock.skew`).
 const SKEW_MAX: Duration = Duration::from_secs(2);
@@ -140,7 +140,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         id: "gossip.starved",
         condition: "the agent has enough CPU time",
         hint: "check the machine for CPU overload and packet loss; other members may consider this agent failed",
-        evaluate: lacks_cpu_time,
+        evaluate: cpu_starvation,
     },
     DiagnosticCheck {
         id: "gossip.tcp",
@@ -160,7 +160,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 ];
 
 /// Parses a duration field from a member's `Why` details.
-pub(crate) fn time_in(member: &Value, field: &str) -> Option<Duration> {
+pub(crate) fn member_duration(member: &Value, field: &str) -> Option<Duration> {
     duration::parse(member["Why"][field].as_str()?).ok()
 }
 
@@ -173,7 +173,8 @@ fn failed(facts: &CheckFacts) -> CheckResult {
         .filter(|member| member["Status"] == FAILED);
     let problems = failed.map(|member| {
         let name = field_text(member, "Name");
-        let time = time_in(member, "Since").map(|time| format!(" for {}", rounded_duration(time)));
+        let time =
+            member_duration(member, "Since").map(|time| format!(" for {}", rounded_duration(time)));
         member_problem(
             member,
             &format!(
@@ -186,7 +187,7 @@ fn failed(facts: &CheckFacts) -> CheckResult {
             ShellCommand::new("weft force-leave").arg(&name)
         ))
     });
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 /// Describes the problem if a member is repeatedly suspected. A first suspicion is ignored, because within seconds the
@@ -200,7 +201,7 @@ fn suspicion(member: &Value) -> Option<String> {
 /// Describes the problem if a member does not respond to this agent's probes although other members can reach it.
 /// Probes from before the member's last restart are ignored.
 fn unanswered_probe(member: &Value) -> Option<String> {
-    let is_current = time_in(member, "ProbedAgo") < time_in(member, "Since");
+    let is_current = member_duration(member, "ProbedAgo") < member_duration(member, "Since");
     let is_reachable = member["Status"] == ALIVE && member["Why"]["Suspected"] != true;
     // Ignore a single missed probe. A short pause can cause it, and in a large pool the next probe may be half an hour
     // later. Agents of version 0.1 lack this field, so a single miss is still reported for them.
@@ -223,7 +224,7 @@ fn members(facts: &CheckFacts, problem: impl Fn(&Value) -> Option<String>) -> Ch
         .rows(MEMBERS)?
         .into_iter()
         .filter_map(|member| Some(member_problem(member, &problem(member)?)));
-    pass_without(found, CheckVerdict::Warning)
+    pass_if_no_problems(found, CheckVerdict::Warning)
 }
 
 /// Builds the finding for an agent with a clock that is skewed relative to its server.
@@ -262,7 +263,7 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
             )
         })
     });
-    pass_without(skewed, CheckVerdict::Failed)
+    pass_if_no_problems(skewed, CheckVerdict::Failed)
 }
 
 /// Returns the gossip keyrings. Skips the check if gossip is unencrypted, because the request would fail and be logged
@@ -292,7 +293,7 @@ fn keys(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(lacking.collect(), CheckVerdict::Warning)
 }
 
-fn lacks_cpu_time(facts: &CheckFacts) -> CheckResult {
+fn cpu_starvation(facts: &CheckFacts) -> CheckResult {
     let score = facts.metric("weft_gossip_health_score")?;
     Ok(if score > HEALTH_SCORE_MAX {
         let problem = CheckProblem::new(format!(
@@ -330,7 +331,7 @@ fn protections(facts: &CheckFacts) -> CheckResult {
         ))
         .about("node", &node)
     });
-    pass_without(problems, CheckVerdict::Failed)
+    pass_if_no_problems(problems, CheckVerdict::Failed)
 }
 
 /// Warns about client agents that run a different version than the servers. Version differences between servers are
@@ -380,7 +381,7 @@ fn addresses(facts: &CheckFacts) -> CheckResult {
         .with_remedy(format!("set advertise_addr on {name}"))
         .about("node", &name)
     });
-    pass_without(hidden, CheckVerdict::Warning)
+    pass_if_no_problems(hidden, CheckVerdict::Warning)
 }
 
 /// Warns about flapping members. Failures are counted per member, because a rolling restart makes many members fail
@@ -395,7 +396,7 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
             .about("node", one.owner)
             .suspecting("node", one.owner)
     });
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 fn tcp(facts: &CheckFacts) -> CheckResult {
@@ -411,7 +412,7 @@ fn tcp(facts: &CheckFacts) -> CheckResult {
     let has_peers = members
         .iter()
         .filter(|member| {
-            member["Status"] == ALIVE && time_in(member, "Since") > Some(EXCHANGE_TIME)
+            member["Status"] == ALIVE && member_duration(member, "Since") > Some(EXCHANGE_TIME)
         })
         .count()
         > 1;

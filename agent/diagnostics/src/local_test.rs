@@ -42,7 +42,7 @@ pub(crate) enum LocalTest {
 
 impl LocalTest {
     /// Returns `true` if another program can observe the test or the test affects a metric.
-    pub(crate) const fn is_noticeable(&self) -> bool {
+    pub(crate) const fn is_observable(&self) -> bool {
         matches!(
             self,
             Self::Connect(_) | Self::DnsQuery { .. } | Self::Resolve(_) | Self::DnsServer(_)

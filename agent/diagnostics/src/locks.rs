@@ -10,7 +10,7 @@ use weft_proto::duration;
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CRITICAL_CHECKS, CheckFacts, SESSIONS};
 use super::text::field_text;
-use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
+use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_no_problems};
 
 /// ID of the node health check that the leader updates when a member fails.
 const MEMBER_CHECK: &str = "serfHealth";
@@ -28,7 +28,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         id: "locks.endless",
         condition: "every lock is freed if its holder fails",
         hint: "create the session with a TTL, as weft lock does; weft session destroy frees the locks of the existing session",
-        evaluate: endless,
+        evaluate: non_expiring,
     },
 ];
 
@@ -81,21 +81,21 @@ fn failed_nodes(facts: &CheckFacts) -> CheckResult {
         .about("node", &node)
         .suspecting("node", &node)
     });
-    pass_without(left, CheckVerdict::Warning)
+    pass_if_no_problems(left, CheckVerdict::Warning)
 }
 
-fn endless(facts: &CheckFacts) -> CheckResult {
+fn non_expiring(facts: &CheckFacts) -> CheckResult {
     let has_checks = |session: &Value| {
         let lists = ["NodeChecks", "ServiceChecks"].into_iter();
         let mut lists = lists.filter_map(|name| session[name].as_array());
         lists.any(|checks| !checks.is_empty())
     };
-    let endless = sessions(facts)?
+    let non_expiring = sessions(facts)?
         .into_iter()
         .filter(|(session, has_failed)| {
             !has_failed && ttl(session).is_zero() && !has_checks(session)
         });
-    let endless = endless.map(|(session, _)| {
+    let non_expiring = non_expiring.map(|(session, _)| {
         let subject = describe_session(session);
         let node = field_text(session, "Node");
         CheckProblem::new(format!(
@@ -107,5 +107,5 @@ fn endless(facts: &CheckFacts) -> CheckResult {
         ))
         .about("node", &node)
     });
-    pass_without(endless, CheckVerdict::Warning)
+    pass_if_no_problems(non_expiring, CheckVerdict::Warning)
 }

@@ -18,7 +18,7 @@ use crate::agent::{inactive_instances, later_starting_instances};
 use crate::entries::items;
 use crate::metrics::RecentEvents;
 use crate::services::is_being_deployed;
-use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
+use crate::verdict::{CheckProblem, fail_if_marked, pass_if_no_problems};
 
 /// Minimum number of proxy process restarts that counts as a crash loop. Fewer restarts may have been triggered by an
 /// operator.
@@ -132,7 +132,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         id: "mesh.turned_away",
         condition: "sidecars accept the certificates of their callers",
         hint: "weft proxy status lists the reasons; check the caller's certificate and the clocks of both machines",
-        evaluate: turned_away,
+        evaluate: rejected_client_certificates,
     },
     DiagnosticCheck {
         id: "mesh.steady",
@@ -177,7 +177,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 ];
 
 /// Returns the proxies that this agent runs, or skips the check if there are no such proxies.
-fn own_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
+fn local_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     let mut proxies = facts.rows(PROXIES)?;
     proxies.retain(|proxy| field_text(proxy, "CarriedBy").is_empty());
     if proxies.is_empty() {
@@ -200,18 +200,18 @@ fn for_each_proxy(
     problem: impl Fn(&Value) -> Option<String>,
 ) -> CheckResult {
     let node = facts.node_name()?;
-    let found = own_proxies(facts)?.into_iter().filter_map(|proxy| {
+    let found = local_proxies(facts)?.into_iter().filter_map(|proxy| {
         let text = problem(proxy).filter(|text| !text.is_empty())?;
         Some(proxy_problem(proxy, &text).suspecting("node", &node))
     });
-    pass_without(found, otherwise)
+    pass_if_no_problems(found, otherwise)
 }
 
 /// Warns about sidecars that keep rejecting client certificates. Callers without a certificate, such as probes and port
 /// scans, are ignored. Gateways are covered by separate checks.
-fn turned_away(facts: &CheckFacts) -> CheckResult {
+fn rejected_client_certificates(facts: &CheckFacts) -> CheckResult {
     let refused = facts.events("weft_proxy_handshakes_refused_total");
-    let proxies = own_proxies(facts);
+    let proxies = local_proxies(facts);
     let sidecars = proxies?
         .into_iter()
         .filter(|proxy| proxy["GatewayAddresses"].is_null());
@@ -237,7 +237,7 @@ fn turned_away(facts: &CheckFacts) -> CheckResult {
             );
         }
     }
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 fn restarts(facts: &CheckFacts) -> CheckResult {
@@ -286,7 +286,7 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     fail_if_marked(found.map(|(proxy, one)| {
         let reason = field_text(one, "Reason");
         let service = field_text(proxy, "Service");
-        if is_left_to_envoy(facts, one) {
+        if is_port_held_by_envoy(facts, one) {
             let text = format!(
                 "{}: an Envoy that rejects the agent's certificate probably still runs this \
                  proxy, with its last configuration ({reason}: {})",
@@ -333,7 +333,7 @@ fn problems(facts: &CheckFacts) -> CheckResult {
 
 /// Returns `true` if a listener error is probably caused by an Envoy that rejects the agent's certificate. Such an
 /// Envoy keeps its ports open, so the agent cannot start the proxy in its place.
-fn is_left_to_envoy(facts: &CheckFacts, problem: &Value) -> bool {
+fn is_port_held_by_envoy(facts: &CheckFacts, problem: &Value) -> bool {
     problem["Reason"] == "proxy.listen"
         && field_text(problem, "Detail").contains("in use")
         && (facts.events(GRPC_REJECTIONS)).is_ok_and(|events| events.count() > 0)
@@ -413,7 +413,7 @@ fn services(facts: &CheckFacts) -> CheckResult {
         failed.retain(|(instance, _)| !starting.contains(instance));
     }
     let problems = failed.into_iter().map(|(_, closed)| closed);
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 fn listens(facts: &CheckFacts) -> CheckResult {
@@ -434,7 +434,7 @@ fn listens(facts: &CheckFacts) -> CheckResult {
             (closed, LocalTest::Connect(address.to_owned()))
         })
     });
-    pass_without(failed_tests(facts, tests)?, CheckVerdict::Failed)
+    pass_if_no_problems(failed_tests(facts, tests)?, CheckVerdict::Failed)
 }
 
 /// Returns the names of the proxy's upstream services that have no endpoints.
@@ -447,7 +447,7 @@ pub(crate) fn empty_upstreams(proxy: &Value) -> impl Iterator<Item = String> {
 
 /// Warns about upstreams without a healthy instance. A misspelled name is the most frequent cause.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
-    upstreams_of(facts, &own_proxies(facts)?)
+    upstreams_of(facts, &local_proxies(facts)?)
 }
 
 /// Warns about upstreams without endpoints. Each pair of calling service and upstream is reported once, even if the
@@ -480,7 +480,7 @@ pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResul
             );
         }
     }
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 /// Warns about sidecars that belong to a service that is not registered.
@@ -508,7 +508,7 @@ fn sidecars(facts: &CheckFacts) -> CheckResult {
             )
         })
     });
-    pass_without(lost, CheckVerdict::Warning)
+    pass_if_no_problems(lost, CheckVerdict::Warning)
 }
 
 /// Runs `tests` and returns the values associated with the failed tests.

@@ -10,7 +10,7 @@ use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, CheckScope, MESH_PROXIES, SELF};
 use super::mesh::upstreams_of;
 use super::text::{field_text, rounded_duration};
-use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty, pass_without};
+use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty, pass_if_no_problems};
 
 /// Maximum acceptable delay for a configuration change to reach a proxy.
 const DELAY_MAX: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ fn behind(facts: &CheckFacts) -> CheckResult {
             .suspecting("service", &field_text(proxy, "Service"))
         })
     });
-    pass_without(behind, CheckVerdict::Warning)
+    pass_if_no_problems(behind, CheckVerdict::Warning)
 }
 
 /// Warns about leaf certificates that expire soon. Expired and missing certificates are covered by the

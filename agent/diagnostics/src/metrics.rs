@@ -145,11 +145,11 @@ impl CheckFacts {
     pub(crate) fn metric_with_labels(
         &self,
         name: &str,
-        is_meant: impl Fn(&Value) -> bool,
+        label_filter: impl Fn(&Value) -> bool,
     ) -> Result<f64, CheckVerdict> {
         let values = self
             .gauges(name)?
-            .filter(|one| is_meant(&one["Labels"]))
+            .filter(|one| label_filter(&one["Labels"]))
             .filter_map(|one| one["Value"].as_f64());
         values
             .reduce(|sum, value| sum + value)

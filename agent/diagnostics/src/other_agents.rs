@@ -10,7 +10,7 @@ use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, FINDINGS, SELF};
 use super::text::{field_text, listed};
 use super::verdict::{
-    CheckProblem, CheckResult, CheckVerdict, NodeFinding, fail_if_marked, pass_without,
+    CheckProblem, CheckResult, CheckVerdict, NodeFinding, fail_if_marked, pass_if_no_problems,
 };
 
 /// IDs of checks that are ignored in other agents' findings, because an equivalent mesh-wide check exists.
@@ -107,7 +107,7 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
             ..problem
         }
     });
-    pass_without(
+    pass_if_no_problems(
         found,
         if status == "critical" {
             CheckVerdict::Failed

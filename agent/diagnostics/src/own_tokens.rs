@@ -11,7 +11,7 @@ use crate::text::field_text;
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
 
 /// Tokens in use are reported if they expire within this period.
-const EXPIRY_NOTICE: Duration = Duration::from_hours(24);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(24);
 
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "acl.own_tokens",
@@ -28,7 +28,7 @@ fn own_tokens(facts: &CheckFacts) -> CheckResult {
     if tokens.is_empty() {
         return Err(CheckVerdict::skipped("ACLs are not enabled"));
     }
-    let soon = facts.time_after(EXPIRY_NOTICE);
+    let soon = facts.time_after(EXPIRY_WARNING_PERIOD);
     fail_if_marked(tokens.into_iter().filter_map(|token| {
         let expires = token["ExpirationTime"]
             .as_str()

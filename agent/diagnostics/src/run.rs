@@ -71,8 +71,9 @@ pub fn findings<'a>(
             facts.is_passive = wanted == FindingScope::Passive;
             facts
         };
-        let is_meant = |of: CheckScope| wanted != FindingScope::Cluster || of != CheckScope::Agent;
-        let mut reports = run(source, clock, facts(), &|of, _| is_meant(of)).await;
+        let is_in_scope =
+            |of: CheckScope| wanted != FindingScope::Cluster || of != CheckScope::Agent;
+        let mut reports = run(source, clock, facts(), &|of, _| is_in_scope(of)).await;
         let failures = reports
             .iter()
             .flat_map(|report| &report.outcomes)
@@ -126,14 +127,14 @@ async fn run(
     if facts.response(SELF).is_err() {
         facts.fetch_missing(source, clock).await;
     }
-    let is_silent = facts.silence().is_some();
-    let is_locked = facts.access_error().is_some();
+    let is_unreachable = facts.unreachable_error().is_some();
+    let is_token_rejected = facts.access_error().is_some();
     let groups = GROUPS.iter().filter(|group| group.scope <= scope);
     let checks = groups.flat_map(|group| {
         let checks = group.checks.iter().filter(move |check| {
             is_wanted(group.scope, check.id)
-                || (is_silent && check.id == ANSWERS)
-                || (is_locked && WITHOUT_ACCESS.contains(&check.id))
+                || (is_unreachable && check.id == ANSWERS)
+                || (is_token_rejected && WITHOUT_ACCESS.contains(&check.id))
         });
         checks.map(move |check| (group.heading, check))
     });

@@ -12,8 +12,8 @@ use super::facts::{AgentCheck, CONFIRMED_READ, CheckFacts, LEADER, MEMBERS, SELF
 use super::local_test::LocalTest;
 use super::text::{field_text, rounded_duration, rounded_size};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::gossip::time_in;
-use crate::verdict::{CheckProblem, pass_without};
+use crate::gossip::member_duration;
+use crate::verdict::{CheckProblem, pass_if_no_problems};
 
 /// Free disk space that triggers a warning, as a multiple of the disk reserve. Writes are rejected once free space
 /// falls below the reserve.
@@ -113,7 +113,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         id: "servers.reachable",
         condition: "the agent can connect to the servers",
         hint: "allow TCP from this machine to port 8300 of each server",
-        evaluate: |facts| pass_without(unreachable(facts)?.0, CheckVerdict::Failed),
+        evaluate: |facts| pass_if_no_problems(unreachable(facts)?.0, CheckVerdict::Failed),
     },
     DiagnosticCheck {
         id: "servers.disk",
@@ -312,8 +312,8 @@ fn servers(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
 }
 
 fn healthy(facts: &CheckFacts) -> CheckResult {
-    let ill = servers(facts)?.into_iter();
-    let ill = ill
+    let unhealthy_servers = servers(facts)?.into_iter();
+    let unhealthy_servers = unhealthy_servers
         .filter(|server| server["Healthy"] != true)
         .map(|server| {
             let name = field_text(server, "Name");
@@ -327,16 +327,16 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
             .about("node", &name)
             .suspecting("node", &name)
         });
-    pass_without(ill, CheckVerdict::Failed)
+    pass_if_no_problems(unhealthy_servers, CheckVerdict::Failed)
 }
 
-fn has_vote(server: &Value) -> bool {
+fn is_voter(server: &Value) -> bool {
     server["NodeType"] == "voter"
 }
 
 fn voters(facts: &CheckFacts) -> Result<usize, CheckVerdict> {
     let voters = servers(facts)?.into_iter();
-    Ok(voters.filter(|server| has_vote(server)).count())
+    Ok(voters.filter(|server| is_voter(server)).count())
 }
 
 /// Returns `true` if the agent runs with `-dev`, where a single server is expected.
@@ -384,7 +384,7 @@ fn odd_voters(facts: &CheckFacts) -> CheckResult {
 
 /// Returns `true` if a member's status has been unchanged for long enough that it should be a Raft voter by now.
 fn is_settled(member: &Value) -> bool {
-    time_in(member, "Since").is_some_and(|since| since > ADMISSION_TIME)
+    member_duration(member, "Since").is_some_and(|since| since > ADMISSION_TIME)
 }
 
 fn all_vote(facts: &CheckFacts) -> CheckResult {
@@ -396,7 +396,7 @@ fn all_vote(facts: &CheckFacts) -> CheckResult {
             .copied()
             .find(|member| member["Name"] == server["Name"]);
         let is_replica = member.is_some_and(|member| member["Tags"]["read_replica"] == "1");
-        let text = match (has_vote(server), is_replica) {
+        let text = match (is_voter(server), is_replica) {
             (false, false) if member.is_none_or(is_settled) => format!("{name} is not a voter yet"),
             (true, true) => format!("{name} is configured as a read replica, but is still a voter"),
             _ => return None,
@@ -407,7 +407,7 @@ fn all_vote(facts: &CheckFacts) -> CheckResult {
                 .suspecting("node", &name),
         )
     });
-    pass_without(unexpected, CheckVerdict::Warning)
+    pass_if_no_problems(unexpected, CheckVerdict::Warning)
 }
 
 fn version(facts: &CheckFacts) -> CheckResult {
@@ -468,7 +468,7 @@ fn admitted(facts: &CheckFacts) -> CheckResult {
         ))
         .about("node", &name)
     });
-    pass_without(outside, CheckVerdict::Warning)
+    pass_if_no_problems(outside, CheckVerdict::Warning)
 }
 
 fn spread(facts: &CheckFacts) -> CheckResult {

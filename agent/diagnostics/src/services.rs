@@ -13,7 +13,9 @@ use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{
     AgentCheck, CRITICAL_CHECKS, CheckFacts, ENTRIES, INSTANCES, LATER_OVERVIEW, OVERVIEW,
 };
-use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
+use super::verdict::{
+    CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_if_no_problems,
+};
 
 /// Substrings that indicate a timeout in a health check's output. Each is followed by the timeout value.
 const TIMEOUT_MARKS: [&str; 3] = [
@@ -224,7 +226,7 @@ fn maintenance(facts: &CheckFacts) -> CheckResult {
                 .about("service", service.name),
         )
     });
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 /// Extracts the timeout value from the output of a health check that timed out.
@@ -249,7 +251,7 @@ fn timeouts(facts: &CheckFacts) -> CheckResult {
                 .suspecting("service", &check.service_name),
         )
     });
-    pass_without(late, CheckVerdict::Warning)
+    pass_if_no_problems(late, CheckVerdict::Warning)
 }
 
 /// Builds the problem for a health check that belongs to `service` or to a node.
@@ -272,7 +274,7 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
     let checks = timelines
         .flapping(facts)
         .filter(|one| one.check.id != AGENT_CHECK && one.recoveries >= RECOVERIES_MIN);
-    pass_without(
+    pass_if_no_problems(
         checks.map(|one| check_problem(one.check, one.owner, &one.describe())),
         CheckVerdict::Warning,
     )

@@ -50,7 +50,7 @@ const FAULTS: &[&[Fault]] = &[
 
 /// Returns the facts of a healthy agent in a three-server cluster with one mesh service. The agent is a server but also
 /// exports client metrics, so that every check applies.
-fn well() -> CheckFacts {
+fn healthy_facts() -> CheckFacts {
     let mut facts = CheckFacts::new(CheckScope::Command);
     facts.now = NOW;
     facts.is_complete = true;
@@ -89,7 +89,7 @@ fn repeat(facts: &mut CheckFacts, earlier: &str, later: &str) {
 }
 
 /// Sets the value of a gauge.
-fn measured(facts: &mut CheckFacts, name: &str, value: i64) {
+fn set_gauge(facts: &mut CheckFacts, name: &str, value: i64) {
     let gauges = at(facts, facts::METRICS)["Gauges"].as_array_mut().unwrap();
     let gauge = gauges.iter_mut().find(|one| one["Name"] == name).unwrap();
     gauge["Value"] = value.into();
@@ -97,11 +97,11 @@ fn measured(facts: &mut CheckFacts, name: &str, value: i64) {
 
 /// Adds `count` events to a counter in each of the last three intervals.
 fn counted(facts: &mut CheckFacts, name: &str, labels: Value, count: u32) {
-    increased(facts, name, labels, &[count; 3]);
+    add_increases(facts, name, labels, &[count; 3]);
 }
 
 /// Adds the increases of a counter, newest first.
-fn increased(facts: &mut CheckFacts, name: &str, labels: Value, increases: &[u32]) {
+fn add_increases(facts: &mut CheckFacts, name: &str, labels: Value, increases: &[u32]) {
     let counter = json!({"Series": {"Name": name, "Labels": labels}, "Increases": increases});
     at(facts, facts::HISTORY)["Counters"]
         .as_array_mut()
@@ -115,7 +115,7 @@ fn sampled(facts: &mut CheckFacts, name: &str, seconds: u32) {
 }
 
 /// Records recently dropped gossip messages with the given cause.
-fn refused_lately(facts: &mut CheckFacts, cause: &str) {
+fn add_dropped_gossip(facts: &mut CheckFacts, cause: &str) {
     counted(
         facts,
         crate::REFUSED_GOSSIP,
@@ -125,8 +125,8 @@ fn refused_lately(facts: &mut CheckFacts, cause: &str) {
 }
 
 /// Marks the local tests that match the predicate as failed.
-fn fails(facts: &mut CheckFacts, is_meant: impl Fn(&LocalTest) -> bool) {
-    let tests = facts.tests.iter_mut().filter(|(test, _)| is_meant(test));
+fn fails(facts: &mut CheckFacts, should_fail: impl Fn(&LocalTest) -> bool) {
+    let tests = facts.tests.iter_mut().filter(|(test, _)| should_fail(test));
     let mut failed = 0;
     for (_, result) in tests {
         *result = Err("no answer".to_owned());
@@ -137,7 +137,7 @@ fn fails(facts: &mut CheckFacts, is_meant: impl Fn(&LocalTest) -> bool) {
 
 #[test]
 fn every_check_passes_on_a_healthy_cluster() {
-    let mut others = verdicts(&well());
+    let mut others = verdicts(&healthy_facts());
     others.retain(|(_, verdict)| !matches!(verdict, CheckVerdict::Passed(_)));
     assert!(others.is_empty(), "{others:?}");
 }
@@ -145,9 +145,9 @@ fn every_check_passes_on_a_healthy_cluster() {
 #[test]
 fn each_fault_triggers_exactly_the_expected_checks() {
     let faults = || FAULTS.iter().flat_map(|faults| faults.iter());
-    for (expected, plant) in faults() {
-        let mut facts = well();
-        plant(&mut facts);
+    for (expected, inject) in faults() {
+        let mut facts = healthy_facts();
+        inject(&mut facts);
         assert_eq!(reporting(&facts), *expected);
     }
     // `agent.own_findings` requires a rejected token and is tested in the `runs` module.
@@ -162,12 +162,12 @@ fn each_fault_triggers_exactly_the_expected_checks() {
 }
 
 /// Injects each fault in turn and returns all resulting problems with the checks that found them.
-fn planted_problems() -> Vec<(&'static facts::AgentCheck, crate::CheckProblem)> {
+fn injected_problems() -> Vec<(&'static facts::AgentCheck, crate::CheckProblem)> {
     let mut problems = Vec::new();
-    for (_, plant) in FAULTS.iter().copied().flatten() {
-        let mut facts = well();
+    for (_, inject) in FAULTS.iter().copied().flatten() {
+        let mut facts = healthy_facts();
         facts.machine_checks = crate::groups::machine_checks();
-        plant(&mut facts);
+        inject(&mut facts);
         for check in GROUPS.iter().flat_map(|group| group.checks) {
             let verdict = facts
                 .evaluate(check)
@@ -187,7 +187,7 @@ fn planted_problems() -> Vec<(&'static facts::AgentCheck, crate::CheckProblem)> 
 fn remedies_contain_no_uppercase_placeholders() {
     const ACRONYMS: &str =
         "ACL ACME API CA CPU DNS HTTP HTTPS JWT NAT PEM PROXY RES SNI SSD TCP TLS TTL UDP UI URL";
-    for (check, problem) in planted_problems() {
+    for (check, problem) in injected_problems() {
         let text = format!("{} {}", check.hint, problem.remedy);
         let words = text.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
         for word in words
@@ -204,7 +204,7 @@ fn remedies_contain_no_uppercase_placeholders() {
 
 #[test]
 fn node_service_and_config_problems_have_subject() {
-    for (check, problem) in planted_problems() {
+    for (check, problem) in injected_problems() {
         let groups = ["config.", "dns.", "locks.", "mesh.", "services.", "views."];
         assert!(
             problem.subject.is_some() || !groups.iter().any(|group| check.id.starts_with(group)),
@@ -215,7 +215,7 @@ fn node_service_and_config_problems_have_subject() {
 
 #[test]
 fn every_ineffective_setting_is_reported() {
-    let mut facts = well();
+    let mut facts = healthy_facts();
     let mut entries: Vec<Value> = (0..9)
         .map(|n| {
             let services = json!([{"Name": "a", "SDS": {"ClusterName": "c"}}]);
@@ -247,7 +247,7 @@ fn every_ineffective_setting_is_reported() {
 #[test]
 fn calls_check_is_critical_when_no_request_succeeds() {
     let verdict = |last_success_ago: u64| {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];
         call["LastSuccessMillis"] = (NOW.get() - last_success_ago).into();
         let failure = json!({"AtMillis": NOW.get() - 2_000, "Source": call["Source"], "Destination": call["Destination"], "Skipped": 2, "Cause": "the application answered with status 500"});

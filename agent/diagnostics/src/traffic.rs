@@ -12,7 +12,9 @@ use self::anomalies::ReportedAnomaly;
 use self::recent_call::{FailedRequest, RecentCall};
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
-use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
+use super::verdict::{
+    CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_if_no_problems,
+};
 
 /// Minimum percentage of failed requests for a call to be reported.
 const FAILED_MIN_PERCENT: u64 = 1;
@@ -69,7 +71,7 @@ fn describe_call(call: &RecentCall) -> String {
 
 fn is_failing(call: &RecentCall) -> bool {
     call.always_fails()
-        || (call.is_notable(call.failures, FAILED_MIN_PERCENT) && !call.has_recovered())
+        || (call.exceeds_threshold(call.failures, FAILED_MIN_PERCENT) && !call.has_recovered())
 }
 
 /// Builds the problem for a call. Its suspected causes are derived from the failure reason in `sample`.
@@ -197,9 +199,9 @@ fn denied_dependency(service: &str, calls: &[RecentCall], anomalies: &[ReportedA
 
 fn retried(facts: &CheckFacts) -> CheckResult {
     let calls = RecentCall::all(facts)?;
-    let retried = calls
-        .iter()
-        .filter(|call| !is_failing(call) && call.is_notable(call.retries, RETRIED_MIN_PERCENT));
+    let retried = calls.iter().filter(|call| {
+        !is_failing(call) && call.exceeds_threshold(call.retries, RETRIED_MIN_PERCENT)
+    });
     let retried = retried.map(|call| {
         let text = format!(
             "{} % of the requests from {} are retried",
@@ -212,16 +214,16 @@ fn retried(facts: &CheckFacts) -> CheckResult {
                 .switch("failures"),
         )
     });
-    pass_without(retried, CheckVerdict::Warning)
+    pass_if_no_problems(retried, CheckVerdict::Warning)
 }
 
 /// Warns about rejected requests in calls that `calls.failing` does not report.
 ///
-/// `is_meant` selects the relevant samples. `describe` receives the call's description, the number of selected requests
+/// `is_relevant` selects the relevant samples. `describe` receives the call's description, the number of selected requests
 /// and one sample.
 fn refusals(
     facts: &CheckFacts,
-    is_meant: fn(&FailedRequest) -> bool,
+    is_relevant: fn(&FailedRequest) -> bool,
     describe: fn(&str, u64, &FailedRequest) -> Option<String>,
 ) -> CheckResult {
     let calls = RecentCall::all(facts)?;
@@ -229,19 +231,19 @@ fn refusals(
         .iter()
         .filter(|call| !is_failing(call) && !call.has_recovered())
         .filter_map(|call| {
-            let meant = call.samples.iter().filter(|sample| is_meant(sample));
+            let relevant = call.samples.iter().filter(|sample| is_relevant(sample));
             // Prefer a sample with details, which only the proxy that rejected the request records.
-            let sample = meant
+            let sample = relevant
                 .clone()
                 .min_by_key(|sample| sample.detail.is_empty())?;
             let text = describe(
                 &describe_call(call),
-                meant.map(FailedRequest::count).sum(),
+                relevant.map(FailedRequest::count).sum(),
                 sample,
             )?;
             Some(call_problem(call, Some(sample), &calls, text))
         });
-    pass_without(found, CheckVerdict::Warning)
+    pass_if_no_problems(found, CheckVerdict::Warning)
 }
 
 fn denied(facts: &CheckFacts) -> CheckResult {

@@ -168,11 +168,11 @@ pub fn pass_if_empty(
     found: Vec<String>,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
 ) -> CheckResult {
-    pass_without(found.into_iter().map(CheckProblem::new), otherwise)
+    pass_if_no_problems(found.into_iter().map(CheckProblem::new), otherwise)
 }
 
 /// Like [`pass_if_empty`], but accepts `CheckProblem` values, which can carry individual remedies.
-pub(crate) fn pass_without(
+pub(crate) fn pass_if_no_problems(
     found: impl IntoIterator<Item = CheckProblem>,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
 ) -> CheckResult {
@@ -198,7 +198,7 @@ pub(crate) fn fail_if_marked(found: impl IntoIterator<Item = (bool, CheckProblem
     } else {
         CheckVerdict::Warning
     };
-    pass_without(
+    pass_if_no_problems(
         found.into_iter().map(|(is_failure, problem)| CheckProblem {
             is_only_warning: !is_failure,
             ..problem

@@ -5,7 +5,7 @@ use weft_cluster::CapacityLimit;
 use crate::diagnostic_check::DiagnosticCheck;
 use crate::facts::{AgentCheck, CheckFacts};
 use crate::text::rounded_size;
-use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
+use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_no_problems};
 
 /// Usage of a limit, in percent, that triggers a warning.
 pub(super) const USED_MAX_PERCENT: f64 = 80.0;
@@ -31,7 +31,7 @@ fn nearly_reached(facts: &CheckFacts) -> CheckResult {
         (max > 0.0 && used * 100.0 >= max * USED_MAX_PERCENT)
             .then(|| problem(name, subject, used, max))
     });
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 fn problem(name: &str, subject: &str, used: f64, max: f64) -> CheckProblem {

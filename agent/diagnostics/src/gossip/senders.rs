@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{ALIVE, time_in};
+use super::{ALIVE, member_duration};
 use crate::facts::{CheckFacts, MEMBERS};
 use crate::metrics::history::REFUSED_GOSSIP;
 use crate::text::field_text;
-use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
+use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_no_problems};
 
 /// Period within which an agent retries a failed join.
 const RETRY_TIME: Duration = Duration::from_secs(75);
@@ -65,7 +65,8 @@ pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
             }
             // The sender has joined successfully since its messages were dropped.
             Some(member)
-                if is_alive(&member) && !events.occurred_within(time_in(member, "Since")?) =>
+                if is_alive(&member)
+                    && !events.occurred_within(member_duration(member, "Since")?) =>
             {
                 return None;
             }
@@ -83,5 +84,5 @@ pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
     });
     let mut problems: Vec<_> = problems.collect();
     problems.dedup();
-    pass_without(problems, CheckVerdict::Warning)
+    pass_if_no_problems(problems, CheckVerdict::Warning)
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Fault, at, counted, measured};
+use super::{Fault, at, counted, set_gauge};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
@@ -25,13 +25,13 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, facts::SELF)["DuplicateConfigKeys"] = json!(["a.hcl:2: key is set twice"]);
     }),
     (&["agent.secrets"], |facts| {
-        measured(facts, "weft_agent_clear_text_secrets", 2);
+        set_gauge(facts, "weft_agent_clear_text_secrets", 2);
     }),
     (&["agent.in_sync"], |facts| {
-        measured(facts, "weft_agent_out_of_sync", 2)
+        set_gauge(facts, "weft_agent_out_of_sync", 2)
     }),
     (&["agent.lost_registrations"], |facts| {
-        measured(facts, "weft_agent_held_entries", 2);
+        set_gauge(facts, "weft_agent_held_entries", 2);
     }),
     (&["agent.checks"], |facts| {
         at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
@@ -60,21 +60,21 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, facts::HOST)["Disk"]["inodesFree"] = 4.into();
     }),
     (&["agent.files"], |facts| {
-        measured(facts, "process_open_fds", 1_000);
+        set_gauge(facts, "process_open_fds", 1_000);
     }),
     (&["agent.connections"], |facts| {
         let labels = json!({"bound": "limits.http_max_conns"});
         counted(facts, "weft_http_connections_refused_total", labels, 3);
     }),
     (&["agent.blocking_queries"], |facts| {
-        measured(facts, "weft_http_blocking_queries", 16_000);
+        set_gauge(facts, "weft_http_blocking_queries", 16_000);
     }),
     (&["agent.rate_limits"], |facts| {
         let labels = json!({"limit": "limits.source_limits", "mode": "permissive"});
         counted(facts, "weft_http_rate_limited_total", labels, 3);
     }),
     (&["agent.waiting_checks"], |facts| {
-        measured(facts, "weft_agent_checks_waiting", 40);
+        set_gauge(facts, "weft_agent_checks_waiting", 40);
     }),
     (&["agent.watches"], |facts| {
         for (outcome, count) in [("ok", 4), ("failed", 6)] {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Fault, NOW, at, measured};
+use super::{Fault, NOW, at, set_gauge};
 use crate::facts;
 use crate::local_test::LocalTest;
 
@@ -36,23 +36,23 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, facts::ROOTS)["Roots"][0]["NotBefore"] = "2026-06-01T00:10:00Z".into();
     }),
     (&["ca.leaves"], |facts| {
-        measured(facts, "weft_agent_leaves_not_renewed", 1);
+        set_gauge(facts, "weft_agent_leaves_not_renewed", 1);
     }),
     (&["ca.agent"], |facts| {
-        measured(
+        set_gauge(
             facts,
             "weft_join_certificate_expires_seconds",
             1_780_272_060,
         );
     }),
     (&["ca.server_renewal"], |facts| {
-        measured(facts, "weft_tls_server_can_renew", 0)
+        set_gauge(facts, "weft_tls_server_can_renew", 0)
     }),
     (&["ca.replacement"], |facts| {
-        measured(facts, "weft_tls_replaced_cas", 1)
+        set_gauge(facts, "weft_tls_replaced_cas", 1)
     }),
     (&["ca.cluster"], |facts| {
-        measured(facts, "weft_tls_ca_expires_seconds", 1_781_000_000)
+        set_gauge(facts, "weft_tls_ca_expires_seconds", 1_781_000_000)
     }),
     (&["ca.files"], |facts| {
         let tests = facts.tests.iter_mut();

@@ -51,7 +51,7 @@ fn label_intention_warns_only_on_misspelled_caller_of_running_service() {
         ("web", "wbe", &["config.intentions"]),
         ("web", "nightly-job", &[]),
     ] {
-        let mut facts = super::well();
+        let mut facts = super::healthy_facts();
         let source = json!({"Name": caller, "Action": "allow", "Description": weft_config::definition::LABELS_MARK});
         entry(
             &mut facts,

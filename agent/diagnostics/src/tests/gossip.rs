@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Fault, at, counted, measured, refused_lately};
+use super::{Fault, add_dropped_gossip, at, counted, set_gauge};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
@@ -30,16 +30,16 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, facts::KEYRING)[0]["Keys"]["bmV3"] = 3.into();
     }),
     (&["gossip.other_keys"], |facts| {
-        refused_lately(facts, "key");
+        add_dropped_gossip(facts, "key");
     }),
     (&["gossip.clear_text"], |facts| {
-        refused_lately(facts, "clear_text");
+        add_dropped_gossip(facts, "clear_text");
     }),
     (&["gossip.other_datacenter"], |facts| {
-        refused_lately(facts, "datacenter");
+        add_dropped_gossip(facts, "datacenter");
     }),
     (&["gossip.starved"], |facts| {
-        measured(facts, "weft_gossip_health_score", 5)
+        set_gauge(facts, "weft_gossip_health_score", 5)
     }),
     (&["gossip.old_keys"], |facts| {
         at(facts, facts::KEYRING)[0]["Keys"]["bmV3"] = 4.into();
@@ -63,8 +63,8 @@ pub(super) const FAULTS: &[Fault] = &[
 
 #[test]
 fn node_with_unknown_gossip_key_is_reported_until_it_joins() {
-    let mut facts = super::well();
-    refused_lately(&mut facts, "key");
+    let mut facts = super::healthy_facts();
+    add_dropped_gossip(&mut facts, "key");
     let member = json!({"Name": "vm4", "Addr": "10.0.0.9", "Status": 3, "Why": {"Since": "2s"}});
     at(&mut facts, facts::MEMBERS)
         .as_array_mut()

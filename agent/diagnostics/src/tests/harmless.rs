@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::services::{changed, db_check, db_fails, db_lists_nothing, flaps, removed};
-use super::{at, counted, fails, increased, measured, repeat, reporting, well};
+use super::services::{changed, db_check, db_fails, db_has_empty_instance_list, flaps, removed};
+use super::{add_increases, at, counted, fails, healthy_facts, repeat, reporting, set_gauge};
 use crate::facts::{self, CheckFacts};
 use crate::local_test::LocalTest;
 
@@ -20,7 +20,7 @@ const EVENTS: &[HarmlessEvent] = &[
         at(facts, facts::HISTORY)["StartingInstances"] = json!(["web"]);
     }),
     ("a registration is being written", |facts| {
-        measured(facts, "weft_agent_out_of_sync", 2);
+        set_gauge(facts, "weft_agent_out_of_sync", 2);
         at(facts, facts::HISTORY)["IsSyncWorking"] = true.into();
     }),
     ("an instance drains", |facts| {
@@ -58,7 +58,7 @@ const EVENTS: &[HarmlessEvent] = &[
         at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
     }),
     ("a job ends between two requests", |facts| {
-        db_lists_nothing(facts);
+        db_has_empty_instance_list(facts);
         at(facts, facts::LATER_OVERVIEW)["Services"] = json!([]);
     }),
     ("five deployments", |facts| {
@@ -84,19 +84,19 @@ const EVENTS: &[HarmlessEvent] = &[
     ("restarts of agents and servers", |facts| {
         at(facts, facts::HISTORY)["HasJustStarted"] = true.into();
         at(facts, facts::VIEWS)[0]["State"] = "stale".into();
-        increased(
+        add_increases(
             facts,
             "weft_rpc_client_failures_total",
             json!({}),
             &[40, 30],
         );
-        increased(
+        add_increases(
             facts,
             "weft_raft_leader_changes_total",
             json!({}),
             &[1, 1, 1],
         );
-        increased(facts, "weft_proxy_process_restarts_total", json!({}), &[1]);
+        add_increases(facts, "weft_proxy_process_restarts_total", json!({}), &[1]);
         at(facts, facts::MEMBERS)[0]["Why"] =
             json!({"Since": "2s", "ProbedAgo": "4s", "Answered": false});
         at(facts, facts::MEMBERS)[1]["Why"] =
@@ -119,7 +119,7 @@ const EVENTS: &[HarmlessEvent] = &[
                 50,
             );
         }
-        increased(
+        add_increases(
             facts,
             crate::REFUSED_GOSSIP,
             json!({"cause": "clear_text", "sender": "10.9.9.9"}),
@@ -151,7 +151,7 @@ fn web_is_down(facts: &mut CheckFacts) {
 #[test]
 fn harmless_events_cause_no_finding() {
     for (name, event) in EVENTS {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         event(&mut facts);
         assert_eq!(reporting(&facts), [""; 0], "{name}");
     }

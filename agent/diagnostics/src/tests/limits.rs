@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use weft_cluster::CapacityLimit;
 
-use super::{Fault, at, well};
+use super::{Fault, at, healthy_facts};
 use crate::agent::limits::CHECKS;
 use crate::facts::{self, CheckFacts};
 
@@ -28,7 +28,7 @@ fn add(facts: &mut CheckFacts, gauges: [Value; 2]) {
 
 #[test]
 fn finding_includes_limit_name_and_usage() {
-    let mut facts = well();
+    let mut facts = healthy_facts();
     add(&mut facts, gauges("imported_instances", "north", 1, 200));
     add(&mut facts, gauges("imported_instances", "east", 161, 200));
     add(&mut facts, gauges("of_a_later_version", "", 5, 5));

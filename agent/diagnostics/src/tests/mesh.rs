@@ -69,7 +69,7 @@ pub(super) const FAULTS: &[Fault] = &[
 #[test]
 fn port_conflict_is_attributed_to_envoy_only_after_tls_rejection() {
     for (rejections, expected) in [(0, "ss -lntp"), (1, "-grpc-ca-file")] {
-        let mut facts = super::well();
+        let mut facts = super::healthy_facts();
         let problem = json!([{"Reason": "proxy.listen", "Detail": "Address already in use"}]);
         at(&mut facts, facts::PROXIES)[0]["Problems"] = problem;
         counted(&mut facts, GRPC_REJECTIONS, json!({}), rejections);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
-use super::{NOW, at, measured, well};
+use super::{NOW, at, healthy_facts, set_gauge};
 use crate::facts::{self, CheckFacts};
 use crate::{AGENT_ANSWERS, CheckVerdict, FactSource, findings, run_checks};
 
@@ -46,9 +46,9 @@ impl FactSource for RemoteAgent {
 }
 
 /// A clock that is frozen at [`NOW`].
-struct StoppedClock;
+struct FrozenTestClock;
 
-impl Clock for StoppedClock {
+impl Clock for FrozenTestClock {
     fn monotonic(&self) -> Duration {
         Duration::ZERO
     }
@@ -60,7 +60,7 @@ impl Clock for StoppedClock {
 
 /// Runs the checks with IDs that start with `only` and returns their verdicts.
 async fn run(agent: &RemoteAgent, only: &str) -> Vec<(&'static str, CheckVerdict)> {
-    let reports = run_checks(agent, &StoppedClock, &|id| id.starts_with(only)).await;
+    let reports = run_checks(agent, &FrozenTestClock, &|id| id.starts_with(only)).await;
     let outcomes = reports.into_iter().flat_map(|report| report.outcomes);
     outcomes
         .map(|outcome| (outcome.id, outcome.verdict))
@@ -69,7 +69,7 @@ async fn run(agent: &RemoteAgent, only: &str) -> Vec<(&'static str, CheckVerdict
 
 #[tokio::test(start_paused = true)]
 async fn only_necessary_requests_are_sent() {
-    let agent = RemoteAgent::new(well());
+    let agent = RemoteAgent::new(healthy_facts());
     let leader = CheckVerdict::Passed("10.0.0.1:8300".to_owned());
     assert_eq!(
         run(&agent, "servers.leader").await,
@@ -80,9 +80,11 @@ async fn only_necessary_requests_are_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_agent_is_reported_regardless_of_check_filter() {
-    let mut facts = well();
-    let silence = Err("connection refused".to_owned());
-    facts.responses.insert(facts::SELF.to_owned(), silence);
+    let mut facts = healthy_facts();
+    let unreachable_error = Err("connection refused".to_owned());
+    facts
+        .responses
+        .insert(facts::SELF.to_owned(), unreachable_error);
     let agent = RemoteAgent::new(facts);
     let verdicts = run(&agent, "dns.answers").await;
     let failed = CheckVerdict::failed("connection refused");
@@ -96,7 +98,7 @@ async fn unreachable_agent_is_reported_regardless_of_check_filter() {
 
 #[tokio::test(start_paused = true)]
 async fn permissions_check_lists_requests_denied_for_other_checks() {
-    let mut facts = well();
+    let mut facts = healthy_facts();
     let refusal = "the agent returned 403: Permission denied".to_owned();
     facts
         .responses
@@ -110,9 +112,9 @@ async fn permissions_check_lists_requests_denied_for_other_checks() {
 #[tokio::test(start_paused = true)]
 async fn only_leader_reports_cluster_wide_problems() {
     let faulty = |is_leader: bool| {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         at(&mut facts, facts::MEMBERS)[0]["Status"] = 4.into();
-        measured(&mut facts, "weft_agent_held_entries", 2);
+        set_gauge(&mut facts, "weft_agent_held_entries", 2);
         let gauges = at(&mut facts, facts::METRICS)["Gauges"].as_array_mut();
         let leads = json!({"Name": "weft_raft_is_leader", "Value": u8::from(is_leader)});
         gauges.unwrap().push(leads);
@@ -126,7 +128,7 @@ async fn only_leader_reports_cluster_wide_problems() {
         ),
     ] {
         let agent = faulty(is_leader);
-        let found = findings(&agent, &StoppedClock, crate::FindingScope::Passive).await;
+        let found = findings(&agent, &FrozenTestClock, crate::FindingScope::Passive).await;
         let ids: Vec<&str> = found.iter().map(|finding| finding.id.as_str()).collect();
         assert_eq!(ids, expected);
         assert!(found.iter().all(|finding| !finding.hint.is_empty()));
@@ -151,7 +153,7 @@ async fn missing_token_and_unreachable_servers_have_distinct_messages() {
             "the agent cannot reach a server",
         ),
     ] {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         facts
             .responses
             .insert(facts::SELF.to_owned(), Err(error.to_owned()));
@@ -169,7 +171,7 @@ async fn missing_token_and_unreachable_servers_have_distinct_messages() {
 
 #[tokio::test(start_paused = true)]
 async fn keyring_is_not_requested_when_gossip_is_unencrypted() {
-    let mut facts = well();
+    let mut facts = healthy_facts();
     at(&mut facts, facts::SELF)["Stats"] = json!({"serf_lan": {"encrypted": "false"}});
     let agent = RemoteAgent::new(facts);
     run(&agent, "gossip").await;

@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::{Fault, NOW, at, counted, measured, sampled};
+use super::{Fault, NOW, at, counted, sampled, set_gauge};
 use crate::facts;
 use crate::local_test::LocalTest;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["servers.reachable", "views.served"], |facts| {
-        super::measured(facts, "weft_autonomy_seconds", 9);
+        super::set_gauge(facts, "weft_autonomy_seconds", 9);
         at(facts, facts::MEMBERS)[0]["Tags"]["port"] = "8300".into();
         facts.tests.insert(
             crate::local_test::LocalTest::ConnectServer("10.0.0.1:8300".into()),
@@ -51,7 +51,7 @@ pub(super) const FAULTS: &[Fault] = &[
         members.push(older);
     }),
     (&["servers.disk"], |facts| {
-        measured(facts, "weft_disk_available_bytes", 3 << 30);
+        set_gauge(facts, "weft_disk_available_bytes", 3 << 30);
     }),
     (&["servers.same_state"], |facts| {
         counted(facts, "weft_server_state_mismatch_total", json!({}), 1);
@@ -89,7 +89,7 @@ pub(super) const FAULTS: &[Fault] = &[
         counted(facts, "weft_subscribe_refused_total", labels, 2);
     }),
     (&["servers.tombstones"], |facts| {
-        measured(facts, "weft_catalog_rows", 900_000);
+        set_gauge(facts, "weft_catalog_rows", 900_000);
     }),
     (&["servers.snapshots"], |facts| {
         let tests = facts.tests.iter_mut();

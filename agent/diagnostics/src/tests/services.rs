@@ -17,7 +17,7 @@ pub(super) const FAULTS: &[Fault] = &[
         services[2] = json!({"Name": "db-sidecar-proxy", "Total": 2, "Critical": 2});
     }),
     // The instance list is empty because the token is not allowed to read it.
-    (&["services.healthy"], db_lists_nothing),
+    (&["services.healthy"], db_has_empty_instance_list),
     (&["services.timeouts"], |facts| {
         *at(facts, facts::CRITICAL_CHECKS) = json!([
             {"Name": "alive", "ServiceName": "db", "Node": "n3", "Output": "Timed out (30s) running check"},
@@ -82,7 +82,7 @@ pub(super) fn db_fails(facts: &mut CheckFacts, check: &Value) {
 }
 
 /// Marks `db` as unhealthy in both reads of the catalog overview, and empties its instance list.
-pub(super) fn db_lists_nothing(facts: &mut CheckFacts) {
+pub(super) fn db_has_empty_instance_list(facts: &mut CheckFacts) {
     db_fails(facts, &db_check());
     *at(facts, &format!("{}db", facts::INSTANCES)) = json!([]);
     let overview = at(facts, facts::OVERVIEW).clone();
@@ -141,7 +141,7 @@ pub(super) fn problem(facts: &CheckFacts, id: &str) -> CheckProblem {
 
 #[test]
 fn node_is_suspected_when_service_is_down_or_deregistered() {
-    let mut facts = super::well();
+    let mut facts = super::healthy_facts();
     db_fails(&mut facts, &db_check());
     let suspects = problem(&facts, "services.healthy").suspects;
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Fault, NOW, at, reporting, well};
+use super::{Fault, NOW, at, healthy_facts, reporting};
 use crate::facts::{self, CheckFacts};
 
 /// Adds two requests that were rejected with `reason`: a recent request, and a request too old to be reported.
@@ -110,7 +110,7 @@ fn explicit_denials_and_client_errors_are_not_reported() {
             true,
         ),
     ] {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         row["Source"] = "web".into();
         row["Destination"] = "db".into();
         row["AtMillis"] = (NOW.get() - 3_000).into();
@@ -134,7 +134,7 @@ fn past_failure_burst_is_ignored_but_recurring_failures_are_reported() {
         ([2, 3, 4], true),
         ([12, 30, 48], true),
     ] {
-        let mut facts = well();
+        let mut facts = healthy_facts();
         let rows = seconds_ago.map(|ago: u64| json!({"AtMillis": NOW.get() - ago * 1_000, "Source": "web", "Destination": "db", "Reason": "proxy.no_endpoint"}));
         at(&mut facts, facts::REFUSALS)["Refusals"] = json!(rows);
         let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];

@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use super::{Fault, at, counted, measured};
+use super::{Fault, at, counted, set_gauge};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["views.served"], |facts| {
-        measured(facts, "weft_autonomy_seconds", 30)
+        set_gauge(facts, "weft_autonomy_seconds", 30)
     }),
     (&["views.current"], |facts| {
         at(facts, facts::VIEWS)[0]["State"] = "stale".into();

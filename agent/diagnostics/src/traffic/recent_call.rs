@@ -21,7 +21,7 @@ const RECENT: Duration = Duration::from_mins(1);
 /// Minimum time without a failure before a call counts as recovered.
 const QUIET_MIN_MILLIS: u64 = 10_000;
 /// Minimum time that a client must have waited for its disconnect to be attributed to a slow service.
-const PATIENCE_MICROS: u64 = 900_000;
+const CLIENT_WAIT_MIN_MICROS: u64 = 900_000;
 /// Reason IDs that are not problems: normal connection closes, and a gateway rejecting requests that it is not
 /// configured to serve.
 const NORMAL_REASONS: [&str; 9] = [
@@ -168,7 +168,7 @@ impl RecentCall {
     }
 
     /// Returns `true` if `events` is at least `EVENTS_MIN` and at least `percent_min` percent of the requests.
-    pub(super) const fn is_notable(&self, events: u64, percent_min: u64) -> bool {
+    pub(super) const fn exceeds_threshold(&self, events: u64, percent_min: u64) -> bool {
         events >= EVENTS_MIN && events * 100 >= self.requests * percent_min
     }
 
@@ -197,7 +197,7 @@ impl RecentCall {
             .series
             .iter()
             .filter(|[requests, ..]| *requests >= EVENTS_MIN);
-        self.is_notable(self.failures, 50)
+        self.exceeds_threshold(self.failures, 50)
             && steps.clone().count() > 1
             && steps.all(|[requests, failures, _]| (requests / 2..*requests).contains(failures))
     }
@@ -271,7 +271,7 @@ impl FailedRequest {
             "intention.permission_deny" => true,
             "proxy.client_gone" => {
                 self.status != 504
-                    && (self.progress == "first_byte" || self.took_micros < PATIENCE_MICROS)
+                    && (self.progress == "first_byte" || self.took_micros < CLIENT_WAIT_MIN_MICROS)
             }
             // Many clients close connections with a TCP reset.
             "proxy.reset" => self.method.is_empty() && self.progress != "sent",
