@@ -157,7 +157,7 @@ impl ResponseBuilder<'_> {
         let ttl = self.options.node_ttl;
         out.answers
             .extend(self.address_record(RegisteredAddress::of(self.node_address(node)), ttl));
-        self.note_aliases(out);
+        self.collect_alias_targets(out);
         let meta = self.meta(self.owner, node, ttl);
         match self.qtype {
             RecordType::TXT | RecordType::ANY => out.answers.extend(meta),
@@ -242,13 +242,13 @@ impl ResponseBuilder<'_> {
         }
         if let Some(alias) = alias.filter(|_| out.answers.is_empty()) {
             out.answers.push(alias);
-            self.note_aliases(out);
+            self.collect_alias_targets(out);
         }
         out.answers.truncate(limit);
     }
 
     /// Copies the CNAME targets of the answer section to `out.aliases`, if the query is for addresses.
-    fn note_aliases(&self, out: &mut ResponseSections) {
+    fn collect_alias_targets(&self, out: &mut ResponseSections) {
         if !self.wants_addresses() {
             return;
         }

@@ -85,7 +85,7 @@ impl DnsUdpSocket {
                     platform::send_from(socket, reply, to.address, from).map(|()| 1)
                 }),
                 (None, []) => socket.try_send_to(reply, to.address).map(|_| 1),
-                (None, _) => socket.try_io(Interest::WRITABLE, || self.send_together(rest)),
+                (None, _) => socket.try_io(Interest::WRITABLE, || self.send_batch(rest)),
             };
             match sent {
                 Ok(count) => rest = &rest[count..],
@@ -102,7 +102,7 @@ impl DnsUdpSocket {
 
     /// Sends several responses at once and returns how many were sent, at least one. Stops before a
     /// response that needs a specific source address.
-    fn send_together(&self, replies: &[(Vec<u8>, QueryOrigin)]) -> io::Result<usize> {
+    fn send_batch(&self, replies: &[(Vec<u8>, QueryOrigin)]) -> io::Result<usize> {
         let datagrams = replies
             .iter()
             .take_while(|(_, to)| to.local_address.is_none())

@@ -17,7 +17,7 @@ use super::recurse::{RecursorClient, RecursorOptions};
 /// TTL assumed for results of the system resolver, which does not report a TTL.
 const SYSTEM_TTL: Duration = Duration::from_secs(30);
 /// Client address that the agent's own lookups are attributed to in the per-client recursion limit.
-const OWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const LOCAL_CLIENT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The addresses of a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,7 +78,10 @@ impl HostnameLookup {
         let not_a_name = |_| HostnameLookupError::NotAName(hostname.to_owned());
         let mut name = Name::from_utf8(hostname).map_err(not_a_name)?;
         name.set_fqdn(true);
-        let find = |kind| self.client.find(&options, OWN_ADDRESS, &name, kind);
+        let find = |kind| {
+            self.client
+                .find(&options, LOCAL_CLIENT_ADDRESS, &name, kind)
+        };
         let (v4, v6) = tokio::join!(find(RecordType::A), find(RecordType::AAAA));
         let (v4, v6) = match (v4, v6) {
             (Err(_), Err(_)) => return Err(HostnameLookupError::NoAnswer),

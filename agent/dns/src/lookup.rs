@@ -116,7 +116,7 @@ pub(crate) fn find<'a>(
             LookupResult::NoName(EmptyResponseCause::UnknownDatacenter)
         }
         QueriedName::Node { name, .. } => match read.node(name).rows {
-            Some(node) if rules.reader.shows_node(&node.name) => LookupResult::Node(node),
+            Some(node) if rules.reader.can_read_node(&node.name) => LookupResult::Node(node),
             Some(_) => LookupResult::NoName(EmptyResponseCause::Denied),
             None => LookupResult::NoName(EmptyResponseCause::UnknownNode),
         },
@@ -128,7 +128,7 @@ pub(crate) fn find<'a>(
         } => {
             let mut is_hidden = false;
             let rows = read.health_rows(name).filter(|row| {
-                let is_shown = rules.reader.shows_instance(row.node, row.service);
+                let is_shown = rules.reader.can_read_instance(row.node, row.service);
                 is_hidden |= !is_shown;
                 is_shown
             });
@@ -145,7 +145,7 @@ pub(crate) fn find<'a>(
             execute_prepared_query(state, &read, name, rules, rng).or_empty_non_terminal(name)
         }
         QueriedName::Virtual { name, .. } => match read.virtual_address(name).rows {
-            Some(_) if !rules.reader.shows_service(name) => {
+            Some(_) if !rules.reader.can_read_service(name) => {
                 LookupResult::NoName(EmptyResponseCause::Denied)
             }
             Some(address) => LookupResult::Virtual(address.into(), name.clone()),
@@ -159,7 +159,7 @@ pub(crate) fn find<'a>(
             QueriedName::Virtual { name, .. } if read.connect_instances(name).rows.is_empty() => {
                 LookupResult::NoName(EmptyResponseCause::UnknownService)
             }
-            QueriedName::Virtual { name, .. } if !rules.reader.shows_service(name) => {
+            QueriedName::Virtual { name, .. } if !rules.reader.can_read_service(name) => {
                 LookupResult::NoName(EmptyResponseCause::Denied)
             }
             QueriedName::Virtual { name, .. } => {
@@ -179,7 +179,7 @@ pub(crate) fn find<'a>(
 fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> LookupResult<'a> {
     let services = read.health_rows(name).map(|row| row.service);
     let projects: BTreeSet<_> = services
-        .filter(|service| rules.reader.shows_service(&service.qualified_name()))
+        .filter(|service| rules.reader.can_read_service(&service.qualified_name()))
         .map(|service| service.meta.get("weft-project").map_or("-", |name| name))
         .collect();
     if projects.is_empty() {
@@ -222,7 +222,7 @@ fn name_servers<'a>(
     let servers = state.read(trace).service_instances("consul").rows;
     servers
         .into_iter()
-        .filter(|one| rules.reader.shows_instance(one.node, one.service))
+        .filter(|one| rules.reader.can_read_instance(one.node, one.service))
         .map(|one| one.node)
         .take(NAME_SERVERS_MAX)
         .collect()
@@ -303,10 +303,10 @@ fn mesh_instances<'a>(
         MeshLookup::Ingress => read.ingress_instances(name).rows,
     };
     let count = rows.len();
-    let is_shown = rules.reader.shows_service(name);
+    let is_shown = rules.reader.can_read_service(name);
     // Proxies are registered as separate services, so the token must be allowed to read both the target service and the
     // proxy.
-    rows.retain(|row| is_shown && rules.reader.shows_instance(row.node, row.service));
+    rows.retain(|row| is_shown && rules.reader.can_read_instance(row.node, row.service));
     if rows.is_empty() && count > 0 {
         return LookupResult::NoName(EmptyResponseCause::Denied);
     }
@@ -348,7 +348,7 @@ fn execute_prepared_query<'a>(
     };
     let mut rows = select(read, &query);
     let count = rows.len();
-    rows.retain(|row| rules.query_reader.shows_selected(&query, row));
+    rows.retain(|row| rules.query_reader.can_read_selected_instance(&query, row));
     if rows.is_empty() && count > 0 {
         return LookupResult::NoName(EmptyResponseCause::Denied);
     }
@@ -434,8 +434,8 @@ fn reverse_names<'a>(
     let mut services = read.services_by_address(ip).rows;
     let virtual_service = read.virtual_service(ip).rows;
     let is_known = !nodes.is_empty() || !services.is_empty() || virtual_service.is_some();
-    nodes.retain(|node| rules.reader.shows_node(&node.name));
-    services.retain(|one| rules.reader.shows_instance(one.node, one.service));
+    nodes.retain(|node| rules.reader.can_read_node(&node.name));
+    services.retain(|one| rules.reader.can_read_instance(one.node, one.service));
     let node_names = nodes
         .iter()
         .map(|node| format!("{}.node.{}.{}.", node.name, rules.datacenter, rules.domain));
@@ -454,7 +454,7 @@ fn reverse_names<'a>(
         .iter()
         .map(|one| full_name(one.service.service_name(), "service"));
     let virtual_name = virtual_service
-        .filter(|service| rules.reader.shows_service(service))
+        .filter(|service| rules.reader.can_read_service(service))
         .map(|service| full_name(ServiceName::parse(service), "virtual"));
     let mut names: Vec<String> = node_names
         .chain(service_names)

@@ -270,7 +270,11 @@ impl ResponseStyle {
 
 /// Returns the number of records to create for a query. This is one more than can be sent, so that truncation can be
 /// detected.
-pub(crate) fn most_answers(question: &Message, via: DnsTransport, style: ResponseStyle) -> usize {
+pub(crate) fn answer_creation_limit(
+    question: &Message,
+    via: DnsTransport,
+    style: ResponseStyle,
+) -> usize {
     let max_bytes = via.max_bytes(question.edns.as_ref().map(Edns::max_payload));
     let most = match style.limit(via, max_bytes) {
         Some(limit) => limit,
@@ -324,7 +328,7 @@ pub(crate) fn encode(
             let answers = take(&mut reply.answers);
             let additionals = take(&mut reply.additionals);
             ResponseTruncator::new(answers, additionals, limit, style.compress)
-                .encode_most(&mut reply, max_bytes)?
+                .encode_truncated(&mut reply, max_bytes)?
         }
     };
     if kept == whole && !more {
@@ -391,7 +395,11 @@ impl ResponseTruncator {
 
     /// Encodes as many answers as fit into `max_bytes`, with as many additional records as possible. Returns the number
     /// of answers. Dropped records are not restored.
-    fn encode_most(&mut self, reply: &mut Message, max_bytes: usize) -> Option<(Vec<u8>, usize)> {
+    fn encode_truncated(
+        &mut self,
+        reply: &mut Message,
+        max_bytes: usize,
+    ) -> Option<(Vec<u8>, usize)> {
         let all = self.answers.len();
         if let Some(bytes) = self.encode_all(reply, max_bytes) {
             return Some((bytes, all));

@@ -59,28 +59,32 @@ impl<'a> DnsPermissions<'a> {
         self.0.as_ref().map(|token| &token.authorizer)
     }
 
-    pub(crate) fn shows_node(&self, name: &str) -> bool {
+    pub(crate) fn can_read_node(&self, name: &str) -> bool {
         self.may_read(AclResource::Node, name)
     }
 
-    pub(crate) fn shows_service(&self, name: &str) -> bool {
+    pub(crate) fn can_read_service(&self, name: &str) -> bool {
         self.may_read(AclResource::Service, name)
     }
 
     /// Returns `true` if a response may contain the instance. Requires read access to both the service and the node,
     /// because the instance exposes the addresses of both.
-    pub(crate) fn shows_instance(&self, node: &Node, service: &Service) -> bool {
-        self.shows_service(&service.qualified_name()) && self.shows_node(&node.name)
+    pub(crate) fn can_read_instance(&self, node: &Node, service: &Service) -> bool {
+        self.can_read_service(&service.qualified_name()) && self.can_read_node(&node.name)
     }
 
     /// Returns `true` if a response may contain an instance selected by a prepared query.
     ///
     /// A terminating gateway in the `default` namespace can route to a service in another namespace. In that case, the
     /// token must also be allowed to read that service.
-    pub(crate) fn shows_selected(&self, query: &PreparedQuery, row: &InstanceHealth<'_>) -> bool {
+    pub(crate) fn can_read_selected_instance(
+        &self,
+        query: &PreparedQuery,
+        row: &InstanceHealth<'_>,
+    ) -> bool {
         let is_indirect = query.connect && query.service.contains('/');
-        self.shows_instance(row.node, row.service)
-            && (!is_indirect || self.shows_service(&query.service))
+        self.can_read_instance(row.node, row.service)
+            && (!is_indirect || self.can_read_service(&query.service))
     }
 
     fn may_read(&self, resource: AclResource, name: &str) -> bool {

@@ -36,7 +36,7 @@ const LOOPING_QUERIES_MAX: usize = 32;
 const ALIASES_MAX: usize = 16;
 /// EDNS payload size advertised in queries that this server originates. Packets of this size are not fragmented on any
 /// common network.
-const OWN_PAYLOAD_BYTES: u16 = 1_232;
+const EDNS_PAYLOAD_BYTES: u16 = 1_232;
 const DATAGRAM_MAX_BYTES: usize = 4_096;
 
 /// Order in which recursors are queried.
@@ -70,7 +70,7 @@ type QueryKey = (IpAddr, Vec<u8>);
 
 /// Permit for one query to the recursors, released when dropped.
 pub(crate) struct RecursionPermit {
-    _seat: ClientPermit,
+    _client_permit: ClientPermit,
     _counted: Option<CountedQuery>,
 }
 
@@ -134,7 +134,7 @@ impl RecursorClient {
             None
         };
         Ok(RecursionPermit {
-            _seat: self.acquire_permit(client)?,
+            _client_permit: self.acquire_permit(client)?,
             _counted: counted,
         })
     }
@@ -188,7 +188,7 @@ impl RecursorClient {
             head.copy_from_slice(&id.to_be_bytes());
             let asking = self.query_recursor(address, &packet, tcp);
             let outcome = match tokio::time::timeout(options.timeout, asking).await {
-                Ok(Ok((answer, message))) if useful(&message) => {
+                Ok(Ok((answer, message))) if is_usable_response(&message) => {
                     self.metrics.recursor(RecursorOutcome::Answered);
                     return Ok(answer);
                 }
@@ -210,18 +210,24 @@ impl RecursorClient {
         tcp: bool,
     ) -> io::Result<(Vec<u8>, Message)> {
         if tcp {
-            return by_tcp(address, packet).await;
+            return query_over_tcp(address, packet).await;
         }
-        let (bytes, message) = self.by_udp(address, packet).await?;
+        let (bytes, message) = self.query_over_udp(address, packet).await?;
         if !message.metadata.truncation {
             return Ok((bytes, message));
         }
         self.metrics.recursor(RecursorOutcome::Truncated);
         // If TCP fails, return the truncated response: the client sees the TC flag and can retry.
-        Ok(by_tcp(address, packet).await.unwrap_or((bytes, message)))
+        Ok(query_over_tcp(address, packet)
+            .await
+            .unwrap_or((bytes, message)))
     }
 
-    async fn by_udp(&self, address: SocketAddr, packet: &[u8]) -> io::Result<(Vec<u8>, Message)> {
+    async fn query_over_udp(
+        &self,
+        address: SocketAddr,
+        packet: &[u8],
+    ) -> io::Result<(Vec<u8>, Message)> {
         let any: IpAddr = match address {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -283,7 +289,7 @@ fn new_query(name: &Name, kind: RecordType) -> Message {
     question.metadata.recursion_desired = true;
     question.queries.push(Query::query(name.clone(), kind));
     let mut edns = Edns::new();
-    edns.set_max_payload(OWN_PAYLOAD_BYTES);
+    edns.set_max_payload(EDNS_PAYLOAD_BYTES);
     question.edns = Some(edns);
     question
 }
@@ -311,7 +317,7 @@ fn alias_of(records: &[Record], owner: &Name) -> Option<Name> {
     })
 }
 
-async fn by_tcp(address: SocketAddr, packet: &[u8]) -> io::Result<(Vec<u8>, Message)> {
+async fn query_over_tcp(address: SocketAddr, packet: &[u8]) -> io::Result<(Vec<u8>, Message)> {
     let mut stream = TcpStream::connect(address).await?;
     let length = u16::try_from(packet.len()).map_err(io::Error::other)?;
     stream
@@ -337,7 +343,7 @@ fn matching_response(packet: &[u8], bytes: &[u8]) -> Option<Message> {
     is_match.then_some(response)
 }
 
-fn useful(answer: &Message) -> bool {
+fn is_usable_response(answer: &Message) -> bool {
     matches!(
         answer.metadata.response_code,
         ResponseCode::NoError | ResponseCode::NXDomain
@@ -475,18 +481,18 @@ mod tests {
         let (good, _c) =
             recursor(|query, _| vec![answer(query, ResponseCode::NXDomain, [1, 1, 1, 1])]).await;
         let packet = question("host.example.").to_vec().unwrap();
-        let ask = async |addresses: &[SocketAddr]| {
+        let send_query = async |addresses: &[SocketAddr]| {
             let answer = recursion()
                 .query_recursors(&options(addresses), &packet, false)
                 .await?;
             Ok::<_, EmptyResponseCause>(Message::from_vec(&answer).unwrap().metadata.response_code)
         };
         assert_eq!(
-            ask(&[failing, silent, good]).await,
+            send_query(&[failing, silent, good]).await,
             Ok(ResponseCode::NXDomain)
         );
         assert_eq!(
-            ask(&[failing, silent]).await,
+            send_query(&[failing, silent]).await,
             Err(EmptyResponseCause::RecursorsFailed)
         );
     }

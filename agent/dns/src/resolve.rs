@@ -45,14 +45,14 @@ use datacenters::RemoteView;
 use zone::ZoneSnapshot;
 
 /// Overall timeout for resolving all aliases in a response, independent of the per-recursor timeout.
-const ALIASES_WAIT: Duration = Duration::from_secs(10);
+const ALIAS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of queries waiting for catalog views or permissions. Excess queries receive SERVFAIL.
 const WAITING_MAX: usize = 1_024;
 /// Maximum number of catalog views that a query waits for in sequence, including the views for alias targets.
 const WAITS_MAX: u8 = 4;
 /// Timeout for resolving an ACL token that is not cached.
-const TOKEN_WAIT: Duration = Duration::from_secs(2);
+const TOKEN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of tokens resolved for one query: the agent's token and the prepared query's token.
 const TOKENS_MAX: usize = 2;
 
@@ -69,7 +69,7 @@ pub(crate) struct DnsResolver {
     waiting: Arc<Semaphore>,
     /// True if the view of external destinations was still unavailable after a query waited for it. Later queries then
     /// skip the wait.
-    lacks_destinations: AtomicBool,
+    destinations_unavailable: AtomicBool,
     /// Empty state, for names that do not need the catalog.
     empty_state: Arc<CatalogState>,
     cache: Mutex<ResponseCache>,
@@ -117,8 +117,8 @@ pub(crate) struct PendingQuery {
     compiled: Arc<CompiledOptions>,
     via: DnsTransport,
     client: IpAddr,
-    begun: Duration,
-    wants: WaitingFor,
+    started_at: Duration,
+    waiting_for: WaitingFor,
 }
 
 enum WaitingFor {
@@ -175,7 +175,7 @@ struct QueryProgress {
     /// Tokens that were resolved for this query after a cache miss.
     tokens: Vec<(QueriedToken, Arc<dyn Authorizer>)>,
     /// Remote datacenters that did not respond in time. Prepared query failover does not wait for them again.
-    away: Vec<String>,
+    unresponsive_datacenters: Vec<String>,
 }
 
 /// Transport, client address and start time of a query.
@@ -183,17 +183,17 @@ struct QueryProgress {
 struct QuerySource {
     via: DnsTransport,
     client: IpAddr,
-    begun: Duration,
+    started_at: Duration,
     /// Random number that selects the order of the instances.
     order: usize,
 }
 
 impl QuerySource {
-    fn new(via: DnsTransport, client: IpAddr, begun: Duration, rng: &mut SmallRng) -> Self {
+    fn new(via: DnsTransport, client: IpAddr, started_at: Duration, rng: &mut SmallRng) -> Self {
         Self {
             via,
             client,
-            begun,
+            started_at,
             order: rng.random_range(0..ORDERS),
         }
     }
@@ -256,7 +256,7 @@ impl DnsResolver {
             expressions: TemplateRegexCache::default(),
             clock: deps.clock,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            lacks_destinations: AtomicBool::new(false),
+            destinations_unavailable: AtomicBool::new(false),
             empty_state: Arc::default(),
             cache: Mutex::default(),
         }
@@ -284,10 +284,10 @@ impl DnsResolver {
         client: IpAddr,
         rng: &mut SmallRng,
     ) -> QueryOutcome {
-        let begun = self.clock.monotonic();
-        let source = QuerySource::new(via, client, begun, rng);
+        let started_at = self.clock.monotonic();
+        let source = QuerySource::new(via, client, started_at, rng);
         if let Some((response, kind)) = self.cached_response(packet, source) {
-            self.observe_duration(kind, begun);
+            self.observe_duration(kind, started_at);
             return self.count(response);
         }
         match message::receive(packet) {
@@ -296,7 +296,7 @@ impl DnsResolver {
                 let progress = QueryProgress::default();
                 let step = self.reply(question, Some(packet), source, progress, rng);
                 if let (Some(kind), QueryOutcome::Reply(_)) = (kind, &step) {
-                    self.observe_duration(kind, begun);
+                    self.observe_duration(kind, started_at);
                 }
                 step
             }
@@ -316,9 +316,9 @@ impl DnsResolver {
         }
     }
 
-    fn observe_duration(&self, kind: RecordType, begun: Duration) {
+    fn observe_duration(&self, kind: RecordType, started_at: Duration) {
         self.metrics
-            .observe_duration(kind, self.clock.monotonic().saturating_sub(begun));
+            .observe_duration(kind, self.clock.monotonic().saturating_sub(started_at));
     }
 
     /// Returns `true` if `target` is a service outside the `default` namespace that the `dns` token may not read.
@@ -354,7 +354,7 @@ impl DnsResolver {
         let QuerySource {
             via,
             client,
-            begun,
+            started_at,
             order,
         } = source;
         let compiled = self.options.load_full();
@@ -395,7 +395,7 @@ impl DnsResolver {
         let (target, state, compiled, remote_query) = match remote {
             Ok(None) => (target, state, compiled, None),
             Ok(Some(remote)) => {
-                let target = remote.name_there(target);
+                let target = remote.name_in_target_catalog(target);
                 query_reader = query_reader.for_peer(&remote.query.peer);
                 (target, remote.state, remote.compiled, Some(remote.query))
             }
@@ -414,14 +414,14 @@ impl DnsResolver {
             remote_query: remote_query.as_ref(),
             order,
         };
-        let most = message::most_answers(&question, via, compiled.style());
+        let most = message::answer_creation_limit(&question, via, compiled.style());
         let builder = zone.response_builder(&owner, qtype, &text, most);
         let mut sections = match zone.sections(&target, &builder, rng) {
             Ok(sections) => sections,
             // Forward reverse lookups for addresses that are not in the catalog, because a recursor may be able to
             // resolve them.
             Err(_) if compiled.recursive() => {
-                return self.forward_or_refuse(question, compiled, via, client, begun);
+                return self.forward_or_refuse(question, compiled, via, client, started_at);
             }
             Err(cause) => {
                 let sections = builder.sections(LookupResult::NoName(cause), rng);
@@ -457,8 +457,8 @@ impl DnsResolver {
                 compiled,
                 via,
                 client,
-                begun,
-                wants: WaitingFor::Aliases(sections),
+                started_at,
+                waiting_for: WaitingFor::Aliases(sections),
             }));
         }
         self.respond(&question, &compiled, sections, via)
@@ -582,8 +582,8 @@ impl DnsResolver {
             compiled,
             via: source.via,
             client: source.client,
-            begun: source.begun,
-            wants: WaitingFor::Data {
+            started_at: source.started_at,
+            waiting_for: WaitingFor::Data {
                 missing,
                 progress,
                 _permit: permit,
@@ -598,7 +598,7 @@ impl DnsResolver {
         compiled: Arc<CompiledOptions>,
         via: DnsTransport,
         client: IpAddr,
-        begun: Duration,
+        started_at: Duration,
     ) -> QueryOutcome {
         if !compiled.recursive() {
             self.metrics.count_response("refused");
@@ -614,8 +614,8 @@ impl DnsResolver {
                 compiled,
                 via,
                 client,
-                begun,
-                wants: WaitingFor::Answer(permit),
+                started_at,
+                waiting_for: WaitingFor::Answer(permit),
             })),
             Err(cause) => self.servfail(&question, &compiled, cause),
         }
@@ -628,12 +628,12 @@ impl DnsResolver {
             compiled,
             via,
             client,
-            begun,
-            wants,
+            started_at,
+            waiting_for,
         } = later;
         let kind = question.queries.first()?.query_type();
         let recursors = &compiled.options.recursors;
-        let step = match wants {
+        let step = match waiting_for {
             WaitingFor::Data {
                 missing,
                 progress,
@@ -641,8 +641,8 @@ impl DnsResolver {
             } => match self.receive_data(missing, progress).await {
                 Ok(progress) => {
                     let id = u64::from(question.metadata.id);
-                    let mut rng = SmallRng::seed_from_u64(begun.as_nanos() as u64 ^ id << 48);
-                    let source = QuerySource::new(via, client, begun, &mut rng);
+                    let mut rng = SmallRng::seed_from_u64(started_at.as_nanos() as u64 ^ id << 48);
+                    let source = QuerySource::new(via, client, started_at, &mut rng);
                     match self.reply(question, None, source, progress, &mut rng) {
                         QueryOutcome::Pending(later) => return Box::pin(self.finish(*later)).await,
                         step => step,
@@ -670,11 +670,11 @@ impl DnsResolver {
                     recursors,
                 );
                 // After a timeout, the response contains the aliases without their addresses.
-                let _ = tokio::time::timeout(ALIASES_WAIT, asking).await;
+                let _ = tokio::time::timeout(ALIAS_LOOKUP_TIMEOUT, asking).await;
                 self.respond(&question, &compiled, sections, via)
             }
         };
-        self.observe_duration(kind, begun);
+        self.observe_duration(kind, started_at);
         match step {
             QueryOutcome::Reply(bytes) => Some(bytes),
             QueryOutcome::NoReply | QueryOutcome::Pending(_) => None,
@@ -704,12 +704,12 @@ impl DnsResolver {
                     WAITS_MAX
                 };
                 if !is_known {
-                    progress.away.push(view.datacenter);
+                    progress.unresponsive_datacenters.push(view.datacenter);
                 }
             }
             MissingData::Token(token) => {
                 let resolving = token.authorizer(&self.access);
-                let resolved = tokio::time::timeout(TOKEN_WAIT, resolving).await;
+                let resolved = tokio::time::timeout(TOKEN_LOOKUP_TIMEOUT, resolving).await;
                 let Ok(Ok(authorizer)) = resolved else {
                     return Err(EmptyResponseCause::NoPermissions);
                 };

@@ -93,7 +93,7 @@ impl DnsServer {
         let udp = udp.map_err(failed)?;
         let local = udp.local_addr().map_err(failed)?;
         let tcp = match tcp {
-            Some(socket) => given_tcp(socket),
+            Some(socket) => register_tcp_listener(socket),
             None => listen(local),
         };
         let tcp = tcp.map_err(failed)?;
@@ -132,10 +132,10 @@ fn spawn_listeners(
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = bind_socket(address, Type::STREAM)?;
     socket.listen(TCP_BACKLOG)?;
-    given_tcp(socket.into())
+    register_tcp_listener(socket.into())
 }
 
-fn given_tcp(socket: std::net::TcpListener) -> io::Result<TcpListener> {
+fn register_tcp_listener(socket: std::net::TcpListener) -> io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     TcpListener::from_std(socket)
 }

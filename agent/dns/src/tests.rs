@@ -147,7 +147,7 @@ fn bytes(resolver: &DnsResolver, packet: &[u8], via: DnsTransport) -> Option<Vec
     }
 }
 
-fn ask(resolver: &DnsResolver, question: &Message) -> Message {
+fn send_query(resolver: &DnsResolver, question: &Message) -> Message {
     Message::from_vec(&bytes(resolver, &question.to_vec().unwrap(), NEAR).unwrap()).unwrap()
 }
 
@@ -214,7 +214,7 @@ proptest! {
             for extra in &reply.additionals {
                 let about_target = targets.contains(&&extra.name);
                 let addresses = matches!(extra.record_type(), RecordType::A | RecordType::AAAA);
-                prop_assert!(!cut || !addresses || about_target || leads(&reply, &targets, &extra.name),
+                prop_assert!(!cut || !addresses || about_target || is_alias_target(&reply, &targets, &extra.name),
                     "{} belongs to no answer", extra);
             }
         }
@@ -263,11 +263,11 @@ proptest! {
 }
 
 /// Returns `true` if a CNAME chain in the additional section connects one of the `targets` to `name`.
-fn leads(reply: &Message, targets: &[&Name], name: &Name) -> bool {
+fn is_alias_target(reply: &Message, targets: &[&Name], name: &Name) -> bool {
     reply.additionals.iter().any(|extra| match &extra.data {
         RData::CNAME(alias) => {
             alias.0 == *name
-                && (targets.contains(&&extra.name) || leads(reply, targets, &extra.name))
+                && (targets.contains(&&extra.name) || is_alias_target(reply, targets, &extra.name))
         }
         _ => false,
     })
@@ -284,7 +284,7 @@ fn host_names_are_srv_targets_and_ips_are_preferred_to_cnames() {
             one("10.0.0.4", "2001:db8::4"),
         ],
     );
-    let get = |name: &str, kind| ask(&resolver, &question(name, kind, Some(4_096)));
+    let get = |name: &str, kind| send_query(&resolver, &question(name, kind, Some(4_096)));
     let srv = get("web.service.consul.", RecordType::SRV);
     let mut answers = lines(&srv.answers);
     answers.sort();
@@ -331,7 +331,7 @@ fn host_names_are_srv_targets_and_ips_are_preferred_to_cnames() {
 fn srv_targets_of_imported_service_use_peer_domain() {
     // The catalog state also serves as the data imported from the peer.
     let resolver = resolver(DnsOptions::for_tests(), &[one("10.0.0.1", "")]);
-    let get = |name: &str, kind| ask(&resolver, &question(name, kind, Some(4_096)));
+    let get = |name: &str, kind| send_query(&resolver, &question(name, kind, Some(4_096)));
     let srv = get("web.service.east.peer.consul.", RecordType::SRV);
     let target = "node-0.node.east.peer.consul.";
     assert_eq!(
@@ -352,7 +352,7 @@ fn cname_to_catalog_name_includes_target_addresses() {
         DnsOptions::for_tests(),
         &[one("10.0.0.1", "node-0.node.consul")],
     );
-    let reply = ask(
+    let reply = send_query(
         &resolver,
         &question("web.service.consul.", RecordType::A, None),
     );
@@ -394,7 +394,7 @@ fn empty_non_terminals_return_noerror_without_records() {
     );
     let check = |name: &str, code: ResponseCode| {
         for kind in [RecordType::A, RecordType::AAAA, RecordType::SRV] {
-            let reply = ask(&resolver, &question(name, kind, None));
+            let reply = send_query(&resolver, &question(name, kind, None));
             assert_eq!(reply.metadata.response_code, code, "{name} {kind}");
             assert!(reply.answers.is_empty() && reply.authorities.len() == 1);
         }
@@ -437,7 +437,7 @@ fn client_subnet_is_echoed_with_scope_zero() {
         .unwrap()
         .options_mut()
         .insert(EdnsOption::Subnet(subnet));
-    let reply = ask(&resolver, &request);
+    let reply = send_query(&resolver, &request);
     assert_eq!(
         reply.edns.unwrap().option(EdnsCode::Subnet),
         Some(&EdnsOption::Subnet(ClientSubnet::new(
@@ -455,7 +455,7 @@ fn unsupported_messages_receive_matching_error_code() {
     let check = |change: &dyn Fn(&mut Message), code: ResponseCode| {
         let mut request = good();
         change(&mut request);
-        let reply = ask(&resolver, &request);
+        let reply = send_query(&resolver, &request);
         // Code 16 is both BADVERS and BADSIG (RFC 6891, RFC 8945).
         assert_eq!(u16::from(reply.metadata.response_code), u16::from(code));
         assert_eq!(reply.metadata.id, request.metadata.id);
@@ -551,7 +551,7 @@ fn only_external_names_are_forwarded_to_recursors() {
         assert!(!waits(ours, RecordType::A), "{ours} must not be forwarded");
     }
     assert!(!waits("1.0.0.10.in-addr.arpa.", RecordType::PTR));
-    let reply = ask(
+    let reply = send_query(
         &resolver,
         &question("no.service.consul.", RecordType::A, None),
     );

@@ -97,7 +97,7 @@ fn text(owner: &Name, bytes: usize) -> Record {
     Record::from_rdata(owner.clone(), 0, RData::TXT(data))
 }
 
-fn ask(sections: ResponseSections, edns: Option<u16>) -> (Message, bool) {
+fn encode_and_decode(sections: ResponseSections, edns: Option<u16>) -> (Message, bool) {
     let (bytes, cut) = encode(&question(edns), sections, UDP, PLAIN).unwrap();
     (Message::from_vec(&bytes).unwrap(), cut)
 }
@@ -106,7 +106,7 @@ fn ask(sections: ResponseSections, edns: Option<u16>) -> (Message, bool) {
 fn additional_records_are_dropped_before_answers() {
     let mut node = sections(0, 1);
     node.additionals.push(text(&node.answers[0].name, 600));
-    let (reply, cut) = ask(node, None);
+    let (reply, cut) = encode_and_decode(node, None);
     assert_eq!((reply.answers.len(), reply.additionals.len()), (1, 0));
     assert!(
         !cut && !reply.metadata.truncation,
@@ -115,13 +115,13 @@ fn additional_records_are_dropped_before_answers() {
 
     let mut empty = sections(0, 0);
     empty.additionals.push(text(&name(1), 600));
-    let (reply, _) = ask(empty, None);
+    let (reply, _) = encode_and_decode(empty, None);
     assert_eq!(reply.metadata.response_code, ResponseCode::NoError);
 
     // Metadata records are dropped before the address records of the SRV targets.
     let mut srv = sections(1, 3);
     srv.additionals.extend((0..3).map(|n| text(&name(n), 150)));
-    let (reply, cut) = ask(srv, None);
+    let (reply, cut) = encode_and_decode(srv, None);
     let kinds: Vec<_> = reply.additionals.iter().map(Record::record_type).collect();
     assert_eq!((reply.answers.len(), kinds), (3, vec![RecordType::A; 3]));
     assert!(!cut);
@@ -131,22 +131,22 @@ fn additional_records_are_dropped_before_answers() {
 fn response_counts_as_truncated_when_has_more_is_set() {
     let mut some = sections(0, 2);
     some.has_more = true;
-    let (reply, cut) = ask(some, Some(4_096));
+    let (reply, cut) = encode_and_decode(some, Some(4_096));
     assert!(cut && reply.answers.len() == 2);
 }
 
 #[test]
 fn answer_creation_limit_exceeds_number_that_can_be_sent() {
-    let most = |edns, via| most_answers(&question(edns), via, PLAIN);
+    let most = |edns, via| answer_creation_limit(&question(edns), via, PLAIN);
     assert_eq!(most(None, UDP), 4);
     assert_eq!(most(Some(300), UDP), 4);
     assert_eq!(most(None, DnsTransport::Tcp), ANSWERS_MAX);
     for size in [600, 1_232, 4_096] {
         // Use the smallest possible records: A records with a compressed owner name.
         let made = most(Some(size), UDP);
-        let (reply, cut) = ask(sections(0, made), Some(size));
+        let (reply, cut) = encode_and_decode(sections(0, made), Some(size));
         assert!(cut && reply.answers.len() < made, "{size}: {made}");
-        let (whole, _) = ask(sections(0, 600), Some(size));
+        let (whole, _) = encode_and_decode(sections(0, 600), Some(size));
         assert_eq!(reply.answers.len(), whole.answers.len(), "{size}");
     }
 }
@@ -155,7 +155,7 @@ fn answer_creation_limit_exceeds_number_that_can_be_sent() {
 fn single_oversized_record_yields_empty_response_with_tc() {
     let mut big = sections(2, 0);
     big.answers.push(text(&name(1), 600));
-    let (reply, cut) = ask(big, None);
+    let (reply, cut) = encode_and_decode(big, None);
     assert!(cut && reply.metadata.truncation && reply.answers.is_empty());
 }
 

@@ -48,7 +48,7 @@ pub(super) struct ResponseInputs {
 }
 
 impl ResponseInputs {
-    fn are(
+    fn is_current(
         &self,
         via: DnsTransport,
         compiled: &Arc<CompiledOptions>,
@@ -92,7 +92,7 @@ impl DnsResolver {
             .permissions(target, &state, source.client, &progress)
             .ok()?;
         let state = Arc::as_ptr(&state);
-        if !inputs.are(source.via, &compiled, state, reader.authorizer()) {
+        if !inputs.is_current(source.via, &compiled, state, reader.authorizer()) {
             return None;
         }
         let mut response = response.clone();
@@ -124,7 +124,7 @@ impl DnsResolver {
             let state = inputs.state.as_ptr();
             let authorizer = inputs.authorizer.as_ref();
             known.responses.len() == orders
-                && (known.inputs).are(inputs.via, &inputs.compiled, state, authorizer)
+                && (known.inputs).is_current(inputs.via, &inputs.compiled, state, authorizer)
         });
         if cache.bytes >= TOTAL_BYTES_MAX || (!is_known && cache.queries.len() >= QUERIES_MAX) {
             return;

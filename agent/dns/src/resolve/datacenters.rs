@@ -40,7 +40,7 @@ pub(super) struct RemoteExecution {
 
 impl RemoteExecution {
     /// Rewrites the queried name so that it refers to the catalog of the target datacenter or peer.
-    pub(super) fn name_there(&self, name: QueriedName) -> QueriedName {
+    pub(super) fn name_in_target_catalog(&self, name: QueriedName) -> QueriedName {
         let name = name.without_datacenter();
         match self.query.peer.as_str() {
             "" => name,
@@ -224,7 +224,8 @@ impl DnsResolver {
                     }));
                 }
                 CatalogViewState::Unknown
-                    if progress.views < WAITS_MAX && !progress.away.contains(&datacenter) =>
+                    if progress.views < WAITS_MAX
+                        && !progress.unresponsive_datacenters.contains(&datacenter) =>
                 {
                     return Err(MissingData::RemoteView(RemoteView {
                         datacenter,
@@ -245,5 +246,6 @@ impl DnsResolver {
 fn has_instances(state: &CatalogState, query: &PreparedQuery, reader: &DnsPermissions<'_>) -> bool {
     let trace = ReadTrace::off();
     let rows = select(&state.read(&trace), query);
-    rows.iter().any(|row| reader.shows_selected(query, row))
+    rows.iter()
+        .any(|row| reader.can_read_selected_instance(query, row))
 }

@@ -50,12 +50,12 @@ impl DnsResolver {
         let QuerySource {
             via,
             client,
-            begun,
+            started_at,
             order,
         } = source;
         let found = match self.find_destination(&question, client, &progress) {
             Ok(Some(found)) => found,
-            Ok(None) => return self.forward_or_refuse(question, compiled, via, client, begun),
+            Ok(None) => return self.forward_or_refuse(question, compiled, via, client, started_at),
             Err(missing) => {
                 return self.wait_for_data(question, compiled, source, missing, progress);
             }
@@ -95,15 +95,15 @@ impl DnsResolver {
         let topic = ViewTopic::Destinations;
         let state = match self.view.read_topic(&topic) {
             CatalogViewState::Ready { state, .. } => {
-                self.lacks_destinations.store(false, Relaxed);
+                self.destinations_unavailable.store(false, Relaxed);
                 state
             }
             CatalogViewState::Unknown => {
-                let has_waited = progress.views > 0 || self.lacks_destinations.load(Relaxed);
+                let has_waited = progress.views > 0 || self.destinations_unavailable.load(Relaxed);
                 if !has_waited && self.waiting.available_permits() > 0 {
                     return Err(MissingData::View(topic));
                 }
-                self.lacks_destinations.store(true, Relaxed);
+                self.destinations_unavailable.store(true, Relaxed);
                 return Ok(None);
             }
         };
@@ -116,7 +116,7 @@ impl DnsResolver {
         };
         let permissions = self.permissions(&QueriedName::Foreign, &state, client, progress);
         let (reader, _) = permissions.map_err(MissingData::Token)?;
-        let found = reader.shows_service(service).then(|| FoundDestination {
+        let found = reader.can_read_service(service).then(|| FoundDestination {
             service: service.to_owned(),
             address,
         });

@@ -69,7 +69,7 @@ fn remote_datacenter_answers_its_names_and_failover_queries() {
             "geo.query.consul. 5 A 10.2.0.1",
         ),
     ] {
-        let reply = ask(&resolver, &question(name, kind, None));
+        let reply = send_query(&resolver, &question(name, kind, None));
         assert_eq!(lines(&reply.answers), [expected]);
     }
     for name in [
@@ -78,7 +78,7 @@ fn remote_datacenter_answers_its_names_and_failover_queries() {
         "web.service.dc9.consul.",
         "service.dc9.consul.",
     ] {
-        let reply = ask(&resolver, &question(name, RecordType::A, None));
+        let reply = send_query(&resolver, &question(name, RecordType::A, None));
         assert_eq!(
             reply.metadata.response_code,
             ResponseCode::NXDomain,

@@ -36,7 +36,7 @@ fn destination_host_resolves_to_virtual_address_of_service() {
     ]);
     let resolver = resolver_of(DnsOptions::for_tests(), state);
     let get = |name: &str, kind| {
-        let reply = ask(&resolver, &question(name, kind, None));
+        let reply = send_query(&resolver, &question(name, kind, None));
         let sections = [&reply.answers, &reply.authorities].map(|records| lines(records));
         (reply.metadata.response_code, sections)
     };

@@ -123,7 +123,7 @@ fn catalog() -> Arc<CatalogState> {
 
 /// Sends a query and returns the response code and the record data of the answer section.
 fn answers(resolver: &DnsResolver, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
-    let reply = ask(resolver, &question(name, kind, None));
+    let reply = send_query(resolver, &question(name, kind, None));
     let answers = reply.answers.iter().map(|answer| answer.data.to_string());
     (reply.metadata.response_code, answers.collect())
 }
@@ -215,7 +215,7 @@ async fn denied_name_is_indistinguishable_from_nonexistent_name() {
         ),
     ] {
         let response = |name: &str| {
-            let reply = ask(&resolver, &question(name, kind, None));
+            let reply = send_query(&resolver, &question(name, kind, None));
             (
                 reply.metadata.response_code,
                 reply.metadata.authoritative,

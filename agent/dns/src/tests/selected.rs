@@ -56,7 +56,7 @@ fn connect_lookup_returns_proxies_and_native_instances() {
         ..DnsOptions::for_tests()
     };
     let resolver = resolver_of(options, after(registrations));
-    let get = |name: &str, kind| ask(&resolver, &question(name, kind, None));
+    let get = |name: &str, kind| send_query(&resolver, &question(name, kind, None));
     assert_eq!(
         lines(&get("web.connect.consul.", RecordType::SRV).answers),
         ["web.connect.consul. 9 SRV 1 1 21000 n1.node.dc1.consul."]
