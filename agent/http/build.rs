@@ -1,6 +1,6 @@
-//! Embeds the web UI: compresses each file of `ui/dist`, and writes the table that `src/web_ui.rs` includes.
+//! Embeds the web UI: compresses each file in `ui/dist` and generates the file table that `src/web_ui.rs` includes.
 //!
-//! Owns: the table. Never: runs npm: the files in `ui/dist` are committed, so that a build needs only Rust.
+//! This script does not run npm. The files in `ui/dist` are committed, so a build only requires Rust.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// Relative to this crate.
+/// Directory of the built web UI, relative to this crate.
 const DIST: &str = "../../ui/dist";
 
 fn main() {
@@ -30,7 +30,7 @@ fn main() {
 fn embed(dist: &Path, out: &Path) -> std::io::Result<()> {
     let mut files = Vec::new();
     collect(dist, "", &mut files)?;
-    // The order of a directory differs between machines.
+    // Sort the files, because directory iteration order differs between machines.
     files.sort();
     if !files.iter().any(|name| name == "index.html") {
         return Err(std::io::Error::other("there is no index.html"));
@@ -49,7 +49,8 @@ fn embed(dist: &Path, out: &Path) -> std::io::Result<()> {
     std::fs::write(out.join("web_ui.rs"), table)
 }
 
-/// Adds the names of all files below `folder`, relative to `dist` and with slashes.
+/// Recursively appends the paths of all files in `folder` to `files`. Paths are relative to `dist` and use `/` as the
+/// separator.
 fn collect(dist: &Path, folder: &str, files: &mut Vec<String>) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dist.join(folder))? {
         let entry = entry?;

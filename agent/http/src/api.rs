@@ -1,7 +1,7 @@
-//! The state that all requests share.
+//! State shared by all requests.
 //!
-//! Owns: [`HttpApi`]: settings, dependencies, caches, limits and metrics.
-//! Never: knows a handler or how a request is routed, so that every handler can use it.
+//! [`HttpApi`] holds the settings, dependencies, caches, limits and metrics. This module does not depend on handlers or
+//! routing, so every handler can use it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,46 +42,46 @@ pub(super) struct HttpApi {
     pub(super) config: HttpApiConfig,
     pub(super) cache: BodyCache,
     pub(super) response_memory: ResponseMemory,
-    /// The permissions of every request while ACLs are disabled.
+    /// Allow-all authorizer, used for every request while ACLs are disabled.
     pub(super) all_allowed: Arc<dyn Authorizer>,
-    /// The permissions of requests whose token does not matter: none.
+    /// Deny-all authorizer, used for public routes that do not need a token.
     pub(super) nothing_allowed: Arc<dyn Authorizer>,
-    /// Weak, because the diagnostics read this API.
+    /// A weak reference avoids a cycle, because the diagnostics hold a reference to this API.
     pub(super) diagnostics:
         std::sync::OnceLock<std::sync::Weak<dyn crate::config::AgentDiagnostics>>,
-    /// Not set unless the agent follows containers.
+    /// Set only if the agent watches a container engine.
     pub(super) containers: std::sync::OnceLock<crate::config::ContainerReport>,
     pub(super) explainer: DecisionExplainer,
     pub(super) blocking_queries: BlockingQueryLimiter,
     pub(super) writes: WriteQueues,
     pub(super) reads: ReadBacklogs,
     log_throttle: Mutex<LogThrottle<String>>,
-    /// Separate, because clients choose the subjects and could displace other messages.
+    /// Separate from `log_throttle`, because clients control these keys and could otherwise evict other entries.
     body_log_throttle: Mutex<LogThrottle<String>>,
     limits: ArcSwap<HttpLimits>,
     pub(super) rates: RateLimiter,
     naming: ArcSwap<ConsulMetricNaming>,
     pub(super) metrics: HttpMetrics,
     pub(super) rng: Mutex<SmallRng>,
-    /// Histogram buckets at earlier requests for metrics, for the quantiles of metrics with Consul's names.
+    /// Histogram buckets recorded at previous scrapes, used to compute quantiles for the Consul-compatible metrics.
     pub(super) recent_histograms: Mutex<RecentHistograms>,
-    /// Compiled regular expressions of the templates of prepared queries.
+    /// Cache of compiled regular expressions for prepared query templates.
     pub(super) expressions: TemplateRegexCache,
-    /// Connections to Consul, during a migration.
+    /// Client for the Consul cluster, used during a migration.
     pub(super) consul: Mutex<Option<Arc<ConsulClient>>>,
     pub(super) refused_certificates: RefusedCertificates,
-    /// Since when agents report.
+    /// Period during which agents have been reporting observations.
     pub(super) observed: ObservationPeriod,
     /// Monotonic time when the API was started.
     pub(super) started_at: Duration,
     /// Cancelled on shutdown; blocking queries return immediately.
     pub(super) stopping: CancellationToken,
-    /// All routes, for metrics and the description of the API.
+    /// All routes, used for metrics and for the OpenAPI description.
     pub(super) routes: Arc<[&'static ApiRoute]>,
 }
 
 impl HttpApi {
-    /// `None` while the agent starts or stops.
+    /// Returns the agent's diagnostics, or `None` while the agent is starting or stopping.
     pub(crate) fn diagnostics(&self) -> Option<Arc<dyn crate::config::AgentDiagnostics>> {
         self.diagnostics.get()?.upgrade()
     }
@@ -127,23 +127,23 @@ impl HttpApi {
         })
     }
 
-    /// The limits currently in effect.
+    /// Returns the limits currently in effect.
     pub(super) fn limits(&self) -> HttpLimits {
         **self.limits.load()
     }
 
-    /// Replaces the limits and rates, for new connections and requests.
+    /// Replaces the limits and rate limits. The change applies to new connections and requests.
     pub(super) fn set_limits(&self, limits: HttpLimits, rates: HttpRateLimits) {
         self.limits.store(Arc::new(limits));
         self.rates.set(rates);
     }
 
-    /// Prefix and filter of the metrics with Consul's names.
+    /// Returns the prefix and filter for the Consul-compatible metrics.
     pub(super) fn naming(&self) -> Arc<ConsulMetricNaming> {
         self.naming.load_full()
     }
 
-    /// Replaces prefix and filter of the metrics with Consul's names.
+    /// Replaces the prefix and filter for the Consul-compatible metrics.
     pub(super) fn set_naming(&self, naming: ConsulMetricNaming) {
         self.naming.store(Arc::new(naming));
     }
@@ -162,7 +162,7 @@ impl HttpApi {
         }
     }
 
-    /// Logs that a connection waits because of a flood, at most once a second.
+    /// Logs that a new connection was delayed because its client sends too many requests. Logs at most once per second.
     pub(super) fn log_deferred(&self, client: IpAddr, queue: RequestQueue<'_>) {
         let now = self.deps.clock.monotonic();
         if let Some(repeated) = self.log_throttle.lock().admit("deferred connection", now) {
@@ -177,7 +177,8 @@ impl HttpApi {
         }
     }
 
-    /// Counts a field of a body that has no effect, and logs it at most once a minute for each route and key.
+    /// Records a metric for an ignored request body field and logs a warning, at most once per minute for each route
+    /// and key.
     pub(super) fn report_body_warning(
         &self,
         route: &'static ApiRoute,
@@ -196,7 +197,8 @@ impl HttpApi {
         tracing::warn!(http.route = route.path, peer.addr = %client, reason, %detail, repeated, "a field of a request has no effect");
     }
 
-    /// Logs the route in place of the path, and never the query string: it may contain a token.
+    /// Logs a failed request. Logs the route instead of the path, and omits the query string because it may contain a
+    /// token.
     pub(super) fn log_failure(&self, failure: &ApiError, route: Option<&str>) {
         let status = failure.status.as_u16();
         let route = route.unwrap_or("-");
@@ -211,7 +213,7 @@ impl HttpApi {
     }
 }
 
-/// The permissions of a token without rules.
+/// Returns an authorizer that denies everything.
 fn without_permissions() -> Arc<dyn Authorizer> {
     let defaults = AclDefaults {
         allow: false,

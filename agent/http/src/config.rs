@@ -1,7 +1,7 @@
 //! Settings and dependencies of the HTTP API.
 //!
-//! Owns: [`HttpApiConfig`] with its limits, [`AgentInfo`] and [`HttpDependencies`].
-//! Never: reads a file or a flag; the binary fills these in.
+//! Defines [`HttpApiConfig`], [`AgentInfo`] and [`HttpDependencies`]. The binary populates them. This module does not
+//! read configuration files or flags.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ pub enum ListenAddress {
     /// A listening TCP socket that was passed to this process (systemd socket activation).
     InheritedTcp {
         socket: Arc<std::net::TcpListener>,
-        /// HTTPS if set, else HTTP.
+        /// TLS configuration. If `None`, the socket serves plain HTTP.
         tls: Option<TlsSource>,
     },
     /// A listening unix socket that was passed to this process (systemd socket activation).
@@ -72,33 +72,35 @@ impl std::fmt::Debug for ListenAddress {
     }
 }
 
-/// Limits of the API. An error at a limit names the setting given here.
+/// Limits of the HTTP API. When a limit is exceeded, the error names the setting that is documented on the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpLimits {
-    /// `limits.http_max_conns_per_client`: connections of one client address.
+    /// Maximum number of connections per client address (`limits.http_max_conns_per_client`).
     pub max_conns_per_client: usize,
-    /// `limits.http_max_conns`: connections of all clients.
+    /// Maximum total number of connections (`limits.http_max_conns`).
     pub max_conns: usize,
-    /// `limits.http_max_blocking_queries`: waiting blocking queries.
+    /// Maximum number of waiting blocking queries (`limits.http_max_blocking_queries`).
     pub max_blocking_queries: usize,
-    /// `limits.rpc_max_blocking_queries_per_agent`: waiting blocking queries that one agent has forwarded.
+    /// Maximum number of waiting blocking queries forwarded by a single agent
+    /// (`limits.rpc_max_blocking_queries_per_agent`).
     pub max_blocking_queries_per_agent: usize,
-    /// `http_config.read_header_timeout`: from the first byte of a request to the end of its head.
+    /// Timeout for reading the request head, measured from the first byte of the request
+    /// (`http_config.read_header_timeout`).
     pub header_timeout: Duration,
-    /// `http_config.stall_timeout`: maximum time without progress: on a new connection, while a body is received, and
-    /// while a response is sent.
+    /// Maximum time without I/O progress on a new connection, while receiving a body, or while sending a response
+    /// (`http_config.stall_timeout`).
     pub stall_timeout: Duration,
-    /// `limits.https_handshake_timeout`: time for a TLS handshake.
+    /// Timeout for the TLS handshake (`limits.https_handshake_timeout`).
     pub handshake_timeout: Duration,
-    /// `http_config.max_header_bytes`: request line and headers of one request.
+    /// Maximum combined size of the request line and headers (`http_config.max_header_bytes`).
     pub max_header_bytes: usize,
-    /// `limits.kv_max_value_size`, bytes.
+    /// Maximum size of a KV value in bytes (`limits.kv_max_value_size`).
     pub kv_max_value_bytes: u64,
-    /// `limits.txn_max_req_len`, bytes.
+    /// Maximum size of a transaction request in bytes (`limits.txn_max_req_len`).
     pub txn_max_bytes: u64,
-    /// `limits.http_max_request_body_size`, bytes: every other body.
+    /// Maximum size of any other request body in bytes (`limits.http_max_request_body_size`).
     pub max_body_bytes: u64,
-    /// Size of the cache of rendered bodies.
+    /// Capacity of the response body cache in bytes.
     pub body_cache_bytes: usize,
 }
 
@@ -129,46 +131,47 @@ pub struct HttpApiConfig {
     pub always_pretty: bool,
     /// Whether nodes and services of other datacenters are shown with their WAN addresses.
     pub translate_wan_addrs: bool,
-    /// `http_config.response_headers`, added to every response.
+    /// Headers that are added to every response (`http_config.response_headers`).
     pub response_headers: Vec<(HeaderName, HeaderValue)>,
-    /// `http_config.block_endpoints`: path prefixes that are refused.
+    /// Path prefixes for which requests are rejected (`http_config.block_endpoints`).
     pub block_endpoints: Vec<String>,
-    /// `http_config.allow_write_http_from`: networks whose clients may write; empty: all. Clients of unix sockets
-    /// always may.
+    /// Networks from which write requests are accepted (`http_config.allow_write_http_from`). An empty list allows all
+    /// networks. Writes over Unix sockets are always accepted.
     pub allow_write_from: Vec<IpNet>,
-    /// `http_config.allowed_hosts`: names under which a reverse proxy publishes this API. Requests may have them in
-    /// `Host`, and web pages from there may use the API.
+    /// Host names under which a reverse proxy exposes this API (`http_config.allowed_hosts`). They are accepted in the
+    /// `Host` header and as browser origins.
     pub allowed_hosts: Vec<String>,
-    /// `default_query_time`: wait of a blocking query that sets none.
+    /// Wait time for blocking queries that do not specify `wait` (`default_query_time`).
     pub default_query_time: Duration,
-    /// `max_query_time`: longest wait of a blocking query.
+    /// Maximum wait time for a blocking query (`max_query_time`).
     pub max_query_time: Duration,
-    /// `discovery_max_stale`: maximum staleness of catalog and health reads in the default mode; zero: they are never
-    /// stale.
+    /// Maximum staleness of catalog and health reads in the default consistency mode (`discovery_max_stale`). Zero
+    /// disables stale reads in that mode.
     pub discovery_max_stale: Duration,
-    /// `http_config.use_cache`: answers `?cached` from this agent's own state.
+    /// Whether `?cached` requests are served from this agent's local state (`http_config.use_cache`).
     pub use_cache: bool,
-    /// Serves metrics in Prometheus' format; false if `telemetry.prometheus_retention_time` is 0.
+    /// Whether metrics are available in Prometheus format. False if `telemetry.prometheus_retention_time` is 0.
     pub prometheus: bool,
-    /// False with `disable_kv_key_validation`.
+    /// Whether KV keys are validated. False if `disable_kv_key_validation` is set.
     pub validate_kv_keys: bool,
-    /// `session_ttl_min`.
+    /// Minimum session TTL (`session_ttl_min`).
     pub session_ttl_min: Duration,
-    /// File in the data directory that allows another bootstrap of the ACL system; `None` on client agents.
+    /// Path of the reset file in the data directory, which allows bootstrapping the ACL system again. `None` on client
+    /// agents.
     pub acl_reset_file: Option<PathBuf>,
-    /// Certificate and key that a server shows to Consul during a migration.
+    /// Paths of the certificate and key that a server presents to Consul during a migration.
     pub certificate_files: Option<(PathBuf, PathBuf)>,
-    /// `acl.local_registration`.
+    /// Whether local programs may register services without a token (`acl.local_registration`).
     pub local_registration: bool,
-    /// `default_intention_policy`: applies where no intention matches.
+    /// Policy that applies when no intention matches (`default_intention_policy`).
     pub default_intention_policy: DefaultPolicy,
-    /// The web UI; `None`: it is disabled.
+    /// Web UI settings, or `None` if the UI is disabled.
     pub ui: Option<UiSettings>,
     pub limits: HttpLimits,
     pub rates: HttpRateLimits,
-    /// Receivers to which metrics are pushed.
+    /// Sinks to which metrics are pushed.
     pub push: PushConfig,
-    /// Prefix and filter of the metrics with Consul's names.
+    /// Prefix and filter for the Consul-compatible metrics.
     pub naming: ConsulMetricNaming,
     /// Seed of the random number generator (jitter, order of query results, event ids).
     pub seed: u64,
@@ -208,58 +211,59 @@ impl Default for HttpApiConfig {
 /// Settings of the web UI (`ui_config`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UiSettings {
-    /// URL path of its pages, with slashes at both ends.
+    /// URL path at which the UI is served, with a leading and a trailing slash.
     pub content_path: String,
-    /// Directory with pages that are served instead of the built-in ones.
+    /// Directory from which UI files are served instead of the embedded files.
     pub dir: Option<PathBuf>,
-    /// Links to dashboards by the kind of page, such as `service`. `{{Service.Name}}` stands for the shown service.
+    /// Dashboard URL templates, keyed by page type (e.g. `service`). `{{Service.Name}}` is replaced with the name of
+    /// the displayed service.
     pub dashboard_url_templates: BTreeMap<String, String>,
 }
 
-/// Receivers to which metrics are pushed.
+/// Sinks to which metrics are pushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PushConfig {
-    /// `telemetry.statsd_address`, `host:port` of UDP.
+    /// UDP address of the StatsD sink, as `host:port` (`telemetry.statsd_address`).
     pub statsd: Option<String>,
-    /// `telemetry.statsite_address`, `host:port` of TCP.
+    /// TCP address of the statsite sink, as `host:port` (`telemetry.statsite_address`).
     pub statsite: Option<String>,
-    /// `telemetry.dogstatsd_addr`, `host:port` of UDP or `unix:///path`.
+    /// Address of the DogStatsD sink, as a UDP `host:port` or `unix:///path` (`telemetry.dogstatsd_addr`).
     pub dogstatsd: Option<String>,
-    /// `telemetry.dogstatsd_tags`, added to every line.
+    /// Tags that are added to every DogStatsD metric (`telemetry.dogstatsd_tags`).
     pub dogstatsd_tags: Vec<String>,
-    /// Host name that is inserted into the names of gauges; `None` with `telemetry.disable_hostname`.
+    /// Host name that is inserted into gauge names. `None` if `telemetry.disable_hostname` is set.
     pub host: Option<String>,
 }
 
-/// Facts about this agent that `/v1/agent/self` and `/v1/agent/version` show.
+/// Information about this agent, as reported by `/v1/agent/self` and `/v1/agent/version`.
 #[derive(Clone, Debug, Default)]
 pub struct AgentInfo {
     pub datacenter: String,
-    /// `domain` with its trailing dot.
+    /// The configured DNS domain, including the trailing dot.
     pub domain: String,
     pub primary_datacenter: String,
     pub node_name: String,
-    /// A UUID.
+    /// The node's UUID.
     pub node_id: String,
     /// Whether this agent runs the server role.
     pub server: bool,
-    /// Version of Consul with which this agent is compatible; clients compare it.
+    /// Consul version that this agent is compatible with. Clients use it for version checks.
     pub version: String,
     pub revision: String,
-    /// RFC 3339.
+    /// Build timestamp in RFC 3339 format.
     pub build_date: String,
-    /// gRPC port without TLS; -1 if it is off.
+    /// Plaintext gRPC port, or -1 if disabled.
     pub grpc_port: i32,
-    /// gRPC port with TLS; -1 if it is off.
+    /// TLS gRPC port, or -1 if disabled.
     pub grpc_tls_port: i32,
-    /// `DebugConfig` of `/v1/agent/self`: the effective configuration with secrets masked.
+    /// The effective configuration with secrets masked, returned as `DebugConfig` by `/v1/agent/self`.
     pub debug_config: serde_json::Value,
-    /// What a registration may only use with the right to write this agent.
+    /// The agent's paths and ports. A service registration that uses them requires `agent:write`.
     pub places: AgentPlaces,
 }
 
 impl AgentInfo {
-    /// The domains for which the agent answers DNS queries.
+    /// Returns the domains for which the agent answers DNS queries.
     pub(super) fn dns_domains(&self) -> Vec<String> {
         let second = self.debug_config["DNSAltDomain"].as_str();
         let domains = [Some(self.domain.as_str()), second].into_iter().flatten();
@@ -275,7 +279,8 @@ pub struct HttpDependencies {
     pub backend: Arc<dyn Backend>,
     /// Forwards requests from a client agent to servers; `None` on a server.
     pub relay: Option<Arc<dyn RequestRelay>>,
-    /// Forwards changes that belong to the primary datacenter; `None` there, and on client agents.
+    /// Forwards writes that must be handled by the primary datacenter. `None` in the primary datacenter and on client
+    /// agents.
     pub primary: Option<Arc<dyn RequestRelay>>,
     /// Cached views of the catalog, on client agents.
     pub views: Option<CatalogViews>,
@@ -284,60 +289,64 @@ pub struct HttpDependencies {
     pub mesh: NodeMesh,
     /// Raft membership and snapshots.
     pub operator: Arc<dyn ClusterOperator>,
-    /// Observations of all agents; `None` on client agents, which forward such requests to a server.
+    /// Access to the observations reported by all agents. `None` on client agents, which forward these requests to a
+    /// server.
     pub observer: Option<Arc<dyn ClusterObserver>>,
-    /// Connections to other clusters; `None` on client agents, which forward such requests to a server.
+    /// Manages peerings with other clusters. `None` on client agents, which forward these requests to a server.
     pub peerings: Option<Arc<dyn PeeringOperator>>,
     /// The LAN gossip pool.
     pub membership: Arc<dyn PoolMembership>,
-    /// The gossip pool of all datacenters' servers; `None` on client agents, or if it is switched off.
+    /// The WAN gossip pool, which contains the servers of all datacenters. `None` on client agents, or if WAN gossip is
+    /// disabled.
     pub wan: Option<Arc<dyn PoolMembership>>,
-    /// The other datacenters; `None`: there is only this one.
+    /// Access to remote datacenters, or `None` in a single-datacenter deployment.
     pub datacenters: Option<RemoteDatacenters>,
-    /// This agent's own services and checks.
+    /// Services and checks that are registered with this agent.
     pub local: Arc<LocalState>,
     /// User events that this agent has received.
     pub events: UserEvents,
-    /// Reload, leave and log streaming, which the binary implements.
+    /// Process-level operations (reload, leave and log streaming), implemented by the binary.
     pub control: Arc<dyn ProcessControl>,
     /// Resolves the token of each request.
     pub access: AccessControl,
-    /// Records changes and refusals, if there is an audit log.
+    /// Audit log for writes and denied requests, if enabled.
     pub audit: Option<Arc<dyn AuditSink>>,
     /// Verifies logins with auth methods.
     pub login: LoginVerifier,
     pub clock: Arc<dyn Clock>,
-    /// Metrics of all parts of the agent.
+    /// Metrics registry shared by all components of the agent.
     pub registry: Arc<parking_lot::Mutex<prometheus_client::registry::Registry>>,
     pub info: Arc<AgentInfo>,
 }
 
-/// Actions that concern the process as a whole.
+/// Operations that affect the whole agent process.
 #[async_trait::async_trait]
 pub trait ProcessControl: Send + Sync + 'static {
-    /// Reads the configuration again.
+    /// Reloads the configuration.
     ///
-    /// Errors: the reason; the old configuration stays in effect.
+    /// On failure, returns an error message and keeps the previous configuration.
     async fn reload(&self) -> Result<(), String>;
     /// Leaves the cluster. The process exits after this has returned.
     async fn leave(&self) -> Result<(), String>;
-    /// Describes each duplicate key in the configuration that was loaded last.
+    /// Returns a description of each duplicate key in the most recently loaded configuration.
     fn duplicate_config_keys(&self) -> Vec<String>;
-    /// Streams the log from now on, at this level and above, until the receiver is dropped. A slow reader misses lines
-    /// and receives their number.
+    /// Streams new log lines at `level` and above until the receiver is dropped. If the reader is too slow, lines are
+    /// dropped and the reader receives the number of dropped lines.
     ///
-    /// Errors: too many streams are open.
+    /// Returns an error if too many streams are open.
     fn monitor(&self, level: LogStreamLevel, json: bool) -> Result<LogLines, String>;
 }
 
-/// The checks of `weft check`, run by this agent. A result is `None` while the checks take too long.
+/// Runs the `weft check` diagnostics on this agent. Methods return `None` if the checks do not finish in time.
 #[async_trait::async_trait]
 pub trait AgentDiagnostics: Send + Sync + 'static {
-    /// The response of `/v1/agent/history`, without the services and instances that `is_visible` rejects.
+    /// Returns the response body for `/v1/agent/history`, omitting services and instances for which `is_visible`
+    /// returns `false`.
     fn history(&self, is_visible: &dyn Fn(&str) -> bool) -> serde_json::Value;
-    /// The findings of this machine, and on the leader those of the cluster. It also brings their metric up to date.
+    /// Returns the findings for this machine and updates the findings metric. On the leader, the result also includes
+    /// cluster-wide findings.
     async fn passive_findings(&self) -> Option<Arc<[weft_proto::v1::ObservedFinding]>>;
-    /// The findings of the cluster and the whole mesh. Only servers can get them.
+    /// Returns the findings for the cluster and the whole mesh. Only available on servers.
     async fn cluster_findings(&self) -> Option<Arc<[weft_proto::v1::ObservedFinding]>>;
 }
 
@@ -356,10 +365,10 @@ pub enum LogStreamLevel {
     Warn,
     Error,
 }
-/// The paths and ports of this agent itself.
+/// Paths and ports that are used by the agent itself.
 #[derive(Clone, Debug, Default)]
 pub struct AgentPlaces {
-    /// Its data directory and its Unix sockets.
+    /// The agent's data directory and Unix socket paths.
     pub paths: Vec<std::path::PathBuf>,
     pub ports: std::collections::BTreeSet<u16>,
 }

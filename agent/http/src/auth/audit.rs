@@ -1,8 +1,8 @@
-//! What the audit log records about requests.
+//! Builds the audit log events for HTTP requests.
 //!
-//! Owns: which requests are recorded (changes, disclosed secrets and refusals), and the facts about each.
-//! Never: writes the log, and collects nothing if there is none. Values, bodies and query strings are left out, because
-//! they may hold secrets.
+//! A request is audited if it may modify state, discloses a secret, or is denied. Values, bodies and query strings are
+//! omitted because they may contain secrets. Events are passed to the audit sink, which writes the log. Nothing is
+//! collected if audit logging is disabled.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,30 +22,30 @@ use crate::request::error::{ApiError, WEFT_REASON};
 use crate::request::reply::ApiReply;
 use crate::route::ApiRoute;
 
-/// Maximum length of the names in one event. A transaction may change 128 keys with long names; the log entry at the
-/// event's index has them all.
+/// Maximum total length of the resource names in one event. A transaction may change 128 keys with long names. The full
+/// list is available in the log entry at the event's index.
 const NAMES_BYTES_MAX: usize = 4_096;
-/// Routes that change nothing although their method is not GET.
+/// Routes that are read-only even though their method is not GET.
 const READS: [&str; 3] = [
     "/v1/agent/connect/authorize",
     "/v1/discovery-chain/",
     "/v1/internal/acl/authorize",
 ];
-/// Routes that return private keys or the whole state.
+/// Routes that return private keys or a snapshot of the entire state.
 const DISCLOSURES: [&str; 2] = ["/v1/agent/connect/ca/leaf/", "/v1/snapshot"];
 
-/// Facts about a request, collected while it is handled.
+/// Audit information that is collected while a request is handled.
 pub(crate) struct AuditTrail {
     method: Method,
     client: Option<IpAddr>,
-    /// Node of the agent that forwarded the request, if any.
+    /// Node name of the agent that forwarded the request, if any.
     node: Option<String>,
     caller: OnceLock<Arc<dyn Authorizer>>,
     path_name: OnceLock<String>,
     checks: Mutex<Vec<TracedCheck>>,
-    /// Qualified names of the services that the request is about without needing a permission on them.
+    /// Qualified names of services that the request affects but that are not covered by a permission check.
     services: Mutex<Vec<String>>,
-    /// Catalog index of the last change.
+    /// Catalog index of the request's most recent write.
     index: AtomicU64,
 }
 
@@ -68,34 +68,34 @@ impl AuditTrail {
         })
     }
 
-    /// Sets the permissions with which the request is answered.
+    /// Records the authorizer that is used for the request.
     pub(crate) fn set_caller(&self, authorizer: &Arc<dyn Authorizer>) {
-        // Each request has one caller, so the cell is still empty.
+        // `set` cannot fail, because the caller is only resolved once per request.
         let _ = self.caller.set(Arc::clone(authorizer));
     }
 
-    /// Sets the name in the path, with the namespace that the request names for it.
+    /// Records the resource name from the URL path, qualified with the request's namespace.
     pub(crate) fn set_path_name(&self, name: String) {
-        // A request is parsed once, so the cell is still empty.
+        // `set` cannot fail, because the path is only parsed once per request.
         let _ = self.path_name.set(name);
     }
 
-    /// Notes a service that the request is about, although it needs no permission on that service.
+    /// Records a service that the request affects but that is not covered by a permission check.
     pub(crate) fn note_service(&self, qualified_name: &str) {
         self.services.lock().push(qualified_name.to_owned());
     }
 
-    /// Notes a permission that the request required.
+    /// Records a permission check and its result.
     pub(crate) fn note(&self, check: PermissionCheck, allowed: bool) {
         self.checks.lock().push(TracedCheck { check, allowed });
     }
 
-    /// Sets the catalog index of a change.
+    /// Records the catalog index of a write made by the request.
     pub(crate) fn set_index(&self, index: u64) {
         self.index.store(index, Ordering::Relaxed);
     }
 
-    /// Records the request if it may have changed something, disclosed a secret, or was refused.
+    /// Emits an audit event if the request may have modified state, disclosed a secret, or was denied.
     pub(crate) fn record(
         &self,
         api: &HttpApi,
@@ -138,8 +138,11 @@ impl AuditTrail {
         });
     }
 
-    /// The name in the path, or else the names whose permissions were checked. If that leaves out a namespace that the
-    /// request is about, as the id of an intention does, a service of that namespace follows.
+    /// Returns the event's resource string: the name from the URL path or, if there is no such name, the names from the
+    /// permission checks.
+    ///
+    /// If the string does not show a namespace that the request affects (e.g. because it is an intention ID), a service
+    /// from that namespace is appended.
     fn resource(&self, checks: &[TracedCheck]) -> String {
         let mut text = self.path_name.get().cloned().unwrap_or_default();
         if text.is_empty() {
@@ -163,13 +166,14 @@ impl AuditTrail {
     }
 }
 
-/// Whether one of the names in `text` has this namespace before a slash.
+/// Returns `true` if any name in `text` contains `namespace` as a path segment followed by a slash.
 fn names_namespace(text: &str, namespace: &str) -> bool {
     let mut prefixes = text.split(' ').flat_map(|name| name.rsplit('/').skip(1));
     prefixes.any(|prefix| prefix.eq_ignore_ascii_case(namespace))
 }
 
-/// The names to which the request needed write access, each once; with their resources if there are several.
+/// Returns the distinct names that were checked for write access, separated by commas. If there is more than one name,
+/// each is prefixed with its resource type.
 fn names<'c>(checks: impl Iterator<Item = &'c PermissionCheck>) -> String {
     let mut distinct: Vec<&PermissionCheck> = Vec::new();
     for check in checks.filter(|check| check.access == AclAccess::Write && !check.name.is_empty()) {
@@ -193,13 +197,13 @@ fn names<'c>(checks: impl Iterator<Item = &'c PermissionCheck>) -> String {
     text
 }
 
-/// Whether requests of a route may change something.
+/// Returns `true` if requests to `route` may modify state.
 fn changes(route: &ApiRoute) -> bool {
     *route.method != Method::GET && !READS.contains(&route.path)
 }
 
 impl HttpApi {
-    /// Refuses a change that the audit log could not record.
+    /// Rejects a write request if the audit log is currently unable to record it.
     pub(crate) fn check_audit_log(&self, route: &ApiRoute) -> Result<(), ApiError> {
         let Some(sink) = self.deps.audit.as_ref().filter(|_| changes(route)) else {
             return Ok(());
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_changed_name_is_there_once_and_their_length_is_limited() {
+    fn audited_names_are_deduplicated_and_truncated() {
         let read = check("r", AclAccess::Read);
         let a = check("a", AclAccess::Write);
         let b = check("b", AclAccess::Write);

@@ -1,8 +1,9 @@
-//! The permissions of one request.
+//! Per-request authorization.
 //!
-//! Owns: [`RouteAuthorization`], through which every permission is checked: before the handler runs, by the handler, for
-//! each row, and again after a blocking query has waited. It counts the rows that it hides.
-//! Never: resolves a token ([`super::request_token`] does), or knows what a rule means (an [`Authorizer`] does).
+//! All permission checks use [`RouteAuthorization`]: before the handler runs, inside the handler, for each result row,
+//! and again after a blocking query has waited. It also counts the rows that were filtered out.
+//!
+//! Tokens are resolved in [`super::request_token`], and rules are evaluated by an [`Authorizer`].
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,31 +19,31 @@ use crate::api::HttpApi;
 use crate::request::error::ApiError;
 use crate::route::{ApiRoute, RequiredPermission};
 
-/// Checks permissions for a handler. Panics if the handler checks one that its route does not declare.
+/// Checks permissions for a handler. Panics if the handler checks a permission that its route does not declare.
 pub(crate) struct RouteAuthorization {
     route: &'static ApiRoute,
     /// The caller's permissions when the request began.
     authorizer: Arc<dyn Authorizer>,
-    /// `None` while ACLs are disabled: everything is allowed.
+    /// `None` while ACLs are disabled, in which case everything is allowed.
     enforcement: Option<Box<TokenEnforcement>>,
-    /// Receives the checks if there is an audit log.
+    /// Records the permission checks if audit logging is enabled.
     trail: Option<Arc<AuditTrail>>,
-    /// The rows are imported from a peer.
+    /// True if the request reads rows that were imported from a peer.
     pub(crate) reads_imports: bool,
 }
 
-/// State of the checks of one request while ACLs are enabled.
+/// Per-request authorization state. Exists only while ACLs are enabled.
 pub(crate) struct TokenEnforcement {
     api: Arc<HttpApi>,
     client: Option<IpAddr>,
-    /// The client sent no token, and that of an agent is used.
+    /// True if the client sent no token and an agent's default token is used instead.
     uses_default: bool,
-    /// What is checked again if the permissions change during the request.
+    /// Permission checks to repeat if the token's permissions change during the request.
     required: Mutex<Vec<PermissionCheck>>,
-    /// The caller's permissions after a wait, if they have changed.
+    /// The caller's updated permissions, if they changed while a blocking query was waiting.
     renewed: OnceLock<RwLock<Arc<dyn Authorizer>>>,
     hidden_rows: AtomicU64,
-    /// Kinds of checks that only the default policy allowed, one bit for each resource and access.
+    /// Bit set of the (resource, access) pairs that were allowed only by the default policy.
     kinds_by_default: AtomicU64,
     by_default: Mutex<Vec<PermissionCheck>>,
 }
@@ -61,13 +62,13 @@ impl TokenEnforcement {
         }
     }
 
-    /// Notes a check that only the default policy allowed, once for each kind.
+    /// Records a check that was allowed only by the default policy, at most once per (resource, access) pair.
     fn note_default(
         &self,
         authorizer: impl FnOnce() -> Arc<dyn Authorizer>,
         (resource, name, access): (AclResource, &[u8], AclAccess),
     ) {
-        // Three kinds of access to each resource; there are fewer than 21 resources.
+        // The bit set fits in a `u64`: there are three access levels and fewer than 21 resource types.
         let kind = 1_u64 << (resource as u32 * 3 + access as u32);
         if self.kinds_by_default.load(Ordering::Relaxed) & kind != 0 {
             return;
@@ -81,7 +82,7 @@ impl TokenEnforcement {
 }
 
 impl RouteAuthorization {
-    /// `enforcement`: `None` while ACLs are disabled.
+    /// Creates the authorization state for a request. `enforcement` is `None` while ACLs are disabled.
     pub(crate) fn new(
         route: &'static ApiRoute,
         authorizer: Arc<dyn Authorizer>,
@@ -97,8 +98,8 @@ impl RouteAuthorization {
         }
     }
 
-    /// Checks the permissions that are required before the handler runs. `tail`: the name in the path. `node`: the name
-    /// of this agent's node.
+    /// Checks the permissions that are required before the handler runs. `tail` is the resource name from the URL path,
+    /// and `node` is this agent's node name.
     pub(crate) fn check_route(&self, tail: &[u8], node: &str) -> Result<(), ApiError> {
         match self.route.permission {
             RequiredPermission::Fixed(resource, access) => self.check(resource, b"", access),
@@ -112,7 +113,7 @@ impl RouteAuthorization {
         }
     }
 
-    /// Requires a permission that the route declares; 403 if it is denied.
+    /// Checks a permission that the route declares. Returns a 403 error if it is denied.
     pub(crate) fn require(
         &self,
         resource: AclResource,
@@ -123,8 +124,8 @@ impl RouteAuthorization {
         self.check(resource, name, access)
     }
 
-    /// As [`Self::require`], for the name of a stored record that the caller has addressed by `id`. The refusal has that id
-    /// instead of a name that the caller may not read.
+    /// Like [`Self::require`], but for a record that the caller looked up by `id`. If the caller may not read the
+    /// record's name, the error message contains the ID instead of the name.
     pub(crate) fn require_for_id(
         &self,
         resource: AclResource,
@@ -151,7 +152,7 @@ impl RouteAuthorization {
             })
     }
 
-    /// Whether a row may be shown. Counts the row as hidden if not, so call it once for each row.
+    /// Returns `true` if the caller may read a row. A denied row is counted as hidden, so call this only once per row.
     pub(crate) fn may_read(&self, resource: AclResource, name: &[u8]) -> bool {
         let allowed = if self.reads_imports && self.is_enforced() {
             self.authorizer().reads_imported(resource)
@@ -164,7 +165,7 @@ impl RouteAuthorization {
         allowed
     }
 
-    /// Whether the caller has a permission, for decisions that neither refuse the request nor hide a row.
+    /// Returns `true` if the caller has a permission. A denial neither fails the request nor counts as a hidden row.
     pub(crate) fn allows(&self, resource: AclResource, name: &[u8], access: AclAccess) -> bool {
         self.assert_declared(resource, access);
         let Some(enforcement) = &self.enforcement else {
@@ -180,24 +181,24 @@ impl RouteAuthorization {
         allowed
     }
 
-    /// Counts a row that is hidden for a reason that [`Self::may_read`] cannot know.
+    /// Counts a row that was filtered out by a check other than [`Self::may_read`].
     pub(crate) fn count_hidden(&self) {
         if let Some(enforcement) = &self.enforcement {
             enforcement.hidden_rows.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Whether ACLs are enabled.
+    /// Returns `true` if ACLs are enabled.
     pub(crate) fn is_enforced(&self) -> bool {
         self.enforcement.is_some()
     }
 
-    /// Whether a check has any effect: ACLs are enabled, or there is an audit log.
+    /// Returns `true` if permission checks have any effect, i.e. if ACLs or audit logging are enabled.
     pub(crate) fn has_effect(&self) -> bool {
         self.is_enforced() || self.trail.is_some()
     }
 
-    /// The caller's current permissions.
+    /// Returns the caller's current authorizer.
     pub(crate) fn authorizer(&self) -> Arc<dyn Authorizer> {
         match self.renewed() {
             None => Arc::clone(&self.authorizer),
@@ -205,25 +206,26 @@ impl RouteAuthorization {
         }
     }
 
-    /// Accessor id of the request's token; empty while ACLs are disabled.
+    /// Returns the accessor ID of the request's token, or an empty string while ACLs are disabled.
     pub(crate) fn accessor(&self) -> &str {
         let token = self.authorizer.token();
         token.map_or("", |token| token.accessor_id.as_str())
     }
 
-    /// Identifies the caller's permissions when the request began. Part of cache keys, since bodies are filtered by
-    /// them.
+    /// Returns a fingerprint of the caller's permissions at the start of the request. It is part of cache keys, because
+    /// response bodies are filtered by permissions.
     pub(crate) fn fingerprint(&self) -> u64 {
         self.authorizer.fingerprint()
     }
 
-    /// Like [`Self::fingerprint`], for permissions that have changed since; `None` if they have not.
+    /// Like [`Self::fingerprint`], but for the updated permissions. Returns `None` if the permissions have not changed
+    /// during the request.
     pub(crate) fn renewed_fingerprint(&self) -> Option<u64> {
         self.renewed().map(|renewed| renewed.read().fingerprint())
     }
 
-    /// Takes over the permissions of a token that was resolved again after a wait, and checks everything that the
-    /// request has required so far.
+    /// Switches to the `fresh` authorizer after a blocking query has waited. If the permissions changed, repeats all
+    /// required checks of this request.
     pub(crate) fn renew(&self, fresh: Arc<dyn Authorizer>) -> Result<(), ApiError> {
         let Some(enforcement) = &self.enforcement else {
             return Ok(());
@@ -241,14 +243,14 @@ impl RouteAuthorization {
             .try_for_each(|check| self.check(check.resource, &check.name, check.access))
     }
 
-    /// Starts to count hidden rows from zero, for a response that is built again.
+    /// Resets the hidden row count before a response is rebuilt.
     pub(crate) fn restart_count(&self) {
         if let Some(enforcement) = &self.enforcement {
             enforcement.hidden_rows.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Effect of the caller's permissions on the response so far.
+    /// Returns a summary of the ACL filtering that has been applied to the response.
     pub(crate) fn filtering(&self) -> RowFiltering {
         let filtering = self.enforcement.as_ref().map(|enforcement| RowFiltering {
             hidden_rows: enforcement.hidden_rows.load(Ordering::Relaxed),
@@ -257,7 +259,7 @@ impl RouteAuthorization {
         filtering.unwrap_or_default()
     }
 
-    /// Takes over the effect that equal permissions had on a cached body.
+    /// Restores the ACL filtering summary of a cached body, which was built with the same permissions.
     pub(crate) fn adopt(&self, filtering: &RowFiltering) {
         let Some(enforcement) = &self.enforcement else {
             return;
@@ -314,7 +316,7 @@ impl RouteAuthorization {
         ))
     }
 
-    /// Passes a check to the audit log, if there is one.
+    /// Records a permission check in the audit trail, if audit logging is enabled.
     fn trace(&self, resource: AclResource, name: &[u8], access: AclAccess, allowed: bool) {
         if let Some(trail) = &self.trail {
             trail.note(PermissionCheck::new(resource, name, access), allowed);

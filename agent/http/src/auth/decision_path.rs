@@ -1,7 +1,7 @@
-//! Explains which rule decided about a request, for refusals and for the audit log.
+//! Finds the ACL rule that allowed or denied a request, for use in error messages and the audit log.
 //!
-//! Owns: [`DecisionExplainer`], which keeps the rules of recent tokens compiled.
-//! Never: decides: the answer to a request never depends on it.
+//! [`DecisionExplainer`] caches the compiled rules of recently used tokens. It is purely informational and does not
+//! affect authorization.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use weft_proto::v1;
 
 use super::permission_check::PermissionCheck;
 
-/// Maximum number of tokens whose rules are kept. An audit log needs those of all clients that write.
+/// Maximum number of tokens with cached rules. With audit logging enabled, the cache should fit the tokens of all
+/// clients that write.
 const TOKENS_MAX: usize = 64;
 
-/// Finds the rule behind a decision.
+/// Finds the ACL rule that determined an authorization decision.
 #[derive(Default)]
 pub(crate) struct DecisionExplainer {
-    /// The oldest first.
+    /// Cached tokens, oldest first.
     recent: Mutex<VecDeque<ExplainedToken>>,
 }
 
-/// The rules of a token at one version of the ACL tables.
+/// A token's compiled rules, valid for one index of the ACL tables.
 struct ExplainedToken {
     accessor: String,
     index: u64,
@@ -30,7 +31,7 @@ struct ExplainedToken {
 }
 
 impl DecisionExplainer {
-    /// Explains a decision of `authorizer`; `None` while ACLs are disabled.
+    /// Explains how `authorizer` evaluates `check`. Returns `None` while ACLs are disabled.
     pub(crate) fn explain(
         &self,
         authorizer: &dyn Authorizer,

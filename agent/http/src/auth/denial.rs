@@ -1,8 +1,9 @@
-//! The text of a refusal: which permission is missing, and what would grant it.
+//! Builds "permission denied" error messages that name the missing permission and explain how to grant it.
 //!
-//! Owns: Consul's first sentence, which clients match, and the advice after it.
-//! Never: decides, or shows a secret. The rules that it shows are those of the caller's own token.
-//! Source: Consul's responses; Consul docs, "ACL rules".
+//! The first sentence is identical to Consul's because clients match on it. Messages never contain secrets, and only
+//! show rules of the caller's token.
+//!
+//! See Consul's responses and the Consul docs, "ACL rules".
 
 use std::fmt::Write as _;
 
@@ -16,12 +17,13 @@ use super::permission_check::PermissionCheck;
 use crate::api::HttpApi;
 use crate::request::error::ApiError;
 
-/// Consul's second sentence for requests without a token.
+/// Sentence that Consul appends to the error message if the request has no token.
 const ANONYMOUS: &str =
     "The anonymous token is used implicitly when a request does not specify a token.";
 const SEND_TOKEN: &str = " Send one with -token, CONSUL_HTTP_TOKEN or the header X-Consul-Token.";
 
-/// 403 for a caller that lacks a permission. `uses_default`: the client sent no token, and that of an agent was used.
+/// Builds the 403 error for a caller that lacks a permission. `uses_default` is true if the client sent no token and an
+/// agent's default token was used.
 pub(crate) fn denied(
     api: &HttpApi,
     authorizer: &dyn Authorizer,
@@ -49,7 +51,7 @@ pub(crate) fn denied(
     ApiError::new(StatusCode::FORBIDDEN, reason, text)
 }
 
-/// Names the token and the permission in Consul's words.
+/// Formats Consul's "Permission denied" message, which names the token and the missing permission.
 fn missing_permission(accessor: &str, check: &PermissionCheck) -> String {
     let caller = match accessor {
         ANONYMOUS_ACCESSOR => "anonymous token".to_owned(),
@@ -65,7 +67,7 @@ fn missing_permission(accessor: &str, check: &PermissionCheck) -> String {
     text
 }
 
-/// Whether rules for this resource apply to names.
+/// Returns `true` if rules for this resource type are scoped to a name or prefix.
 fn has_names(resource: AclResource) -> bool {
     !matches!(
         resource,
@@ -77,7 +79,8 @@ fn has_names(resource: AclResource) -> bool {
     )
 }
 
-/// The rule that denies the access, or else what would allow it.
+/// Returns a hint for the error message: the explicit deny rule that matched or, if there is no such rule, how to grant
+/// the permission.
 fn advice(
     token: &v1::AclResolvedToken,
     datacenter: &str,
@@ -92,7 +95,7 @@ fn advice(
     if let Some(deciding) = deciding.filter(|deciding| denies(&deciding.rule)) {
         return format!("It is denied by {}: {}", deciding.source, deciding.text());
     }
-    // Each login creates another token, so a change of this one would be lost.
+    // Do not suggest updating a login token. Each login creates a new token, so the update would be lost.
     let identity = identity_flag(datacenter, check).filter(|_| token.auth_method.is_empty());
     match identity {
         Some(flag) => format!(
@@ -113,10 +116,10 @@ fn advice(
     }
 }
 
-/// The identity that grants exactly this permission, with the permissions that usually go with it.
+/// Returns the CLI flag that adds a service or node identity granting this permission, if such an identity exists.
 fn identity_flag(datacenter: &str, check: &PermissionCheck) -> Option<String> {
     let name = std::str::from_utf8(&check.name).ok();
-    // In other names, a shell would find more than a name.
+    // Only suggest the flag for names without shell metacharacters, because users paste the command into a shell.
     let is_plain = |name: &&str| {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         let parts = if check.resource.has_namespaces() {
@@ -139,7 +142,7 @@ fn identity_flag(datacenter: &str, check: &PermissionCheck) -> Option<String> {
     }
 }
 
-/// The narrowest rule that grants a permission.
+/// Returns the narrowest rule that grants a permission.
 fn granting_rule(check: &PermissionCheck) -> v1::AclRule {
     let access = match check.access {
         AclAccess::Read => AclRuleAccess::Read,
@@ -153,7 +156,7 @@ fn granting_rule(check: &PermissionCheck) -> v1::AclRule {
     };
     let is_intention = check.resource == AclResource::Intention;
     let mut rule = v1::AclRule {
-        // Without a name, the permission covers all of them.
+        // If the check has no name, use an empty prefix, which matches all names.
         prefix: check.resource == AclResource::KeyPrefix
             || (has_names(check.resource) && label.is_empty()),
         label,
@@ -173,7 +176,7 @@ fn rule_resource(resource: AclResource) -> AclRuleResource {
     match resource {
         AclResource::Key | AclResource::KeyPrefix => AclRuleResource::Key,
         AclResource::Node => AclRuleResource::Node,
-        // Rules of intentions are part of the rules of their destination.
+        // Intention permissions are part of the destination service's rule.
         AclResource::Service | AclResource::Intention => AclRuleResource::Service,
         AclResource::Session => AclRuleResource::Session,
         AclResource::Agent => AclRuleResource::Agent,
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_sentence_is_consuls() {
+    fn permission_denied_message_matches_consul() {
         let web = check(AclResource::Service, "web", AclAccess::Write);
         assert_eq!(
             missing_permission("a1", &web),
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_grants_what_an_identity_covers() {
+    fn advice_suggests_identity_flag_or_falls_back_to_policy_rule() {
         let web = check(AclResource::Service, "web", AclAccess::Write);
         assert_eq!(
             advice_for(&web, ""),
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rule_is_the_narrowest_one() {
+    fn suggested_rule_grants_only_missing_permission() {
         let rule = |resource, name, access| granting_rule(&check(resource, name, access));
         let key = rule(AclResource::Key, "app/x", AclAccess::Write);
         assert_eq!((key.label.as_str(), key.prefix), ("app/x", false));

@@ -1,4 +1,4 @@
-//! Tokens of requests, their permissions, refusals and the audit log.
+//! Request authentication, authorization, "permission denied" errors and audit logging.
 
 pub(crate) mod audit;
 pub(crate) mod authorization;

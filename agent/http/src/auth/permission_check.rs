@@ -1,7 +1,6 @@
-//! What the checks of a request leave behind: for its response, the audit log and the cache.
+//! Records of a request's permission checks, used by the response, the audit log and the body cache.
 //!
-//! Owns: [`PermissionCheck`] and [`RowFiltering`].
-//! Never: checks a permission; [`super::authorization`] does.
+//! Defines [`PermissionCheck`] and [`RowFiltering`]. The checks are performed in [`super::authorization`].
 
 use weft_catalog::acl::{AclAccess, AclResource};
 
@@ -23,11 +22,11 @@ impl PermissionCheck {
     }
 }
 
-/// Effect of permissions on a body. It is kept with a cached body, because a response from the cache has to look the
-/// same.
+/// Summary of the ACL filtering applied to a response body. It is stored with cached bodies so that cached and uncached
+/// responses are identical.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RowFiltering {
     pub(crate) hidden_rows: u64,
-    /// One check of each kind that only the default policy allowed.
+    /// Checks that were allowed only by the default policy, at most one per (resource, access) pair.
     pub(crate) by_default: Vec<PermissionCheck>,
 }

@@ -1,4 +1,4 @@
-//! Remembers which client certificates the servers have refused, for times when they cannot be reached.
+//! Caches which client certificates the servers have rejected, for use while the servers are unreachable.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,13 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use weft_catalog::REVOKED_NODES_MAX;
 
-/// The keys of the certificates that servers have refused.
+/// Key hashes of the certificates that the servers have rejected.
 #[derive(Default)]
 pub(crate) struct RefusedCertificates(Mutex<BTreeSet<Vec<u8>>>);
 
 impl RefusedCertificates {
-    /// Returns whether the certificate is refused. `status`: of the servers' response, if there is one.
+    /// Updates the cache and returns `true` if the certificate is rejected. `status` is the status of the server's
+    /// response, or `None` if there was no response.
     pub(crate) fn update(&self, key_hash: &[u8], status: Option<StatusCode>) -> bool {
         let mut keys = self.0.lock();
         match status {
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_outlasts_an_outage_but_not_an_undo() {
+    fn rejection_is_cached_until_server_accepts_certificate_again() {
         let refused = RefusedCertificates::default();
         for (status, expected) in [
             (None, false),

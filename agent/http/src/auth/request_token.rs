@@ -1,9 +1,9 @@
-//! The token of a request.
+//! Extracts and resolves the ACL token of a request.
 //!
-//! Owns: where a request may have its token, when the agent's default token takes its place, and the errors for tokens
-//! that cannot be used.
-//! Never: logs a token, or returns one to a client.
-//! Source: Consul HTTP API, "Authentication".
+//! Falls back to the agent's default token if the request has no token, and builds the errors for unusable tokens.
+//! Tokens are never logged or returned to a client.
+//!
+//! See the Consul HTTP API docs, "Authentication".
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,26 +18,28 @@ use crate::request::error::ApiError;
 use crate::request::query::QueryString;
 use crate::route::{ApiRoute, RequiredPermission};
 
-/// Request header with the token.
+/// Request header that contains the ACL token.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
-/// Header of a forwarded request whose client sent no token: the agent has added its default token. Only error texts
-/// depend on it.
+/// Header that marks a forwarded request to which the agent added its default token, because the client sent no token.
+/// It only affects error messages.
 pub(crate) const DEFAULT_TOKEN_ADDED: HeaderName = HeaderName::from_static("x-weft-default-token");
-/// Stands for a token that is not text. No token has it, so the request is refused, and not treated as anonymous.
+/// Placeholder for a token that is not valid UTF-8. It matches no real token, so the request is rejected instead of
+/// being treated as anonymous.
 const UNREADABLE: &str = "\u{fffd}";
 
-/// The permissions with which a request is answered, and whose they are.
+/// The resolved identity and permissions of a request's caller.
 pub(crate) struct RequestCaller {
     pub(crate) authorizer: Arc<dyn Authorizer>,
-    /// This agent's default token, if the request has none.
+    /// This agent's default token. Set only if the request has no token.
     pub(crate) default_token: Option<Arc<str>>,
-    /// The request had no token: this agent's default token is used, or that of the agent that forwarded the request.
+    /// True if the client sent no token, so the default token of this agent or of the forwarding agent is used.
     pub(crate) uses_default: bool,
-    /// Index of the ACL tables before the token was resolved; `None` on client agents, and if ACLs are disabled.
+    /// Index of the ACL tables just before the token was resolved. `None` on client agents or if ACLs are disabled.
     pub(crate) acl_index: Option<u64>,
 }
 
-/// The token that the client sent; empty if it sent none. The query parameter takes precedence over the headers.
+/// Returns the token that the client sent, or an empty string if there is no token. The query parameter takes
+/// precedence over the headers.
 pub(crate) fn sent_token<'r>(query: &'r QueryString, headers: &'r HeaderMap) -> &'r str {
     let text = |name: HeaderName| {
         let value = headers.get(name)?;
@@ -50,7 +52,7 @@ pub(crate) fn sent_token<'r>(query: &'r QueryString, headers: &'r HeaderMap) -> 
     parameter.or_else(header).or_else(bearer).unwrap_or("")
 }
 
-/// The token in `Authorization: Bearer <token>` (RFC 6750 §2.1).
+/// Extracts the token from `Authorization: Bearer <token>` (RFC 6750 §2.1).
 fn bearer_token(authorization: &str) -> Option<&str> {
     let (scheme, rest) = authorization.split_once(' ')?;
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
@@ -68,8 +70,10 @@ const REGISTRATION_ROUTES: [&str; 6] = [
 ];
 
 impl HttpApi {
-    /// Resolves the token of a request that this agent answers. A request without one uses this agent's default token,
-    /// unless another agent forwarded it: that one has added its own.
+    /// Resolves the token of a request that is handled locally.
+    ///
+    /// A request without a token uses this agent's default token. Forwarded requests are an exception, because the
+    /// forwarding agent has already added its default token.
     pub(crate) async fn resolve_caller(
         &self,
         route: &ApiRoute,
@@ -97,8 +101,8 @@ impl HttpApi {
             default_token.is_some() || (is_forwarded && headers.contains_key(DEFAULT_TOKEN_ADDED));
         let secret = default_token.as_deref().unwrap_or(sent);
         let authorizer = match route.permission {
-            // Endpoints about tokens may need the caller's, but a login must also work with an expired one. All others
-            // must not wait for a server.
+            // Public ACL endpoints may need the caller's token, but ignore resolution errors so that login works with
+            // an expired token. Other public endpoints skip token resolution so that they never wait for a server.
             RequiredPermission::Public(_) if route.path.contains("/acl/") => {
                 let resolved = self.deps.access.authorizer(secret).await;
                 resolved.unwrap_or_else(|_| Arc::clone(&self.nothing_allowed))
@@ -114,14 +118,15 @@ impl HttpApi {
         })
     }
 
-    /// The token that this agent uses for requests without one; `None` if it has none.
+    /// Returns this agent's default token, or `None` if no default token is set.
     pub(crate) fn default_token(&self) -> Option<Arc<str>> {
         let token = self.deps.access.token(TokenSlot::Default);
         (!token.is_empty()).then_some(token)
     }
 
-    /// The token for a program on this machine that registers a service without one (`acl.local_registration`). It opens
-    /// no other route, so such a program gets no private key.
+    /// Returns the fallback token for a local program that registers a service without a token
+    /// (`acl.local_registration`). It is only used for the registration routes, so such a program cannot obtain private
+    /// keys.
     pub(crate) fn machine_token(
         &self,
         path: &str,
@@ -131,7 +136,7 @@ impl HttpApi {
         if !REGISTRATION_ROUTES.contains(&path) {
             return None;
         }
-        // A reverse proxy on this machine brings the requests of others.
+        // A local reverse proxy may relay requests from remote clients, so proxied requests do not count as local.
         let is_relayed = ["forwarded", "x-forwarded-for", "x-real-ip"]
             .iter()
             .any(|name| headers.contains_key(*name));
@@ -146,7 +151,8 @@ impl HttpApi {
         (is_local && is_shared && !token.is_empty()).then_some(token)
     }
 
-    /// The permissions of a token. `is_default`: the client did not send it.
+    /// Resolves a token secret to an authorizer. `is_default` is true if the secret is a default token and was not sent
+    /// by the client.
     pub(crate) async fn resolve_token(
         &self,
         secret: &str,
@@ -160,7 +166,7 @@ impl HttpApi {
     }
 
     fn unknown_token(&self, is_default: bool) -> ApiError {
-        // Only servers have the ACL tables.
+        // Only servers can detect a missing bootstrap, because client agents do not store the ACL tables.
         let can_bootstrap =
             self.deps.info.server && self.deps.backend.state().acl_bootstrap_index() == 0;
         let text = if can_bootstrap {
@@ -179,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parameter_wins_over_the_header_and_that_over_bearer() {
+    fn token_precedence_is_query_then_header_then_bearer() {
         type Headers<'a> = &'a [(&'static str, &'a str)];
         let cases: [(&str, Headers<'_>, &str); 6] = [
             (
@@ -212,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_not_text_is_not_taken_for_none() {
+    fn non_utf8_token_is_not_treated_as_anonymous() {
         let mut headers = HeaderMap::new();
         let value = http::HeaderValue::from_bytes(b"\xff\xfe").unwrap();
         headers.insert(TOKEN, value);

@@ -1,11 +1,12 @@
-//! How much of what a request selects its token may read, decided without a look at the rows.
+//! Determines whether ACLs may hide rows from a query, without inspecting the rows.
 //!
-//! A name in the path, a key prefix or a filter is a question about the rows. If a header or an index depended on what it
-//! finds among hidden rows, a series of requests would spell those out.
+//! A name in the path, a key prefix or a filter selects a subset of the rows. If a response header or index depended on
+//! which hidden rows match, a client could reconstruct those rows with a series of requests.
 //!
-//! Owns: which requests select rows, and the headers about hidden rows.
-//! Never: hides a single row; [`super::authorization`] does.
-//! Source: hashicorp/consul#21950.
+//! This module also sets the response headers that report ACL filtering. Individual rows are filtered in
+//! [`super::authorization`].
+//!
+//! See hashicorp/consul#21950.
 
 use http::{HeaderName, HeaderValue};
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclAccess, AclResource};
@@ -15,13 +16,13 @@ use crate::request::reply::ApiReply;
 use crate::request::rows::NOT_CONTENT;
 use crate::route::RequiredPermission;
 
-/// Response header of lists from which rows were hidden, or may have been, as in Consul.
+/// Consul-compatible response header that indicates that ACLs removed, or may have removed, rows from a list.
 const ROWS_HIDDEN: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 /// Response header with the number of hidden rows.
 const ROWS_HIDDEN_COUNT: HeaderName = HeaderName::from_static("x-weft-filtered");
-/// Paths of the answers that people see in the web UI.
+/// Path prefix of the endpoints that back the web UI.
 const DASHBOARDS: &str = "/v1/internal/ui/";
-/// Parameters that change the form of a response, but not which rows it has.
+/// Query parameters that change the format of a response but do not filter its rows.
 const NOT_SELECTING: [&str; 7] = [
     "dc",
     "pretty",
@@ -32,7 +33,8 @@ const NOT_SELECTING: [&str; 7] = [
     "token",
 ];
 
-/// The resource to which all rows of a route belong that has a name in its path.
+/// Returns the ACL resource type of the name in a route's path. Returns `None` unless all rows of the route belong to
+/// that named resource.
 fn named_resource(path: &str) -> Option<AclResource> {
     Some(match path {
         "/v1/catalog/service/"
@@ -52,7 +54,8 @@ fn named_resource(path: &str) -> Option<AclResource> {
 }
 
 impl ApiCall {
-    /// Whether the caller may read some, and whether all, of the rows under the name in the path.
+    /// Returns the caller's read access to the rows selected by the name in the path, as `(resource, can_read_some,
+    /// can_read_all)`.
     fn named_rights(&self) -> Option<(AclResource, bool, bool)> {
         let resource = named_resource(self.route.path).filter(|_| self.peer().is_none())?;
         let name = self.path_name_bytes().ok()?;
@@ -70,14 +73,17 @@ impl ApiCall {
         Some((resource, is_allowed, is_allowed))
     }
 
-    /// Whether the caller may read nothing of what the path names. It is then answered from an empty catalog, so that the
-    /// index does not show whether the name exists.
+    /// Returns `true` if the caller may not read any row selected by the name in the path. Such a request is served
+    /// from an empty catalog, so that the index does not reveal whether the name exists.
     pub(crate) fn names_only_hidden_rows(&self) -> bool {
         self.guard.is_enforced() && self.named_rights().is_some_and(|(_, some, _)| !some)
     }
 
-    /// Adds the headers about hidden rows. Only a list of everything has their number; for a selection, the header says
-    /// whether the token could miss rows. Callers without a token get none, as in Consul, except in the web UI.
+    /// Adds the response headers that report ACL filtering.
+    ///
+    /// The number of hidden rows is only reported for unfiltered lists. For a query that selects a subset, the header
+    /// only indicates that the token might not see every row. As in Consul, anonymous callers do not receive these
+    /// headers, except on web UI endpoints.
     pub(crate) fn mark_filtered(&self, mut reply: ApiReply) -> ApiReply {
         let is_anonymous = self.guard.accessor() == ANONYMOUS_ACCESSOR;
         if !self.guard.is_enforced() || (is_anonymous && !self.route.path.starts_with(DASHBOARDS)) {
@@ -114,7 +120,7 @@ impl ApiCall {
             || parameters.any(|name| self.query.has(name))
     }
 
-    /// Whether there could be a row in this selection that the caller may not read.
+    /// Returns `true` if the query could match a row that the caller may not read.
     fn may_miss_rows(&self) -> bool {
         let (RequiredPermission::Rows(declared) | RequiredPermission::Named(declared)) =
             self.route.permission

@@ -1,9 +1,10 @@
-//! Removes the secrets of tokens from what is logged about a request.
+//! Masks token secrets in request logs.
 //!
-//! Clients send a secret where an accessor id or a name belongs, and errors and audit events repeat such names.
+//! Clients sometimes send a secret in place of an accessor ID or a name, and such values are echoed in errors and audit
+//! events.
 //!
-//! Owns: finding secrets in a text. A server knows all of them, a client agent those in use there.
-//! Never: changes a response.
+//! A server can detect every secret. A client agent can only detect the secrets that are used on that agent. Responses
+//! are not modified.
 
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::secret_hash;
@@ -11,9 +12,10 @@ use weft_catalog::acl::secret_hash;
 use crate::api::HttpApi;
 
 const MASK: &str = "<hidden>";
-/// Shorter words are not looked up: `root` or `web` as a secret would hide every such name, and say so.
+/// Minimum length of a word that is checked for being a secret. Masking a short secret such as `root` or `web` would
+/// hide every name with that spelling and thereby reveal the secret.
 const SECRET_BYTES_MIN: usize = 16;
-/// Maximum number of words of one text that are looked up; further ones are masked.
+/// Maximum number of words to look up per string. The rest of the string is masked.
 const WORDS_MAX: usize = 256;
 
 impl HttpApi {

@@ -1,12 +1,15 @@
-//! Requests of web pages.
+//! Protects the API against cross-origin browser requests and DNS rebinding.
 //!
-//! A browser sends requests to this API for any page that it shows, even if only its own machine can reach the API. Only
-//! pages of this API's origin may use it. A page can pretend to be one if its own host name resolves to this machine
-//! (DNS rebinding); its requests then have that name in `Host`.
+//! Any web page can make a browser send requests to this API, even if the API is only reachable from the local machine.
+//! Cross-origin requests are therefore rejected. Non-browser clients do not send the relevant headers and are not
+//! affected by this check.
 //!
-//! Owns: refusing both. Programs do not send the headers of browsers, and are not affected by the first check.
-//! Never: looks at tokens. Requests that another agent forwards were checked there.
-//! Source: Fetch Metadata Request Headers (W3C); Fetch standard, "Origin header"; RFC 6761 §6.3.
+//! A page can appear to be same-origin if its host name resolves to this machine (DNS rebinding). Such requests are
+//! detected by their `Host` header.
+//!
+//! Tokens are not inspected here. Forwarded requests were already checked by the forwarding agent.
+//!
+//! See Fetch Metadata Request Headers (W3C), the Fetch standard ("Origin header") and RFC 6761 §6.3.
 
 use std::net::IpAddr;
 
@@ -23,11 +26,12 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const FETCH_DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
-/// Names of the host for containers on it. Only their engine resolves them, never a name server on the Internet.
+/// Host names that containers use to reach the host machine. They are resolved only by the container engine, never by
+/// public DNS.
 const CONTAINER_HOST_NAMES: [&str; 2] = ["host.docker.internal", "host.containers.internal"];
 
 impl HttpApi {
-    /// Refuses requests of web pages from other origins.
+    /// Rejects cross-origin browser requests and possible DNS rebinding requests.
     pub(crate) fn check_web_page(
         &self,
         head: &Parts,
@@ -41,7 +45,8 @@ impl HttpApi {
         {
             return Err(other_origin(text(head, ORIGIN)));
         }
-        // With ACLs, a page needs a token, which the browser does not add by itself.
+        // With ACLs enabled, DNS rebinding is not a concern: the page would need a token, which browsers do not attach
+        // automatically.
         if !source.is_loopback || self.deps.access.is_enabled() {
             return Ok(());
         }
@@ -51,8 +56,8 @@ impl HttpApi {
         }
     }
 
-    /// Whether the configuration allows pages of an origin: by `http_config.response_headers`, or because a reverse
-    /// proxy publishes this API there.
+    /// Returns `true` if `origin` is allowed, either by the CORS header in `http_config.response_headers` or because
+    /// its host is listed in `http_config.allowed_hosts`.
     fn allows_origin(&self, origin: Option<&str>) -> bool {
         let mut headers = self.config.response_headers.iter();
         let allowed = headers.any(|(name, value)| {
@@ -64,7 +69,8 @@ impl HttpApi {
         allowed || host.is_some_and(|host| self.is_published_name(host))
     }
 
-    /// Whether only this machine can have this name, so that no page from elsewhere can.
+    /// Returns `true` if `host` is an IP address or a trusted name for this machine, which a remote page cannot use for
+    /// DNS rebinding.
     fn is_own_name(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
         let is = |name: &str| host.eq_ignore_ascii_case(name);
@@ -77,7 +83,8 @@ impl HttpApi {
             || self.is_published_name(host)
     }
 
-    /// Whether `host` is the name of this agent's node, also as a DNS name: `web1` or `web1.node.dc1.consul`.
+    /// Returns `true` if `host` is this agent's node name, either bare (`web1`) or as a DNS name
+    /// (`web1.node.dc1.consul`).
     fn is_node_name(&self, host: &str) -> bool {
         let info = &self.deps.info;
         let node = &info.node_name;
@@ -95,21 +102,21 @@ impl HttpApi {
             && ends_with_label(host, domain)
     }
 
-    /// Whether `http_config.allowed_hosts` has this name.
+    /// Returns `true` if `host` is listed in `http_config.allowed_hosts`.
     fn is_published_name(&self, host: &str) -> bool {
         let mut names = self.config.allowed_hosts.iter();
         names.any(|name| name.eq_ignore_ascii_case(host))
     }
 }
 
-/// Whether `host` has only digits and dots: browsers never look such a host up. Most clients send one, and parsing it for
-/// each request takes longer.
+/// Returns `true` if `host` consists only of digits and dots. Browsers never resolve such a host through DNS. This is a
+/// fast path: most clients send an IPv4 address, and parsing it on every request is slower.
 fn is_ipv4_address(host: &str) -> bool {
     let mut bytes = host.bytes();
     !host.is_empty() && bytes.all(|byte| byte.is_ascii_digit() || byte == b'.')
 }
 
-/// Whether `host` is a name below `domain`.
+/// Returns `true` if `host` is a subdomain of `domain`.
 fn ends_with_label(host: &str, domain: &str) -> bool {
     let Some(at) = host.len().checked_sub(domain.len()).filter(|at| *at > 0) else {
         return false;
@@ -124,13 +131,13 @@ fn text(head: &Parts, name: HeaderName) -> Option<&str> {
     head.headers.get(name)?.to_str().ok()
 }
 
-/// Host and port that the client requested.
+/// Returns the host and port that the client requested.
 fn requested_host(head: &Parts) -> Option<&str> {
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
     authority.or_else(|| text(head, HOST))
 }
 
-/// `host` without its port and the brackets of an IPv6 address.
+/// Strips the port and any IPv6 brackets from `host`.
 fn without_port(host: &str) -> &str {
     if let Some(address) = host.strip_prefix('[') {
         return address.split(']').next().unwrap_or(address);
@@ -138,13 +145,13 @@ fn without_port(host: &str) -> &str {
     host.split(':').next().unwrap_or(host)
 }
 
-/// Whether a page of another origin sent the request. `host`: the requested host and port.
+/// Returns `true` if a web page from a different origin sent the request. `host` is the requested host and port.
 fn is_from_other_origin(head: &Parts, host: Option<&str>) -> bool {
     match text(head, FETCH_SITE) {
-        // `none`: the user entered the address.
+        // The value `none` indicates that the user typed the URL.
         Some("same-origin" | "none") => false,
         Some(_) => !is_followed_link(head),
-        // Browsers send `Sec-Fetch-Site` only to secure addresses and to loopback ones.
+        // Fall back to `Origin`, because browsers only send `Sec-Fetch-Site` to HTTPS and loopback addresses.
         None => head.headers.get(ORIGIN).is_some_and(|origin| {
             let origin = origin.to_str().unwrap_or_default();
             let page = origin.split_once("://").map(|(_, host)| host);
@@ -156,7 +163,8 @@ fn is_from_other_origin(head: &Parts, host: Option<&str>) -> bool {
     }
 }
 
-/// Whether the user followed a link to this address. The page with the link cannot read the response.
+/// Returns `true` if the request is a top-level navigation, e.g. from a clicked link. The linking page cannot read the
+/// response.
 fn is_followed_link(head: &Parts) -> bool {
     head.method == Method::GET
         && text(head, FETCH_MODE) == Some("navigate")
@@ -193,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn browser_headers_identify_the_page_of_a_request() {
+    fn cross_origin_requests_are_detected_from_browser_headers() {
         type Headers<'a> = &'a [(&'static str, &'static str)];
         const LINK: [(&str, &str); 3] = [
             ("sec-fetch-site", "cross-site"),
@@ -223,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_and_brackets_do_not_belong_to_a_name() {
+    fn host_matching_strips_port_and_respects_label_boundaries() {
         for (host, name) in [
             ("localhost:8500", "localhost"),
             ("localhost", "localhost"),

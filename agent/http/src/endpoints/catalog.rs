@@ -1,8 +1,8 @@
-//! `/v1/catalog/*`.
+//! Handlers for `/v1/catalog/*`: catalog reads, and direct registration of nodes and services without an agent.
 //!
-//! Owns: reads of the catalog, and the direct registration of nodes and services without an agent.
-//! Never: changes this agent's own registrations.
-//! Source: Consul HTTP API, "Catalog".
+//! These endpoints do not modify this agent's local registrations.
+//!
+//! See the Consul HTTP API docs, "Catalog".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -115,8 +115,8 @@ pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     Ok(ApiReply::json_bool(true))
 }
 
-/// Reads the body of a change, and parses it once the change has its turn. `Break`: the response of the datacenter that
-/// the body names.
+/// Reads the body of a catalog write, waits for a slot in the write queue, and then parses the body. If the body
+/// targets another datacenter, forwards the request and returns the response as `Break`.
 async fn body_in_turn<'a>(
     api: &'a HttpApi,
     call: &mut ApiCall,
@@ -128,7 +128,7 @@ async fn body_in_turn<'a>(
     let Some(datacenter) = call.datacenter_of_body(&body) else {
         return Ok(ControlFlow::Continue((body, turn)));
     };
-    // A datacenter that is slow must not hold up the writes of this one.
+    // Release the queue slot before forwarding, so that a slow remote datacenter cannot block local writes.
     drop(turn);
     let forwarded = call.write_to(&datacenter, &body).await?;
     Ok(ControlFlow::Break(forwarded))
@@ -142,13 +142,13 @@ fn check_datacenter(call: &ApiCall, object: &JsonObject<'_>) -> Result<(), ApiEr
     Err(ApiError::internal("dc.unknown", "No path to datacenter"))
 }
 
-/// The datacenters, the nearest first, which is this one.
+/// Lists all datacenters sorted by distance, starting with the local datacenter.
 pub(crate) async fn datacenters(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let mut names = vec![deps.info.datacenter.clone()];
     names.extend(deps.datacenters.iter().flat_map(RemoteDatacenters::names));
     let reply = ApiReply::json_from(|json| json.strings(&names));
-    // Always a hit of age 0: this agent knows the datacenters without a server.
+    // Always report a cache hit with age 0, because the agent can list datacenters without contacting a server.
     let cached = call.options()?.cached.filter(|_| call.api.config.use_cache);
     Ok(match cached {
         Some(_) => reply
@@ -219,7 +219,7 @@ pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 type TagsByService<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Names and tags of the instances that match the filter.
+/// Returns the service names and tags of the instances that match the filter.
 fn named_by_filter<'a>(
     pass: &ReadPass<'a>,
     selection: &RowSelection,
@@ -321,7 +321,7 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
     .await
 }
 
-/// Writes the link between a gateway and a service. Empty fields are left out, as in Consul.
+/// Writes a gateway-to-service mapping as JSON. Empty fields are omitted, as in Consul.
 fn write_link(json: &mut JsonWriter, link: &GatewayService<'_>) {
     json.object(|json| {
         for (member, key) in [("Gateway", link.gateway), ("Service", &link.service)] {
@@ -356,7 +356,7 @@ fn write_link(json: &mut JsonWriter, link: &GatewayService<'_>) {
     });
 }
 
-/// Form of a node's services: a map by id in `/catalog/node`, a list in `/catalog/node-services`.
+/// JSON format of a node's services: a map keyed by ID for `/catalog/node`, or a list for `/catalog/node-services`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NodeServicesForm {
     Map,

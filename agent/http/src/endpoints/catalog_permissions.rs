@@ -1,8 +1,9 @@
-//! Permissions for changes of the catalog without an agent.
+//! Authorization for direct catalog writes.
 //!
-//! Owns: which names `/v1/catalog/register` and `/v1/catalog/deregister` need write access to, given the stored rows.
-//! Never: changes anything.
-//! Source: Consul HTTP API, "Catalog"; Consul's behaviour where the page is silent.
+//! Determines which names `/v1/catalog/register` and `/v1/catalog/deregister` need write access to, based on the
+//! request and the stored records. This module does not modify state.
+//!
+//! See the Consul HTTP API docs, "Catalog". Cases that are not documented there follow Consul's behaviour.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{ReadTrace, StateReader, mesh};
@@ -11,8 +12,8 @@ use weft_proto::v1;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
-/// Checks the permissions for a registration. A node that does not change needs none, so that a service can be
-/// registered with rights on the service alone.
+/// Checks the permissions for a registration. No node permission is required if the node is unchanged, so
+/// `service:write` alone is sufficient to register a service.
 pub(crate) async fn authorize_register(
     call: &ApiCall,
     register: &v1::Register,
@@ -28,7 +29,7 @@ pub(crate) async fn authorize_register(
     let stored = reader.node(&node.name).rows;
     if stored.is_none_or(|stored| !register.skip_node_update && changes(stored, node)) {
         write(call, AclResource::Node, &node.name)?;
-        // The id may belong to a node with another name, which is then removed.
+        // The node ID may belong to a node with a different name, which this registration would remove.
         if let Some(renamed) = reader.txn_node(node) {
             write(call, AclResource::Node, &renamed.name)?;
         }
@@ -44,7 +45,7 @@ pub(crate) async fn authorize_register(
         if check.service_id.is_empty() {
             write(call, AclResource::Node, &node.name)?;
         } else if !is_registered(&check.service_id) {
-            // The registration fails if there is no such service.
+            // An unknown service needs no permission, because the registration will fail anyway.
             write_service(call, &reader, &node.name, &check.service_id)?;
         }
         authorize_replaced_check(call, &reader, &node.name, check)?;
@@ -52,7 +53,7 @@ pub(crate) async fn authorize_register(
     Ok(())
 }
 
-/// Whether a registration changes the stored node. An empty id keeps the stored one.
+/// Returns `true` if registering `node` would modify the stored node. An empty node ID leaves the stored ID unchanged.
 fn changes(stored: &v1::Node, node: &v1::Node) -> bool {
     (!node.id.is_empty() && !node.id.eq_ignore_ascii_case(&stored.id))
         || node.address != stored.address
@@ -67,19 +68,19 @@ fn authorize_service(
     service: &v1::Service,
 ) -> Result<(), ApiError> {
     write(call, AclResource::Service, &service.qualified_name())?;
-    // The id may belong to an existing service with another name.
+    // The ID may belong to an existing service with a different name, so also require write access to that service.
     write_service(call, reader, node, &service.id)?;
     if mesh::needs_mesh_write(service, reader.txn_service(node, service).map(|row| &**row)) {
         write(call, AclResource::Mesh, "")?;
     }
-    // Callers of the destination are sent to its proxies.
+    // A proxy receives the traffic for its destination service, so also require write access to the destination.
     match mesh::destination(service) {
         Some(destination) => write(call, AclResource::Service, &destination),
         None => Ok(()),
     }
 }
 
-/// Requires write access to the owner of an existing check with the same id.
+/// If a check with the same ID already exists, requires write access to that check's service or node.
 fn authorize_replaced_check(
     call: &ApiCall,
     reader: &StateReader<'_>,
@@ -98,8 +99,8 @@ fn authorize_replaced_check(
     }
 }
 
-/// Checks the permissions for a deregistration. Write access to the node suffices for everything on it: an agent must be
-/// able to remove services whose tokens are gone.
+/// Checks the permissions for a deregistration. Write access to the node allows removing any of its services and
+/// checks, because an agent must be able to deregister a service after the service's token was deleted.
 pub(crate) async fn authorize_deregister(
     call: &ApiCall,
     deregister: &v1::Deregister,
@@ -125,7 +126,7 @@ pub(crate) async fn authorize_deregister(
     };
     match reader.txn_check(&wanted) {
         Some(stored) => write_owner(call, stored),
-        // Nothing is removed.
+        // The check does not exist, so no permission is needed.
         None => Ok(()),
     }
 }

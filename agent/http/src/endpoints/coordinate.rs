@@ -1,8 +1,8 @@
-//! `/v1/coordinate/*`.
+//! Handlers for `/v1/coordinate/*`, which read network coordinates and set them for nodes that have no agent.
 //!
-//! Owns: reading network coordinates, and setting those of nodes without an agent.
-//! Never: computes a coordinate; the gossip pool does.
-//! Source: Consul HTTP API, "Coordinates".
+//! Coordinates are computed by the gossip pool.
+//!
+//! See the Consul HTTP API docs, "Coordinates".
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Consul's id of the WAN pool.
+/// Consul's area ID for the WAN pool.
 const AREA: &str = "wan";
 
 pub(crate) async fn nodes(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -61,15 +61,15 @@ pub(crate) async fn node(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Returns the coordinates of the servers of all datacenters, as far as this server knows them: those of this one
-/// first, then the nearest.
+/// Returns the known server coordinates of every datacenter. The local datacenter is listed first, followed by the
+/// remote datacenters in order of distance.
 pub(crate) async fn datacenters(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let mut servers = match &deps.wan {
         Some(wan) => servers_of_all(wan.as_ref()).await,
         None => BTreeMap::new(),
     };
-    // This datacenter is always listed, also with `disable_coordinates`.
+    // Always list the local datacenter, even with `disable_coordinates`.
     let own = servers.entry(deps.info.datacenter.clone());
     own.or_insert_with(|| own_servers(&call));
     let mut names = vec![deps.info.datacenter.clone()];
@@ -91,7 +91,7 @@ pub(crate) async fn datacenters(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 type ServerCoordinates = Vec<(String, Coordinate)>;
 
-/// The servers of the pool of all datacenters that have a coordinate, by datacenter.
+/// Returns the servers in the WAN pool that have a coordinate, grouped by datacenter.
 async fn servers_of_all(wan: &dyn PoolMembership) -> BTreeMap<String, ServerCoordinates> {
     let reports = wan.diagnose().await.into_iter();
     let places = reports.filter_map(|report| Some((report.name, report.coordinate?)));
@@ -110,7 +110,8 @@ async fn servers_of_all(wan: &dyn PoolMembership) -> BTreeMap<String, ServerCoor
     servers
 }
 
-/// The servers of this datacenter, if the pool of all datacenters does not have their coordinates.
+/// Returns the LAN coordinates of the local datacenter's servers. Used as a fallback when the WAN pool has no
+/// coordinates for them.
 fn own_servers(call: &ApiCall) -> ServerCoordinates {
     let deps = &call.api.deps;
     let state = deps.backend.state();
@@ -177,7 +178,7 @@ fn parse(object: &JsonObject<'_>) -> Result<Coordinate, ApiError> {
 }
 
 fn write_row(json: &mut JsonWriter, row: &v1::Coordinate) {
-    // Only a newer version can have written a coordinate that is unreadable here. Show the default one.
+    // An undecodable coordinate can only have been written by a newer version. Fall back to the default coordinate.
     let coordinate = Coordinate::from_record(row).unwrap_or_default();
     write(json, &row.node, &coordinate);
 }
@@ -200,7 +201,8 @@ pub(crate) fn write_coordinate(json: &mut JsonWriter, coordinate: &Coordinate) {
     });
 }
 
-/// Formats a finite number like Go's JSON: with an exponent below 1e-6 and from 1e21.
+/// Formats a finite number like Go's JSON encoder, which uses exponent notation for magnitudes below 1e-6 or at least
+/// 1e21.
 fn text(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-6..1e21).contains(&size) {
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_go_does() {
+    fn float_formatting_matches_go_json() {
         for (number, expected) in [
             (0.0, "0"),
             (1.5, "1.5"),

@@ -1,8 +1,8 @@
-//! `/v1/event/*`.
+//! Handlers for `/v1/event/*`, which fire user events and list received events. Listing supports blocking queries.
 //!
-//! Owns: firing user events, and listing the received ones, also with blocking queries.
-//! Never: distributes or filters events; the gossip pool and [`weft_local::events`] do.
-//! Source: Consul HTTP API, "Event".
+//! Events are distributed by the gossip pool and filtered by [`weft_local::events`].
+//!
+//! See the Consul HTTP API docs, "Event".
 
 use http::header::HeaderValue;
 use rand::RngExt as _;
@@ -17,7 +17,7 @@ use crate::request::error::ApiError;
 use crate::request::namespace;
 use crate::request::reply::{ApiReply, INDEX};
 
-/// Version of the event format that Consul's agents understand.
+/// Version of the user event format, as used by Consul agents.
 const FORMAT: u64 = 1;
 
 pub(crate) async fn fire(mut call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -31,7 +31,8 @@ pub(crate) async fn fire(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         ..Default::default()
     };
     EventAudience::of(&content)?;
-    // The agents that receive the event compare the filter with the services of all namespaces.
+    // Reject a namespace parameter, because receiving agents match the service filter against services in all
+    // namespaces.
     if !content.service_filter.is_empty() && !is_default(call.namespace()) {
         return Err(namespace::invalid(&format!(
             "the parameter service applies to all namespaces: remove ns, and write the namespace in the filter, as in ^{}/db$",
@@ -43,7 +44,7 @@ pub(crate) async fn fire(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let random: [u8; 16] = call.api.rng.lock().random();
     let event = AgentUserEvent {
         id: uuid::Builder::from_random_bytes(random).into_uuid(),
-        // The Lamport time is known only once the event was received. Consul returns 0 here as well.
+        // The Lamport time is not available until the event is received. Consul also returns 0 here.
         time: 0,
         content,
     };
@@ -67,7 +68,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     loop {
         changed.mark_unchanged();
         let (index, reply) = list_events(&call, &name);
-        // Indexes have no order: any other index is a newer one.
+        // Event indexes are not ordered, so any different index counts as a change.
         if index != options.index {
             return Ok(reply);
         }
@@ -84,8 +85,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
 }
 
-/// Lists all events, or those with the name, and returns their index. As in Consul `node`, `service` and `tag` are
-/// accepted and do not filter.
+/// Returns the index and response for the event list, filtered by `name` unless it is empty. As in Consul, the `node`,
+/// `service` and `tag` parameters are accepted but ignored.
 fn list_events(call: &ApiCall, name: &str) -> (u64, ApiReply) {
     call.guard.restart_count();
     let mut events = call.api.deps.events.list();

@@ -1,8 +1,6 @@
-//! `/v1/health/*`.
+//! Handlers for `/v1/health/*`, which report the health check statuses stored in the catalog.
 //!
-//! Owns: the reads of health.
-//! Never: determines health; the statuses come from the catalog.
-//! Source: Consul HTTP API, "Health".
+//! See the Consul HTTP API docs, "Health".
 
 use std::sync::Arc;
 
@@ -23,7 +21,7 @@ use crate::request::rows::RowSelection;
 /// Estimated JSON size of an instance with two checks.
 const ROW_BYTES: usize = 1_536;
 
-/// The instances that a read of a service by name returns.
+/// Selects which instances a query by service name returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InstanceScope {
     /// Instances of the service itself.
@@ -51,7 +49,7 @@ impl InstanceScope {
         }
     }
 
-    /// The instances of [`InstanceScope::rows`], without checks.
+    /// Like [`InstanceScope::rows`], but without health checks.
     pub(crate) fn rows_without_checks<'a>(
         self,
         reader: &StateReader<'a>,
@@ -66,8 +64,10 @@ impl InstanceScope {
         }
     }
 
-    /// Whether the caller may read these instances. Proxies and gateways have other names than the service that they lead
-    /// to, so its name is checked as well. As in Consul, the result is empty without the permission.
+    /// Returns `true` if the caller may query this scope for the service `name`.
+    ///
+    /// Proxies and gateways are registered under different names than the service they route to, so the service's name
+    /// is checked separately. As in Consul, a missing permission produces an empty result.
     pub(crate) fn may_see(self, call: &ApiCall, name: &str) -> bool {
         self == Self::Own
             || call.guard.allows(
@@ -77,10 +77,10 @@ impl InstanceScope {
             )
     }
 
-    /// The index of [`InstanceScope::rows`].
+    /// Returns the blocking query index for the result of [`InstanceScope::rows`].
     pub(crate) fn index(self, reader: &StateReader<'_>, name: &str) -> u64 {
         match self {
-            // Available without reading the rows.
+            // Fast path: this index is available without reading the rows.
             Self::Own => reader.service_index(name).get(),
             other => other.rows(reader, name).index.get(),
         }
@@ -150,7 +150,7 @@ async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiE
     .await
 }
 
-/// Cache version of a body at `index`.
+/// Returns the cache version for a response body at `index`.
 pub(crate) fn version(call: &ApiCall, pass: &ReadPass<'_>, index: u64) -> BodyVersion {
     BodyVersion {
         index,
@@ -202,7 +202,8 @@ pub(crate) async fn checks_of_service(call: ApiCall) -> Result<ApiReply, ApiErro
 
 pub(crate) async fn state(call: ApiCall) -> Result<ApiReply, ApiError> {
     let status = call.required_name("Missing check state")?;
-    // The index of the checks does not change with the metadata of nodes, by which rows are selected here.
+    // The checks index does not change when node metadata changes, so also use the nodes index when filtering by node
+    // metadata.
     let selection = RowSelection::parse::<v1::Check>(&call)?;
     let by_node = selection.by_node();
     checks(&call, ReadFeatures::DISCOVERY, selection, |pass| {
@@ -217,7 +218,7 @@ pub(crate) async fn state(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 type ChecksAnswer<'a> = IndexedResult<Vec<&'a Arc<v1::Check>>>;
 
-/// Keeps the checks in the requested namespace. Those of nodes are in `default`.
+/// Filters checks to the requested namespace. Node checks belong to the `default` namespace.
 fn listed<'a>(call: &ApiCall, mut answer: ChecksAnswer<'a>) -> ChecksAnswer<'a> {
     answer.rows.retain(|check| call.lists(check.service()));
     answer

@@ -1,8 +1,8 @@
-//! `/v1/kv/:key`.
+//! Handlers for `/v1/kv/:key`: reads (single key, raw, recurse and keys) and writes.
 //!
-//! Owns: the forms of a read (one key, raw, recurse, keys) and the verbs of writes.
-//! Never: interprets a key, except to refuse those that Consul refuses.
-//! Source: Consul HTTP API, "KV Store".
+//! Keys are treated as opaque, except that keys that Consul rejects are also rejected here.
+//!
+//! See the Consul HTTP API docs, "KV Store".
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -17,9 +17,10 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Estimated JSON size of an entry besides its key and value.
+/// Estimated JSON size of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
-/// Response header with the wrapping sum of the modify indexes under a prefix, also of the keys that `since` omits.
+/// Response header that contains the wrapping sum of the modify indexes of all keys under the prefix, including keys
+/// that `since` filters out.
 const INDEX_SUM: HeaderName = HeaderName::from_static("x-weft-index-sum");
 
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -63,14 +64,15 @@ fn one(entry: &v1::KvEntry) -> ApiReply {
     ApiReply::json(json.into_bytes())
 }
 
-/// Returns the value as it is. The headers keep browsers from interpreting user data as HTML.
+/// Returns the raw value. The headers prevent browsers from interpreting user data as HTML.
 fn raw_value(value: Bytes) -> ApiReply {
     ApiReply::bytes("text/plain", value)
         .with(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"))
         .with(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"))
 }
 
-/// Requires `list` access to a prefix if `acl.enable_key_list_policy` is set. Without it, only the single keys count.
+/// Requires `list` access to `prefix` if `acl.enable_key_list_policy` is set. If the setting is off, only per-key
+/// permissions apply.
 fn require_list(call: &ApiCall, prefix: &[u8]) -> Result<(), ApiError> {
     if !call.guard.is_enforced() || !call.api.deps.access.defaults().key_list_policy {
         return Ok(());
@@ -152,8 +154,8 @@ async fn keys(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// The keys under a prefix that the caller may read, cut after the first separator that follows the prefix. Permissions
-/// apply to whole keys: a folder is listed if the caller may read a key in it.
+/// Returns the keys under `prefix` that the caller may read, truncated after the first separator that follows the
+/// prefix. Permissions are checked on the full keys, so a folder is listed if it contains at least one readable key.
 fn readable_keys(
     call: &ApiCall,
     pass: &ReadPass<'_>,
@@ -250,7 +252,7 @@ async fn run(call: &ApiCall, verb: KvVerb, entry: v1::KvEntry) -> Result<ApiRepl
     )))
 }
 
-/// The key in the path, percent-decoded once and not changed otherwise.
+/// Returns the key from the URL path. The key is percent-decoded once and not normalized.
 fn key(call: &ApiCall) -> Result<Vec<u8>, ApiError> {
     let key = call.path_name_bytes()?.into_owned();
     if key.iter().any(|byte| *byte < 0x20 || *byte == 0x7f) {
@@ -270,7 +272,7 @@ fn require_name(key: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// Refuses keys that HTTP clients and proxies rewrite: they could never be read back.
+/// Rejects keys that HTTP clients and proxies would normalize, because such keys could never be read back.
 fn refuse_rewritten_keys(key: &[u8]) -> Result<(), ApiError> {
     if key
         .split(|byte| *byte == b'/')

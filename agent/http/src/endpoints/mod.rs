@@ -1,4 +1,4 @@
-//! The handlers of `/v1/`, by path.
+//! Handlers for the `/v1/` API, organized by path.
 
 pub(crate) mod acl;
 pub(crate) mod agent;

@@ -1,8 +1,8 @@
-//! `/v1/namespace` and `/v1/namespaces`.
+//! Handlers for `/v1/namespace` and `/v1/namespaces`.
 //!
-//! Owns: the JSON of namespaces, and who may see and change them.
-//! Never: decides whether one is in use; the catalog does.
-//! Source: Consul HTTP API, "Namespaces".
+//! They serialize namespaces and check permissions. The catalog determines whether a namespace is still in use.
+//!
+//! See the Consul HTTP API docs, "Namespaces".
 
 use std::time::Duration;
 
@@ -27,12 +27,14 @@ use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
 
 const MISSING_NAME: &str = "Missing namespace name";
-/// Time for the servers to confirm a namespace. Without them, an agent accepts registrations as it always does.
+/// Timeout for checking with the servers that a namespace exists. If the check times out, the agent accepts the
+/// registration.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let namespace = written(&mut call, "").await?;
-    // Agents and controllers create the namespaces of their projects, and are not operators.
+    // Write access to all services in the namespace is also sufficient, because agents and controllers create
+    // namespaces for their projects without operator permissions.
     let authorizer = call.guard.authorizer();
     if !authorizer.allows_all_in(&namespace.name, AclResource::Service, AclAccess::Write) {
         require_operator(&call)?;
@@ -109,8 +111,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Refuses a read of the catalog in a namespace that does not exist, which would look like an empty one. A token without a
-/// right there does not learn whether it exists.
+/// Rejects a catalog read in a nonexistent namespace, which would otherwise look like an empty namespace. The check is
+/// skipped for tokens with no permissions in the namespace, so that it does not reveal whether the namespace exists.
 pub(crate) async fn require_for_read(call: &ApiCall) -> Result<(), ApiError> {
     let name = call.namespace();
     let is_catalog = || {
@@ -121,7 +123,8 @@ pub(crate) async fn require_for_read(call: &ApiCall) -> Result<(), ApiError> {
     if is_default(name) || name == WILDCARD || call.head.method != Method::GET || !is_catalog() {
         return Ok(());
     }
-    // A view has no namespaces, and those of a peer need not exist here.
+    // Skip the check for cached views, which do not contain namespaces, and for peer queries, because a peer's
+    // namespaces need not exist locally.
     if call.view.is_none()
         && call.peer().is_none()
         && may_see_namespace(call, ServiceName::new(name, ""))
@@ -132,7 +135,7 @@ pub(crate) async fn require_for_read(call: &ApiCall) -> Result<(), ApiError> {
     }
 }
 
-/// Refuses a registration with this agent in a namespace that does not exist, which the catalog would never accept.
+/// Rejects a local service registration in a nonexistent namespace, because it could never be synced to the catalog.
 pub(crate) async fn require(call: &ApiCall, name: &str) -> Result<(), ApiError> {
     if is_default(name) {
         return Ok(());
@@ -146,7 +149,7 @@ pub(crate) async fn require(call: &ApiCall, name: &str) -> Result<(), ApiError> 
     }
 }
 
-/// `None`: the servers do not answer.
+/// Returns whether the namespace exists, or `None` if the servers cannot be reached.
 async fn exists(call: &ApiCall, name: &str) -> Option<bool> {
     let deps = &call.api.deps;
     let Some(relay) = deps.relay.as_deref() else {
@@ -175,13 +178,13 @@ fn may_see(call: &ApiCall, namespace: &v1::Namespace) -> bool {
             .allows(AclResource::Operator, b"", AclAccess::Read)
 }
 
-/// The name in lower case, with `default` spelled out.
+/// Validates a namespace name and returns it in lowercase. The name `default` is preserved.
 fn checked_name(text: &str) -> Result<String, ApiError> {
     parse_namespace(text).map_err(|error| invalid(&error))?;
     Ok(text.to_ascii_lowercase())
 }
 
-/// The namespace in the body. `in_path`: its name, if the path has it.
+/// Parses a namespace from the request body. `in_path` is the name from the URL path, or empty if the path has no name.
 async fn written(call: &mut ApiCall, in_path: &str) -> Result<v1::Namespace, ApiError> {
     let body = call.json(&schemas::catalog::NAMESPACE).await?;
     let body = JsonObject::root(&body)?;
@@ -228,7 +231,7 @@ async fn set(
     Ok(ApiReply::json_from(|json| write(json, &namespace)))
 }
 
-/// Returns the index of the change.
+/// Applies a namespace command and returns the index of the write.
 async fn run(
     call: &ApiCall,
     verb: NamespaceVerb,
@@ -260,7 +263,7 @@ fn write(json: &mut JsonWriter, namespace: &v1::Namespace) {
     json.object(|json| {
         json.key("Name").string(&namespace.name);
         json.key("Description").string(&namespace.description);
-        // Terraform's provider fails without it.
+        // The Terraform provider fails if the `ACLs` field is missing.
         json.key("ACLs")
             .raw(r#"{"PolicyDefaults":[],"RoleDefaults":[]}"#);
         json.key("Meta").string_map(&namespace.meta);

@@ -1,7 +1,6 @@
-//! `/v1/openapi.json`: describes the API in OpenAPI format, from the table of routes.
+//! Handler for `/v1/openapi.json`. The OpenAPI document is generated entirely from the route table.
 //!
-//! Owns: the document. Never: describes anything that is not in the table.
-//! Source: OpenAPI Specification 3.1.
+//! See the OpenAPI Specification 3.1.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +54,7 @@ fn write(json: &mut JsonWriter, routes: &[&'static ApiRoute]) {
     });
 }
 
-/// The path with its name as a parameter: `/v1/kv/` becomes `/v1/kv/{name}`.
+/// Converts a route path to an OpenAPI path template, e.g. `/v1/kv/` to `/v1/kv/{name}`.
 fn template(path: &str) -> String {
     if path.ends_with('/') {
         format!("{path}{{name}}")
@@ -127,12 +126,12 @@ fn described(json: &mut JsonWriter, status: &str, text: &str) {
         .object(|json| json.key("description").string(text));
 }
 
-/// The family of a path, after the version: `kv`, `agent`, `catalog`, …
+/// Returns the first path segment after the API version, e.g. `kv`, `agent` or `catalog`.
 fn family(path: &str) -> &str {
     path.split('/').nth(2).unwrap_or_default()
 }
 
-/// An id such as `get_kv_name`. It is unique, because method and path are.
+/// Returns an operation ID such as `get_kv_name`. The ID is unique because it is derived from the method and path.
 fn operation_id(route: &ApiRoute) -> String {
     let words = template(route.path.trim_start_matches("/v1/"));
     let plain: String = words
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_route_is_there_once() {
+    fn document_has_one_operation_per_route() {
         let made = made();
         let paths = made["paths"].as_object().unwrap();
         let operations: Vec<_> = paths
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_lists_its_parameters() {
+    fn operation_lists_parameters_and_security() {
         let made = made();
         let read = &made["paths"]["/v1/kv/{name}"]["get"];
         let parameters = read["parameters"].as_array().unwrap();

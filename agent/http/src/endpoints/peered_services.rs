@@ -1,8 +1,9 @@
-//! `/v1/exported-services` and `/v1/imported-services`: what peered clusters share.
+//! Handlers for `/v1/exported-services` and `/v1/imported-services`, which list the services shared with all peered
+//! clusters.
 //!
-//! Owns: the lists over all peers.
-//! Never: decides what is exported; `weft_catalog::peering` does.
-//! Source: Consul HTTP API, "Exported Services".
+//! The set of exported services is computed by `weft_catalog::peering`.
+//!
+//! See the Consul HTTP API docs, "Exported Services".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +19,11 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Name of the only entry of the kind `exported-services`.
+/// Name of the singleton `exported-services` config entry.
 const ENTRY: &str = "default";
 
-/// `GET /v1/exported-services`: the services with the peers that may use them. `*` stands for all, so the index also
-/// changes with services that are not exported.
+/// Handles `GET /v1/exported-services`, which lists each exported service with the peers that may use it. Because
+/// exports can use the `*` wildcard, the index changes whenever any service changes.
 pub(crate) async fn exported(call: ApiCall) -> Result<ApiReply, ApiError> {
     read(&call, ReadFeatures::PLAIN, |pass| {
         let (entry_index, peers) = peers_of_exports(pass);
@@ -55,7 +56,7 @@ fn write_service(json: &mut JsonWriter, service: ServiceName<'_>) {
     }
 }
 
-/// The index of the config entry, and the peers that it names.
+/// Returns the index of the `exported-services` entry and the peers that the entry lists.
 fn peers_of_exports(pass: &ReadPass<'_>) -> (u64, BTreeSet<String>) {
     let answer = pass.reader.config_entry(Kind::ExportedServices, ENTRY);
     let exports = match answer.rows.map(|entry| &entry.body) {
@@ -67,8 +68,8 @@ fn peers_of_exports(pass: &ReadPass<'_>) -> (u64, BTreeSet<String>) {
     (answer.index.get(), peers.collect())
 }
 
-/// The keys of the services that are imported from a peer, and their index. Each has a `service-defaults` entry, even if it has no
-/// instance.
+/// Returns the index and the keys of the services imported from `peer`. Every imported service has a `service-defaults`
+/// entry, even if it has no instances.
 pub(crate) fn imported_services(
     state: &CatalogState,
     peer: &str,
@@ -80,7 +81,7 @@ pub(crate) fn imported_services(
     (entries.index.get(), names.collect())
 }
 
-/// `GET /v1/imported-services`: the services of all peers.
+/// Handles `GET /v1/imported-services`, which lists the services imported from all peers.
 pub(crate) async fn imported(call: ApiCall) -> Result<ApiReply, ApiError> {
     read(&call, ReadFeatures::PLAIN, |pass| {
         let peerings = pass.reader.peerings();

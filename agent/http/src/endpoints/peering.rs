@@ -1,8 +1,9 @@
-//! `/v1/peering/*` and `/v1/peerings`: connections to other clusters.
+//! Handlers for `/v1/peering/*` and `/v1/peerings`, which manage peerings with other clusters.
 //!
-//! Owns: their JSON, and the state that users see of a peering.
-//! Never: creates a token or connects to a peer; the servers do, through [`PeeringOperator`].
-//! Source: Consul HTTP API, "Cluster Peering".
+//! This module serializes peerings and derives their user-visible state. Token generation and peer connections are
+//! delegated to [`PeeringOperator`].
+//!
+//! See the Consul HTTP API docs, "Cluster Peering".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,12 +31,12 @@ use crate::request::error::ApiError;
 use crate::request::options::refuse_enterprise_scope;
 use crate::request::reply::{ApiReply, BodyKind, ReplyContent};
 
-/// An active peering without a heartbeat for this long is shown as failing.
+/// Time without a heartbeat after which an active peering is reported as failing.
 const HEARTBEAT_SILENCE_MAX: Duration = Duration::from_secs(120);
-/// End of the path that requests a diagnosis.
+/// Path suffix that requests a peering diagnosis.
 const DIAGNOSIS: &str = "/diagnosis";
 
-/// `POST /v1/peering/token`.
+/// Handles `POST /v1/peering/token`, which generates a peering token.
 pub(crate) async fn generate_token(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.optional_json(&schemas::mesh::PEERING_TOKEN).await?;
     let object = peering_arguments(&body)?;
@@ -56,7 +57,7 @@ pub(crate) async fn generate_token(mut call: ApiCall) -> Result<ApiReply, ApiErr
     }))
 }
 
-/// `POST /v1/peering/establish`.
+/// Handles `POST /v1/peering/establish`, which establishes a peering using the peer's token.
 pub(crate) async fn establish(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call
         .optional_json(&schemas::mesh::PEERING_ESTABLISHMENT)
@@ -93,14 +94,14 @@ fn peering_arguments(body: &Value) -> Result<JsonObject<'_>, ApiError> {
     Ok(object)
 }
 
-/// `DELETE /v1/peering/:name`. As in Consul, a peering that does not exist is deleted.
+/// Handles `DELETE /v1/peering/:name`. As in Consul, deleting a nonexistent peering succeeds.
 pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Must specify a name to fetch.")?;
     operator(&call)?.delete(&name).await?;
     Ok(ApiReply::empty())
 }
 
-/// `GET /v1/peering/:name`, and its `/diagnosis`.
+/// Handles `GET /v1/peering/:name` and `GET /v1/peering/:name/diagnosis`.
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Must specify a name to fetch.")?;
     let (name, wants_diagnosis) = match name.strip_suffix(DIAGNOSIS) {
@@ -134,7 +135,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(with_json(reply, |json| content.write(json, &streams, now)))
 }
 
-/// `GET /v1/peerings`.
+/// Handles `GET /v1/peerings`, which lists all peerings.
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let found = Mutex::new(Vec::new());
     let reply = read(&call, ReadFeatures::PLAIN, |pass| {
@@ -159,8 +160,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Adds the body to a reply that has only the headers of the read. The connections are queried after a blocking query has
-/// ended, not before.
+/// Sets the JSON body on a response that only contains the read's headers. The body is built separately so that stream
+/// status is fetched after a blocking query has finished waiting.
 fn with_json(mut reply: ApiReply, write: impl FnOnce(&mut JsonWriter)) -> ApiReply {
     let mut json = JsonWriter::with_capacity(1_024);
     write(&mut json);
@@ -168,7 +169,7 @@ fn with_json(mut reply: ApiReply, write: impl FnOnce(&mut JsonWriter)) -> ApiRep
     reply
 }
 
-/// Errors: peering is off.
+/// Returns the peering operator, or an error if peering is disabled.
 fn operator(call: &ApiCall) -> Result<&dyn PeeringOperator, ApiError> {
     call.api.deps.peerings.as_deref().ok_or_else(|| {
         let text = "peering is off on this server: its configuration has peering.enabled = false";
@@ -177,7 +178,7 @@ fn operator(call: &ApiCall) -> Result<&dyn PeeringOperator, ApiError> {
     })
 }
 
-/// What the replicated state has of a peering.
+/// A peering record with its imported and exported services, as read from the replicated state.
 struct PeeringContent {
     record: Peering,
     imported: Vec<String>,
@@ -189,7 +190,7 @@ impl PeeringContent {
         let (_, imported) = imported_services(state, &record.name, &ReadTrace::off());
         let exported = match record.stage() {
             PeeringStage::Active => exported_services(state, &record.name),
-            // The peer has not used its token yet, or one side has deleted the peering.
+            // Nothing is exported if the peer has not used its token yet, or if either side has deleted the peering.
             _ => BTreeSet::new(),
         };
         Self {
@@ -247,7 +248,7 @@ impl PeeringContent {
                 time("LastHeartbeat", stream.and_then(|one| one.last_heartbeat));
                 time("LastReceive", stream.and_then(|one| one.last_receive));
                 time("LastSend", stream.and_then(|one| one.last_send));
-                // Not in Consul: why there is no connection.
+                // `LastError` is a weft extension that explains why the stream is disconnected.
                 if let Some(error) = stream.and_then(|one| one.last_error.as_deref()) {
                     json.key("LastError").string(error);
                 }
@@ -262,7 +263,7 @@ impl PeeringContent {
     }
 }
 
-/// Consul's name of a peering's state.
+/// Returns Consul's name for the state of a peering.
 fn state_name(record: &Peering, stream: Option<&PeeringStreamStatus>) -> &'static str {
     match record.stage() {
         PeeringStage::Unspecified => "UNDEFINED",
@@ -275,8 +276,8 @@ fn state_name(record: &Peering, stream: Option<&PeeringStreamStatus>) -> &'stati
     }
 }
 
-/// Whether no server has heard from the peer for too long. A server that has just started knows no heartbeat, but has no
-/// connection either.
+/// Returns `true` if the peer's last heartbeat is too old. If no heartbeat has been received yet (e.g. after a
+/// restart), returns `true` unless the stream is connected.
 fn is_silent(stream: Option<&PeeringStreamStatus>) -> bool {
     stream.is_none_or(|stream| match stream.last_heartbeat {
         Some(age) => age > HEARTBEAT_SILENCE_MAX,
@@ -298,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_active_peering_without_heartbeats_is_failing() {
+    fn active_peering_without_heartbeat_is_reported_as_failing() {
         let record = |stage: PeeringStage| Peering {
             stage: stage.into(),
             ..Peering::default()

@@ -1,9 +1,9 @@
-//! `/v1/query`.
+//! Handlers for `/v1/query`, which manage and execute prepared queries.
 //!
-//! Owns: prepared queries over HTTP: their JSON, their execution, and the permissions they need. A query with a token is
-//! executed with its permissions.
-//! Never: validates a query or selects instances; the catalog does.
-//! Source: Consul HTTP API, "Prepared queries".
+//! A query that has a stored token is executed with that token's permissions. The catalog validates queries and selects
+//! instances.
+//!
+//! See the Consul HTTP API docs, "Prepared queries".
 
 mod failover;
 mod service_name;
@@ -28,11 +28,11 @@ use crate::request::error::{ApiError, WEFT_REASON};
 use crate::request::narrowing_fields::{refuse_conflicting, refuse_field};
 use crate::request::reply::ApiReply;
 
-/// Length of a UUID as text.
+/// Length of a hyphenated UUID string.
 const ID_BYTES: usize = 36;
-/// Maximum number of retries of a change during which the query was renamed.
+/// Maximum number of times to retry a write that failed because the query was concurrently renamed.
 const RENAMES_MAX: usize = 4;
-/// Maximum number of times that the token of a query may change while it is executed.
+/// Maximum number of retries when a query's stored token changes during execution.
 const TOKEN_CHANGES_MAX: usize = 3;
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -42,7 +42,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if query.id.is_empty() {
         query.id = ids::new_uuid();
     } else if call.query.has("import") && query.id.len() == ID_BYTES {
-        // Clients may still use the id of a deleted query, so not every author of queries may choose one.
+        // Choosing an ID requires `acl:write`, because clients may still be using the ID of a deleted query.
         call.guard
             .require(AclResource::Acl, b"", AclAccess::Write)?;
     } else {
@@ -81,8 +81,8 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     change(&call, Verb::Delete, query).await
 }
 
-/// Whether permissions on queries apply. Queries without a name belong to a session and are found only by their id, which
-/// is enough to use them, as in Consul.
+/// Returns `true` if `query` ACL rules apply to this query. An unnamed query belongs to a session and can only be
+/// looked up by ID. As in Consul, knowing the ID is sufficient to use it.
 fn has_permissions(query: &PreparedQuery) -> bool {
     !query.name.is_empty() || prepared_query::is_template(query)
 }
@@ -96,8 +96,10 @@ fn may_write(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
         .require(AclResource::Query, query.name.as_bytes(), AclAccess::Write)
 }
 
-/// Changes an existing query if the caller may write it. The permission depends on the query's name, so the name that
-/// was checked is sent along: if the query was renamed meanwhile, the write fails and the check is repeated.
+/// Updates or deletes an existing query if the caller has write access to it.
+///
+/// The permission depends on the query's name, so the command includes the name that was authorized. If the query is
+/// renamed concurrently, the write fails and is retried with a new permission check.
 async fn change(call: &ApiCall, verb: Verb, query: PreparedQuery) -> Result<ApiReply, ApiError> {
     let mut tries = RENAMES_MAX;
     loop {
@@ -115,7 +117,7 @@ async fn change(call: &ApiCall, verb: Verb, query: PreparedQuery) -> Result<ApiR
     }
 }
 
-/// The query as it is stored. The change of one that does not exist needs no permission, because it fails.
+/// Returns the stored query, if it exists. Modifying a nonexistent query needs no permission, because the write fails.
 fn current(call: &ApiCall, id: &str) -> Option<Arc<PreparedQuery>> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -169,7 +171,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// `GET /v1/query/<id>`, `/v1/query/<id or name>/execute` and `/v1/query/<id or name>/explain`.
+/// Handles `GET /v1/query/<id>`, `/v1/query/<id or name>/execute` and `/v1/query/<id or name>/explain`.
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let tail = call.path_name()?;
     match tail.rsplit_once('/') {
@@ -261,10 +263,10 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
     Err(ApiError::internal("query.token.changed", text))
 }
 
-/// The token of a query, with whose permissions it is executed instead of the caller's.
+/// The token stored in a prepared query. If set, the query runs with this token's permissions instead of the caller's.
 #[derive(Default)]
 struct QueryToken {
-    /// Empty: the query has none.
+    /// The token secret, or an empty string if the query has no token.
     secret: String,
     authorizer: Option<Arc<dyn Authorizer>>,
 }
@@ -299,7 +301,8 @@ impl QueryToken {
                 .guard
                 .allows(resource, name.as_bytes(), AclAccess::Read),
         };
-        // A terminating gateway in `default` can lead to a service in a namespace, which has to be readable too.
+        // A terminating gateway in `default` can route to a service in another namespace, so also require read access
+        // to that service.
         let is_indirect = query.connect && query.service.contains('/');
         let is_visible = reads(AclResource::Service, &row.service.qualified_name())
             && reads(AclResource::Node, &row.node.name)
@@ -311,14 +314,14 @@ impl QueryToken {
     }
 }
 
-/// Evaluates `look`, which returns a reply, a failure, or `None` if there is no such query.
+/// Runs `look` as a catalog read. The closure returns a response, an error, or `None` if the query does not exist.
 async fn read_query(
     call: &ApiCall,
     look: impl for<'a> Fn(&StateReader<'a>, &CatalogState) -> Option<Result<ApiReply, ApiError>>
     + Send
     + Sync,
 ) -> Result<ApiReply, ApiError> {
-    // The closure of `read` cannot fail, so a failure is returned through this variable.
+    // The closure passed to `read` cannot return an error, so errors are passed out through this variable.
     let failure = parking_lot::Mutex::new(None);
     let reply = read(call, ReadFeatures::PLAIN, |pass| {
         let unknown = || Err(ApiError::not_found("query.unknown", "Query not found"));
@@ -338,7 +341,7 @@ fn rendered(call: &ApiCall, query: &PreparedQuery, name: &str) -> Result<Prepare
         .map_err(|error| ApiError::internal(error.reason, error.text))
 }
 
-/// Parses `connect`, which restricts the result to instances of the mesh. It may stand without a value.
+/// Parses the `connect` parameter, which restricts the result to mesh-enabled instances. An empty value counts as true.
 fn mesh_only(call: &ApiCall) -> Result<bool, ApiError> {
     match call.query.get("connect") {
         None => Ok(false),
@@ -357,7 +360,7 @@ fn limit(call: &ApiCall) -> Result<usize, ApiError> {
         return Ok(usize::MAX);
     };
     match text.parse::<i64>() {
-        // Zero and negative numbers mean no limit, as in Consul.
+        // As in Consul, zero or a negative number disables the limit.
         Ok(limit) => Ok(usize::try_from(limit)
             .ok()
             .filter(|limit| *limit > 0)
@@ -385,7 +388,8 @@ fn order(
     }
 }
 
-/// `datacenter` and `failovers`: where the instances are, and how many other datacenters were tried.
+/// Builds the response for an executed query. `datacenter` is where the instances were found, and `failovers` is the
+/// number of failover attempts.
 fn executed(
     call: &ApiCall,
     query: &PreparedQuery,
@@ -421,7 +425,7 @@ fn executed(
     }
 }
 
-/// Reason id if also the datacenters or peers to which the query fails over have no instance.
+/// Returns the reason code for an empty result if the query has failover targets, or `None` if it has no failover.
 fn empty_result_reason(query: &PreparedQuery) -> Option<&'static str> {
     let failover = query.failover.as_ref()?;
     let elsewhere =
@@ -429,7 +433,8 @@ fn empty_result_reason(query: &PreparedQuery) -> Option<&'static str> {
     elsewhere.then_some("query.one_datacenter")
 }
 
-/// Whether a list shows the query. Those without a name are shown only to callers that may write ACLs.
+/// Returns `true` if a caller without `acl:write` may see the query in a list. Unnamed queries are never listed for
+/// such callers.
 fn may_list(call: &ApiCall, query: &PreparedQuery) -> bool {
     has_permissions(query)
         && call
@@ -446,7 +451,7 @@ fn may_show(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
         .require(AclResource::Query, query.name.as_bytes(), AclAccess::Read)
 }
 
-/// Whether the caller may see the tokens of queries, and queries without a name.
+/// Returns `true` if the caller may see unnamed queries and the tokens stored in queries.
 fn may_see_tokens(call: &ApiCall) -> bool {
     call.guard.allows(AclResource::Acl, b"", AclAccess::Write)
 }
@@ -597,7 +602,7 @@ fn parse(call: &ApiCall, body: &JsonObject<'_>) -> Result<PreparedQuery, ApiErro
     })
 }
 
-/// `key`: that of the query's service.
+/// Parses a query's `Failover` object. `key` is the catalog key of the query's service.
 fn failover(object: &JsonObject<'_>, key: &str) -> Result<v1::QueryFailover, ApiError> {
     refuse_unknown_fields(object, &["NearestN", "Datacenters", "Targets"])?;
     let nearest = object.signed("NearestN")?;
@@ -638,7 +643,7 @@ fn ttl(text: &str) -> Result<String, ApiError> {
     }
 }
 
-/// Refuses unknown fields: a misspelled one must not be ignored silently.
+/// Rejects unknown fields, so that a misspelled field is not silently ignored.
 fn refuse_unknown_fields(object: &JsonObject<'_>, names: &[&str]) -> Result<(), ApiError> {
     let unknown = object
         .map()

@@ -1,8 +1,9 @@
-//! `/v1/session/*`.
+//! Handlers for `/v1/session/*`.
 //!
-//! Owns: the session endpoints, and the checks that depend on the configuration (range of the TTL).
-//! Never: keeps a timer; the leader does.
-//! Source: Consul HTTP API, "Sessions".
+//! The TTL range is validated here because it depends on the agent's configuration. Session expiry timers run on the
+//! leader.
+//!
+//! See the Consul HTTP API docs, "Sessions".
 
 use std::time::Duration;
 
@@ -58,7 +59,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Consul parses the TTL after the rest of the body, and returns 500 if it is no duration.
+/// Converts a decode error to an API error. An invalid TTL results in a 500 to match Consul, which parses the TTL after
+/// the rest of the body.
 fn decode_failed(error: DecodeError) -> ApiError {
     let is_ttl = matches!(&error, DecodeError::Value { field, .. } if field == "TTL");
     let failure = ApiError::from(error);
@@ -69,9 +71,11 @@ fn decode_failed(error: DecodeError) -> ApiError {
     }
 }
 
-/// Checks the range of the TTL. Consul returns 500 here, and its clients match the text.
+/// Checks that the TTL is within the allowed range. The 500 status and the message match Consul's, because clients
+/// match on the message.
 fn check_ttl(session: &v1::Session, min: Duration) -> Result<(), ApiError> {
-    // Parse the text again instead of using the milliseconds: a TTL of nanoseconds must not be rounded down to none.
+    // Re-parse the string instead of using the millisecond value, so that a sub-millisecond TTL is not rounded down to
+    // "no TTL".
     let ttl = duration::parse(&session.ttl).unwrap_or_default();
     if ttl.is_zero() || (min..=TTL_MAX).contains(&ttl) {
         return Ok(());
@@ -89,8 +93,8 @@ fn id(call: &ApiCall) -> Result<String, ApiError> {
     call.required_name("Missing session")
 }
 
-/// Requires write access to the node of the session, and returns whether the session exists. An unknown one needs no
-/// permission: clients must learn that it has ended.
+/// Requires `session:write` on the session's node, and returns `true` if the session exists. An unknown session needs
+/// no permission, so that clients can always detect that their session has expired.
 async fn require_on_node(call: &ApiCall, id: &str) -> Result<bool, ApiError> {
     let node_in = |state: &CatalogState| {
         let trace = ReadTrace::off();
@@ -99,7 +103,7 @@ async fn require_on_node(call: &ApiCall, id: &str) -> Result<bool, ApiError> {
     };
     let mut node = node_in(&call.api.deps.backend.state());
     if node.is_none() {
-        // This server may not have applied the creation of the session yet.
+        // Retry with an up-to-date state, because this server may not have applied the session's creation yet.
         let state = call.state_for_permissions().await?;
         node = node_in(&state);
     }
@@ -115,7 +119,7 @@ pub(crate) async fn destroy(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = id(&call)?;
     let exists = require_on_node(&call, &id).await?;
     if !exists && call.guard.is_enforced() {
-        // Consul returns this only while ACLs are enabled.
+        // Consul only returns this error when ACLs are enabled.
         let text = format!("Unknown session {id:?}");
         return Err(ApiError::internal("session.unknown", text));
     }

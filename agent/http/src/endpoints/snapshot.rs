@@ -1,8 +1,8 @@
-//! `/v1/snapshot`.
+//! Handlers for `/v1/snapshot`, which stream snapshot archives to and from the client.
 //!
-//! Owns: streaming an archive out and in.
-//! Never: parses an archive; the server role verifies it before the state changes.
-//! Source: Consul HTTP API, "Snapshots".
+//! Archives are not parsed here. The server verifies an archive before restoring it.
+//!
+//! See the Consul HTTP API docs, "Snapshots".
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,14 +21,14 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 use crate::transport::body_timeout::PacedBody;
 
-/// Maximum number of pieces of an upload that are buffered for the server role.
+/// Maximum number of upload chunks to buffer until the server consumes them.
 const PIECES_WAITING_MAX: usize = 8;
 
 pub(crate) async fn save(call: ApiCall) -> Result<ApiReply, ApiError> {
     let stale = call.query.has("stale");
     let deps = &call.api.deps;
     let (index, stream) = deps.operator.snapshot_save(stale).await?;
-    // The archive comes from the leader, or with `stale` from this server.
+    // The archive comes from the leader, or from this server if `stale` is set.
     let meta = deps.backend.barrier(ReadConsistency::Stale).await?;
     let last_contact = if stale {
         meta.last_contact
@@ -50,14 +50,16 @@ pub(crate) async fn save(call: ApiCall) -> Result<ApiReply, ApiError> {
         ))
 }
 
-/// Forwards the pieces while the client reads them. A snapshot keeps a whole state in memory, which must be released if
-/// the client stops reading. (HTTP/2 pings do not detect that: they are answered even while the stream's window is
-/// full.)
+/// Forwards snapshot chunks to the client, and aborts if the client stalls for longer than `stall`.
+///
+/// A snapshot pins an entire state in memory, which must be released if the client stops reading. HTTP/2 pings cannot
+/// detect a stalled reader, because they are acknowledged even when the stream's flow control window is full.
 fn relay(mut source: SnapshotStream, stall: Duration) -> SnapshotStream {
     let (sender, stream) = mpsc::channel(1);
     tokio::spawn(async move {
         while let Some(piece) = source.recv().await {
-            // After an error the final chunk is missing, so the client knows that the archive is incomplete.
+            // An error aborts the response without the final chunk, so the client can detect that the archive is
+            // incomplete.
             let sent = tokio::time::timeout(stall, sender.send(piece)).await;
             match sent {
                 Ok(Ok(())) => {}
@@ -67,7 +69,7 @@ fn relay(mut source: SnapshotStream, stall: Duration) -> SnapshotStream {
                         "the client did not read the archive in time (http_config.stall_timeout)";
                     drop(source);
                     tracing::warn!(reason = "http.answer.stalled", "{text}");
-                    // The client receives this only if it continues to read.
+                    // The error only reaches the client if it resumes reading.
                     let _ = sender.send(Err(std::io::Error::other(text))).await;
                     return;
                 }
@@ -98,7 +100,7 @@ pub(crate) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     match (restored, stalled.get()) {
         (Ok(warnings), _) => {
             announce_restore(&call).await;
-            // Consul's response has no body.
+            // Only send a body if there are warnings, because Consul's response is always empty.
             Ok(if warnings.is_empty() {
                 ApiReply::empty()
             } else {
@@ -107,13 +109,14 @@ pub(crate) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
                 })
             })
         }
-        // Return the stalled upload as the cause, not the server role's error about an incomplete archive.
+        // Report the stalled upload as the root cause, rather than the server's "incomplete archive" error.
         (Err(_), Some(failure)) => Err(failure.clone()),
         (Err(error), None) => Err(error.into()),
     }
 }
 
-/// Tells all agents to register again what the snapshot lacks. Those that miss it do so at their next full comparison.
+/// Notifies all agents to re-register anything that is missing from the restored snapshot. Agents that miss the event
+/// catch up at their next full anti-entropy sync.
 async fn announce_restore(call: &ApiCall) {
     let id: [u8; 16] = call.api.rng.lock().random();
     let pool = &call.api.deps.membership;
@@ -122,8 +125,8 @@ async fn announce_restore(call: &ApiCall) {
     }
 }
 
-/// Forwards the body as fast as the receiver reads it, and ends when the receiver is dropped. Sets `stalled` if the
-/// client did not send in time.
+/// Forwards the request body to `sender` with backpressure, until the receiver is dropped. Sets `stalled` if reading
+/// from the client times out.
 async fn feed(
     mut body: PacedBody,
     sender: mpsc::Sender<Result<bytes::Bytes, std::io::Error>>,
@@ -133,7 +136,7 @@ async fn feed(
         let piece = piece.map_err(|failure| {
             let error = std::io::Error::other(failure.text.clone());
             if failure.status == StatusCode::REQUEST_TIMEOUT {
-                // This is the first failure, because reading ends with it: the cell is still empty.
+                // `set` cannot fail, because the loop exits after the first error.
                 let _ = stalled.set(failure);
             }
             error
@@ -152,7 +155,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_state_of_an_unread_snapshot_is_released() {
+    async fn snapshot_is_released_when_client_stops_reading() {
         let stall = Duration::from_secs(30);
         let (sender, source) = mpsc::channel(2);
         let mut stream = relay(source, stall);
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_whole_archive_ends_without_an_error() {
+    async fn complete_snapshot_stream_ends_without_error() {
         let (sender, source) = mpsc::channel(2);
         let mut stream = relay(source, Duration::from_secs(30));
         sender.send(Ok(Bytes::from_static(b"all"))).await.unwrap();

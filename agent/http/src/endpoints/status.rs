@@ -1,8 +1,6 @@
-//! `/v1/status/*`: answered without a leader.
+//! Handlers for `/v1/status/*`. They never block and work without a leader.
 //!
-//! Owns: the two status endpoints.
-//! Never: waits.
-//! Source: Consul HTTP API, "Status".
+//! See the Consul HTTP API docs, "Status".
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;

@@ -1,9 +1,9 @@
-//! `/v1/txn`.
+//! Handler for `/v1/txn`.
 //!
-//! Owns: the transaction endpoint: limits, the permissions of each operation, and transactions that only read, which
-//! need no log entry.
-//! Never: executes an operation; the catalog does.
-//! Source: Consul HTTP API, "Transactions".
+//! Enforces the limits and authorizes each operation. The operations are executed by the catalog. Read-only
+//! transactions bypass the Raft log.
+//!
+//! See the Consul HTTP API docs, "Transactions".
 
 use http::StatusCode;
 use http::header::HeaderValue;
@@ -23,13 +23,15 @@ use crate::request::error_excerpt::shortened;
 use crate::request::narrowing_fields::{refuse_field, refuse_partition};
 use crate::request::reply::ApiReply;
 
-/// Maximum number of `get-tree` operations whose prefixes contain the same key. They need no permission, because the result
-/// is filtered; without a limit, anybody could make a server copy all keys 128 times.
+/// Maximum number of `get-tree` operations in a transaction that may cover the same key. These operations need no
+/// permission because their results are filtered. Without a limit, any client could make a server copy all keys 128
+/// times.
 const OVERLAPPING_TREES_MAX: usize = 4;
 
 pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let limits = call.api.limits();
-    // As in Consul: a value that `/v1/kv/` accepts is accepted here too.
+    // As in Consul, the limit is at least the maximum KV value size, so that any value accepted by `/v1/kv/` is
+    // accepted here.
     let max = limits.txn_max_bytes.max(limits.kv_max_value_bytes);
     let body = call.body(max, "limits.txn_max_req_len").await?;
     let mut ops = match decode_ops(&call, &body)? {
@@ -74,7 +76,8 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }
 }
 
-/// The outer error: the body is no JSON, or names a namespace or partition that would be ignored.
+/// Decodes the operations of a transaction. The outer error is returned if the body is not valid JSON or specifies an
+/// unsupported namespace or partition. The inner error is returned for an invalid operation.
 fn decode_ops(
     call: &ApiCall,
     body: &[u8],
@@ -102,8 +105,8 @@ fn decode_ops(
     Ok(txn::ops(&body))
 }
 
-/// Response to an operation with an unknown verb: 409 as in Consul, which detects it only while it executes the
-/// transaction. `field` is the path of the verb in the body, for example `[2].KV.Verb`.
+/// Builds the response for an operation with an unknown verb. The status is 409 to match Consul, which only detects
+/// this during execution. `field` is the verb's path in the body, e.g. `[2].KV.Verb`.
 fn unknown_verb(call: &ApiCall, field: &str, why: String) -> ApiReply {
     let index = field.trim_start_matches('[').split(']').next();
     let error = v1::TxnError {
@@ -113,7 +116,7 @@ fn unknown_verb(call: &ApiCall, field: &str, why: String) -> ApiReply {
     refused(call, vec![error], "http.body.decode")
 }
 
-/// 409 with the errors of single operations. Nothing was executed.
+/// Builds a 409 response with per-operation errors for a transaction that was rejected before execution.
 fn refused(call: &ApiCall, errors: Vec<v1::TxnError>, reason: &str) -> ApiReply {
     let outcome = v1::TxnOutcome {
         results: Vec::new(),
@@ -143,7 +146,7 @@ fn check_trees(ops: &[v1::TxnOp]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks the form of the operations, and adds this datacenter to nodes.
+/// Validates the operations and sets the datacenter of each node to the local datacenter.
 fn complete(call: &ApiCall, ops: &mut [v1::TxnOp]) -> Result<(), ApiError> {
     let value_max = call.api.limits().kv_max_value_bytes;
     for op in ops {
@@ -181,15 +184,15 @@ fn check_value(entry: &v1::KvEntry, max: u64) -> Result<(), ApiError> {
     ))
 }
 
-/// Checks the permissions of all operations before any is executed. If some are missing, returns the response, which
-/// has an error for each operation that lacks one.
+/// Authorizes all operations before any of them is executed. Returns `None` if all are allowed, or a response with one
+/// error per denied operation.
 async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>, ApiError> {
     if !call.guard.has_effect() {
         return Ok(None);
     }
     let only_keys = ops.iter().all(|op| matches!(op.op, Some(Op::Kv(_))));
     let state = if only_keys {
-        // Permissions on keys do not depend on the state.
+        // KV permissions do not depend on stored records, so an up-to-date state is not needed.
         call.api.deps.backend.state()
     } else {
         call.state_for_permissions().await?
@@ -234,7 +237,7 @@ async fn read_only(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<ApiReply, ApiErr
         ))
 }
 
-/// Converts an outcome to a response, without the rows that the caller may not read.
+/// Converts a transaction outcome to a response, omitting the rows that the caller may not read.
 fn reply(call: &ApiCall, mut outcome: v1::TxnOutcome, read: Option<(u64, bool)>) -> ApiReply {
     outcome.results.retain(|row| may_read(call, row));
     for error in &mut outcome.errors {
@@ -270,7 +273,7 @@ fn may_read(call: &ApiCall, row: &v1::TxnResult) -> bool {
                 check.qualified_service_name().as_bytes(),
             );
         }
-        // The caller ended this session.
+        // Session results are always visible, because the caller has just deleted the session.
         Some(txn_result::Result::Session(_)) | None => return true,
     };
     call.guard.may_read(resource, name)
@@ -285,11 +288,13 @@ fn require_key(call: &ApiCall, op: &v1::KvCommand) -> Result<(), ApiError> {
     }
 }
 
-/// The rows to which an operation on the catalog requires write access: each row that it changes or deletes, by its
-/// stored name, and each row that it creates or renames, by the new name. A name given besides an id counts only if the
-/// verb writes it or no such row exists. Reads require nothing, because their results are filtered.
+/// Returns the resources to which a catalog operation requires write access.
 ///
-/// If another write changes a row before this transaction is applied, the permissions were checked for the earlier row.
+/// Modified or deleted rows are checked by their stored name, and created or renamed rows by their new name. A name
+/// that is supplied alongside an ID is only checked if the verb writes that name or the row does not exist. Reads need
+/// no permission, because their results are filtered.
+///
+/// The check is not atomic with the transaction: a concurrent write may change a row after it was authorized.
 fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)> {
     let write = |resource, names: Vec<String>| {
         let names = names.into_iter();
@@ -308,7 +313,8 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
                 makes(op.verb) && mesh::needs_mesh_write(&wanted, there.map(|row| &**row));
             let there = there.map(|row| row.qualified_name().into_owned());
             let mut names = changed(op.verb, there, wanted.qualified_name().into_owned());
-            // Callers of the destination are sent to its proxies.
+            // A proxy receives the traffic for its destination service, so also require write access to the
+            // destination.
             names.extend(mesh::destination(&wanted).filter(|_| makes(op.verb)));
             let mut rights: Vec<_> = write(AclResource::Service, names);
             rights.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
@@ -321,17 +327,18 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
         }
         Some(Op::Session(op)) => {
             let id = op.session.as_ref().map_or("", |session| &session.id);
-            // The operation fails if there is no such session.
+            // An unknown session needs no permission, because the operation will fail anyway.
             let session = reader.session(id).rows;
             let node = session.map(|session| session.node.clone());
             write(AclResource::Session, node.into_iter().collect())
         }
-        // An empty operation fails. Those on keys are checked by [`require_key`].
+        // An empty operation fails anyway, and KV operations are checked by [`require_key`].
         Some(Op::Kv(_)) | None => Vec::new(),
     }
 }
 
-/// The stored name and the given one, as far as the verb changes rows with them.
+/// Returns the names to check for write access: the stored name if the row exists, and the requested name if the row is
+/// new or the verb renames it. Returns nothing for reads.
 fn changed<N: PartialEq>(verb: i32, there: Option<N>, claimed: N) -> Vec<N> {
     if verb == i32::from(v1::CatalogVerb::Get) {
         return Vec::new();
@@ -340,14 +347,14 @@ fn changed<N: PartialEq>(verb: i32, there: Option<N>, claimed: N) -> Vec<N> {
     there.into_iter().chain(claims.then_some(claimed)).collect()
 }
 
-/// Whether a verb creates or replaces a row.
+/// Returns `true` if the verb creates or replaces a row.
 fn makes(verb: i32) -> bool {
     [v1::CatalogVerb::Set, v1::CatalogVerb::Cas]
         .iter()
         .any(|makes| verb == i32::from(*makes))
 }
 
-/// Resource and name that control access to a check: those of its service, or of its node.
+/// Returns the ACL resource and name that control access to a check: the check's service, or its node for a node check.
 fn check_owner(check: &v1::Check) -> (AclResource, String) {
     if check.service_id.is_empty() {
         (AclResource::Node, check.node.clone())
@@ -359,7 +366,8 @@ fn check_owner(check: &v1::Check) -> (AclResource, String) {
     }
 }
 
-/// Like [`check_owner`], for a check that is to be created. The service's stored name counts, not the one given.
+/// Like [`check_owner`], but for a check that is being created. Uses the service's stored name rather than the name in
+/// the request.
 fn new_check_owner(reader: &StateReader<'_>, wanted: &v1::Check) -> (AclResource, String) {
     let by_id = v1::Service {
         id: wanted.service_id.clone(),
@@ -375,13 +383,13 @@ fn new_check_owner(reader: &StateReader<'_>, wanted: &v1::Check) -> (AclResource
     )
 }
 
-/// Permission for an operation on a key; `None` if the response is filtered instead.
+/// Returns the permission that a KV verb requires, or `None` for reads, which are filtered instead.
 fn key_right(verb: KvVerb) -> Option<(AclResource, AclAccess)> {
     match verb {
         KvVerb::Get | KvVerb::GetOrEmpty | KvVerb::GetTree => None,
         KvVerb::CheckIndex | KvVerb::CheckSession => Some((AclResource::Key, AclAccess::Read)),
         KvVerb::DeleteTree => Some((AclResource::KeyPrefix, AclAccess::Write)),
-        // `check-not-exists` too, as in Consul.
+        // As in Consul, `check-not-exists` also requires write access.
         _ => Some((AclResource::Key, AclAccess::Write)),
     }
 }

@@ -1,8 +1,9 @@
-//! `/v1/agent/token/<name>` and `/v1/agent/acl/report`: the tokens of this agent, and the requests that would be
-//! refused with `default_policy = "deny"`.
+//! Handlers for `/v1/agent/token/<name>`, which sets an agent token, and `/v1/agent/acl/report`, which lists the
+//! requests that `default_policy = "deny"` would reject.
 //!
-//! Never: stores a token; [`weft_acl::AccessControl`] does.
-//! Source: Consul HTTP API, "Agent".
+//! Tokens are stored by [`weft_acl::AccessControl`].
+//!
+//! See the Consul HTTP API docs, "Agent".
 
 use weft_acl::{DefaultAllowed, TokenSlot};
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -19,14 +20,16 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Offers the token in a request to the servers, before the request is authorized. An agent with `auto_encrypt` whose own token
-/// has ended has no other way to a server, and so could not verify the token of the operator who replaces it.
+/// Makes the token in the request body available for connecting to the servers, before the request is authorized.
+///
+/// An `auto_encrypt` agent with an expired token cannot connect to any server. Without this step, it could not verify
+/// the token of the operator who is replacing the expired token.
 pub(crate) async fn offer_for_admission(
     api: &HttpApi,
     body: RelayBody,
 ) -> Result<RelayBody, ApiError> {
     let body = api.read_whole(body, api.limits().max_body_bytes).await?;
-    // The handler refuses an invalid body.
+    // Ignore parse errors here, because the handler rejects an invalid body later.
     if let Ok(token) = decode::parse(&body).and_then(|body| secret(&JsonObject::root(&body)?)) {
         api.deps.access.offer_token(token);
     }

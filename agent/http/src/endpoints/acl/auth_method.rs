@@ -1,8 +1,9 @@
-//! `/v1/acl/auth-method*` and `/v1/acl/auth-methods`.
+//! Auth method endpoints: `/v1/acl/auth-method*` and `/v1/acl/auth-methods`.
 //!
-//! Owns: the endpoints of auth methods. Secrets in their configuration are shown only to callers with `acl:write`.
-//! Never: checks the configuration; [`weft_login`] does.
-//! Source: Consul HTTP API, "ACL Auth Methods".
+//! Secrets in an auth method's configuration are only shown to callers with `acl:write`. The configuration is validated
+//! by [`weft_login`].
+//!
+//! See the Consul HTTP API docs, "ACL Auth Methods".
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ use crate::request::reply::ApiReply;
 
 /// The body of a request that creates or changes an auth method.
 struct RequestedMethod {
-    /// All but the configuration.
+    /// All fields of the auth method except its configuration.
     method: v1::AclAuthMethod,
     max_token_ttl: Duration,
     config: Value,
@@ -57,7 +58,7 @@ impl RequestedMethod {
         })
     }
 
-    /// Checks everything but the configuration. `known`: the method if it exists already.
+    /// Validates all fields except the configuration. `known` is the existing auth method, if this is an update.
     fn check(&mut self, known: Option<&v1::AclAuthMethod>) -> Result<(), ApiError> {
         let method = &mut self.method;
         if method.name.is_empty() {
@@ -76,7 +77,7 @@ impl RequestedMethod {
                 return Err(ApiError::internal("acl.auth_method.immutable", text));
             }
         }
-        // `weft_login` says what to use in place of aws-iam.
+        // Accept `aws-iam` here, so that `weft_login` can reject it with an error that suggests an alternative.
         if !matches!(&*method.r#type, "aws-iam" | "jwt" | "kubernetes" | "oidc") {
             let text = "Invalid Auth Method: Type should be one of: [jwt kubernetes oidc]";
             return Err(ApiError::internal("acl.auth_method.type", text));
@@ -90,7 +91,7 @@ impl RequestedMethod {
     }
 }
 
-/// Checks the lifetime of the method's tokens; zero: unlimited.
+/// Validates the auth method's maximum token TTL. Zero means unlimited.
 fn check_ttl(kind: &str, ttl: Duration) -> Result<(), String> {
     if ttl.is_zero() {
         return if kind == "oidc" {
@@ -122,7 +123,7 @@ pub(crate) async fn update(call: ApiCall) -> Result<ApiReply, ApiError> {
     put(call, name).await
 }
 
-/// Creates or changes an auth method. `name`: from the path; may be empty.
+/// Creates or updates an auth method. `name` is the name from the URL path and may be empty.
 async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let mut request = decode_body(
@@ -157,7 +158,7 @@ async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// An auth method by its name.
+/// Looks up an auth method by name.
 pub(super) fn find(state: &CatalogState, name: &str) -> Option<Arc<v1::AclAuthMethod>> {
     let trace = ReadTrace::off();
     state.read(&trace).acl_auth_method(name).rows.cloned()
@@ -223,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_settings_get_consuls_error_texts() {
+    fn invalid_auth_method_errors_match_consul() {
         let known = v1::AclAuthMethod {
             r#type: "kubernetes".to_owned(),
             ..v1::AclAuthMethod::default()

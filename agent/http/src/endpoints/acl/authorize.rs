@@ -1,6 +1,6 @@
-//! `/v1/internal/acl/authorize`: whether the request's token has some rights.
+//! Handler for `/v1/internal/acl/authorize`, which checks a list of permissions against the request's token.
 //!
-//! Source: Consul HTTP API, "ACLs".
+//! See the Consul HTTP API docs, "ACLs".
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::request::error::ApiError;
 use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of rights in a request, as in Consul.
+/// Maximum number of permissions per request, as in Consul.
 const RIGHTS_MAX: usize = 64;
 const DECODE_FAILED: &str = "Failed to decode request body";
 
-/// A right in a request, with the decision about it.
+/// A requested permission and its authorization result.
 struct DecidedRight {
     resource: String,
     segment: String,
@@ -57,7 +57,8 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             segment.clone()
         };
         let mut allowed = authorizer.allows(kind, name.as_bytes(), level).allowed;
-        // Without `enable_key_list_policy` every token may request a list; the question here is about its rules.
+        // Without `enable_key_list_policy`, every token may list keys. Evaluate as if the setting were enabled, because
+        // this endpoint reports what the token's rules grant.
         if let (AclResource::KeyPrefix, AclAccess::List, Some(token)) =
             (kind, level, authorizer.token())
         {

@@ -1,8 +1,8 @@
-//! `/v1/acl/binding-rule*` and `/v1/acl/binding-rules`.
+//! Binding rule endpoints: `/v1/acl/binding-rule*` and `/v1/acl/binding-rules`.
 //!
-//! Owns: the endpoints of binding rules.
-//! Never: evaluates a rule; [`weft_login`] does at each login.
-//! Source: Consul HTTP API, "ACL Binding Rules".
+//! The rules are evaluated by [`weft_login`] on each login.
+//!
+//! See the Consul HTTP API docs, "ACL Binding Rules".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(crate) async fn update(call: ApiCall) -> Result<ApiReply, ApiError> {
     put(call, id).await
 }
 
-/// Creates a rule, or changes the one with this id if it is not empty.
+/// Creates a binding rule if `id` is empty, and updates the rule with that ID otherwise.
 async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let rule = decode_body(&mut call, AclRequestBody::BindingRule, parse).await?;
@@ -85,7 +85,7 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Checks the fields that do not depend on the type of the rule. A new one gets its id.
+/// Validates a binding rule, and generates an ID if the rule is new.
 fn checked(
     state: &CatalogState,
     mut rule: v1::AclBindingRule,
@@ -131,7 +131,8 @@ fn checked(
     Ok(rule)
 }
 
-/// The token of a login stores only the interpolated variable, so a slash in it is always part of a name in `default`.
+/// Rejects a template variable that starts with a namespace. A login token stores only the interpolated variable, so a
+/// slash in the variable is always interpreted as part of a name in the `default` namespace.
 fn refuse_namespace_in_variable(
     state: &CatalogState,
     rule: &v1::AclBindingRule,

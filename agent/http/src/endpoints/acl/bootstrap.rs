@@ -1,7 +1,8 @@
-//! `/v1/acl/bootstrap`: creates the first management token. The request needs none.
+//! Handler for `/v1/acl/bootstrap`, which creates the first management token and does not require a token itself.
 //!
-//! Owns: the file with which an operator allows another bootstrap after all management tokens were lost.
-//! Source: Consul HTTP API, "ACLs".
+//! If all management tokens are lost, an operator can allow another bootstrap by creating the reset file.
+//!
+//! See the Consul HTTP API docs, "ACLs".
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -77,10 +78,10 @@ fn check_secret(state: &CatalogState, secret: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Decides whether the ACL system may be bootstrapped, and returns the index that the command needs. `last`: index of
-/// the last bootstrap; 0: there was none.
+/// Checks that the ACL system may be bootstrapped, and returns the reset index for the Raft command. `last` is the
+/// index of the previous bootstrap, or 0 if the system was never bootstrapped.
 ///
-/// This is decided before anything is proposed: any client may send this request, so it must not fill the log.
+/// This check runs before anything is proposed, so that unauthenticated clients cannot fill the Raft log.
 async fn allow_bootstrap(last: u64, reset_file: Option<&Path>) -> Result<u64, ApiError> {
     let Some(path) = reset_file else {
         return check_reset(last, 0);
@@ -91,7 +92,8 @@ async fn allow_bootstrap(last: u64, reset_file: Option<&Path>) -> Result<u64, Ap
         read_reset_index(path).await
     };
     let index = check_reset(last, given)?;
-    // Removed even if the bootstrap fails: after a restore of an old snapshot, its index could be valid again.
+    // Remove the file even if the bootstrap later fails, because restoring an old snapshot could make its index valid
+    // again.
     match tokio::fs::remove_file(path).await {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             tracing::warn!(file.path = %path.display(), %error, "cannot remove the reset file of the ACL bootstrap");
@@ -118,7 +120,7 @@ fn check_reset(last: u64, given: u64) -> Result<u64, ApiError> {
     Err(ApiError::internal("acl.bootstrap.reset_index", text))
 }
 
-/// The index in the reset file; 0 if there is none.
+/// Reads the index from the reset file. Returns 0 if the file is missing or invalid.
 async fn read_reset_index(path: &Path) -> u64 {
     let text = match tokio::fs::read_to_string(path).await {
         Ok(text) => text,
@@ -140,7 +142,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_bootstrap_needs_the_index_of_the_last_one_and_uses_the_file_up() {
+    async fn second_bootstrap_requires_reset_file_and_deletes_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("acl-bootstrap-reset");
         assert_eq!(allow_bootstrap(0, Some(&path)).await, Ok(0));

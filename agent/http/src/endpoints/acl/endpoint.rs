@@ -1,8 +1,7 @@
-//! Steps that the ACL endpoints share.
+//! Helpers shared by the ACL endpoints, independent of the record type.
 //!
-//! Owns: the refusals while ACLs are disabled or the cluster is too old for them, the decoding of bodies, and the
-//! reading and writing of single records.
-//! Never: knows a type of record.
+//! They reject requests while ACLs are disabled or the cluster version is too old, decode request bodies, and read and
+//! write individual records.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use crate::request::reply::ApiReply;
 /// Gossip tag that contains the version of a member.
 const BUILD: &str = "build";
 
-/// Fails with Consul's 401 while ACLs are disabled.
+/// Returns a 401 error if ACLs are disabled, as Consul does.
 pub(super) fn require_enabled(call: &ApiCall) -> Result<(), ApiError> {
     if call.api.deps.access.is_enabled() {
         return Ok(());
@@ -35,7 +34,8 @@ pub(super) fn require_enabled(call: &ApiCall) -> Result<(), ApiError> {
     ))
 }
 
-/// As [`require_enabled`], for endpoints that write. Also fails while some server could not apply the command.
+/// Like [`require_enabled`], but for write endpoints. Also fails if the cluster version is too old for all servers to
+/// apply ACL commands.
 pub(super) fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
     require_enabled(call)?;
     let needed = required_cluster_version(&Command::Acl(v1::AclCommand::default()));
@@ -57,7 +57,8 @@ pub(super) fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
     Err(ApiError::internal("acl.not_ready", text))
 }
 
-/// The servers that keep the cluster at an older version: those with another version, and those that do not respond.
+/// Returns a description of each server that blocks the cluster version upgrade, because it runs a different version or
+/// is unreachable.
 fn servers_to_upgrade(members: &[PoolMember], own_build: Option<&String>) -> Vec<String> {
     let is_server = |member: &&PoolMember| {
         member.tags.get("role").is_some_and(|role| role == "consul")
@@ -80,7 +81,8 @@ fn servers_to_upgrade(members: &[PoolMember], own_build: Option<&String>) -> Vec
     servers.filter_map(problem).collect()
 }
 
-/// Decodes the body of a request, and refuses the fields in it that would narrow a permission but have no effect.
+/// Decodes the request body. Rejects fields that appear to restrict permissions but would be ignored in this kind of
+/// body.
 pub(super) async fn decode_body<T>(
     call: &mut ApiCall,
     kind: AclRequestBody,
@@ -92,7 +94,7 @@ pub(super) async fn decode_body<T>(
     decode_value(&body, kind, decode)
 }
 
-/// As [`decode_body`], for a body that is parsed already.
+/// Like [`decode_body`], but for a body that has already been parsed as JSON.
 pub(super) fn decode_value<T>(
     body: &serde_json::Value,
     kind: AclRequestBody,
@@ -105,7 +107,7 @@ pub(super) fn decode_value<T>(
     Ok(decoded)
 }
 
-/// 400 for a body that cannot be decoded.
+/// Builds the 400 error for a body that cannot be decoded.
 pub(super) fn decode_failed(failed: &str, error: &DecodeError) -> ApiError {
     ApiError::bad_request("http.body.decode", format!("{failed}: {error}"))
 }
@@ -117,14 +119,15 @@ fn reworded(mut failure: ApiError, failed: &str) -> ApiError {
     failure
 }
 
-/// The current state, for checks before a write.
+/// Returns an up-to-date catalog state for validating a write.
 pub(super) async fn current_state(call: &ApiCall) -> Result<Arc<CatalogState>, ApiError> {
     let backend = &call.api.deps.backend;
     call.barrier(ReadConsistency::Default).await?;
     Ok(backend.state())
 }
 
-/// Writes to the ACL tables, and returns a state that contains the change. `update`: the record must exist already.
+/// Writes to the ACL tables and returns a state that includes the change. If `update` is true, the record must already
+/// exist.
 pub(super) async fn write(
     call: &ApiCall,
     op: Op,
@@ -141,7 +144,7 @@ pub(super) async fn write(
     .await
 }
 
-/// As [`write`], for a new token. The leader encrypts or drops the secret.
+/// Like [`write`], but for a new token. The leader either encrypts or discards the secret.
 pub(super) async fn write_with_secret(
     call: &ApiCall,
     op: Op,
@@ -163,18 +166,18 @@ async fn send(call: &ApiCall, command: v1::AclCommand) -> Result<Arc<CatalogStat
     Ok(call.api.deps.backend.state())
 }
 
-/// Whether the request creates the record with this id, which it has in another cluster (`?import`).
+/// Returns `true` if the request imports a record from another cluster and preserves its ID (`?import`).
 pub(super) fn is_import(call: &ApiCall, exists: bool) -> bool {
     call.query.has("import") && !exists
 }
 
-/// An error for a record that was deleted right after it was written.
+/// Builds the error for a record that was deleted immediately after it was written.
 pub(super) fn lost_after_write(record: &str) -> ApiError {
     let text = format!("Failed to retrieve the {record} after insertion");
     ApiError::internal("acl.deleted_meanwhile", text)
 }
 
-/// Shows the record that `find` returns; `missing` is the error if there is none.
+/// Responds with the record that `find` returns, or with the error from `missing` if the record does not exist.
 pub(super) async fn show_record<T: 'static>(
     call: &ApiCall,
     find: impl for<'a> Fn(&ReadPass<'a>) -> IndexedResult<Option<&'a Arc<T>>> + Send + Sync,
@@ -192,7 +195,7 @@ pub(super) async fn show_record<T: 'static>(
     .await
 }
 
-/// Shows the records of a table that `shown` accepts.
+/// Responds with all records of a table for which `shown` returns `true`.
 pub(super) async fn show_records<T: 'static>(
     call: &ApiCall,
     list: impl for<'a> Fn(StateReader<'a>) -> IndexedResult<Vec<&'a Arc<T>>> + Send + Sync,
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_hold_the_cluster_back_are_named_with_the_reason() {
+    fn outdated_and_failed_servers_are_reported_as_blocking_upgrade() {
         let mut client = server("c1", "1.22.0:weft-0.0.8", SerfMemberStatus::Alive);
         client.tags.insert("role".to_owned(), "node".to_owned());
         let members = [

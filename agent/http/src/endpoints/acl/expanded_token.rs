@@ -1,7 +1,9 @@
-//! `GET /v1/acl/token/<accessor id>?expanded`: a token with all its policies and roles.
+//! Builds the response for `GET /v1/acl/token/<accessor id>?expanded`, which includes all policies and roles of the
+//! token.
 //!
-//! Owns: the policies that stand for identities in this response.
-//! Source: Consul HTTP API, "ACL Tokens".
+//! Identities are represented as synthetic policies.
+//!
+//! See the Consul HTTP API docs, "ACL Tokens".
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use crate::request::call::ApiCall;
 /// Consul's default of `acl.down_policy`.
 const DOWN_POLICY_DEFAULT: &str = "extend-cache";
 
-/// Settings of the agent that answers, which the response contains.
+/// ACL settings of the responding agent that are included in the response.
 pub(super) struct ResolverFacts {
     default_policy: &'static str,
     down_policy: String,
@@ -41,7 +43,7 @@ impl ResolverFacts {
     }
 }
 
-/// `acl.default_policy`, as in the configuration.
+/// Returns the configured value of `acl.default_policy`.
 pub(super) fn default_policy(call: &ApiCall) -> &'static str {
     if call.api.deps.access.defaults().allow {
         "allow"
@@ -97,7 +99,7 @@ pub(super) fn write_expanded_token(
     });
 }
 
-/// Writes a list; `null` if it is empty, as Go does.
+/// Writes a JSON array, or `null` if the list is empty, to match Go's encoding of nil slices.
 fn list_or_null<T>(
     json: &mut JsonWriter,
     rows: impl ExactSizeIterator<Item = T>,
@@ -117,7 +119,7 @@ type IdentityLists<'a> = (
     &'a [v1::AclTemplatedPolicy],
 );
 
-/// Policies by id, including those that stand for identities.
+/// Policies keyed by ID, including the synthetic policies generated for identities.
 #[derive(Default)]
 struct ExpandedPolicies(BTreeMap<String, v1::AclPolicy>);
 
@@ -164,7 +166,7 @@ impl ExpandedPolicies {
     }
 }
 
-/// The policy that an identity or templated policy stands for. Its id is a hash of its rules.
+/// Builds the synthetic policy for an identity or templated policy. The policy ID is a hash of the rules.
 pub(super) fn synthetic_policy(
     template: &str,
     rules: &[v1::AclRule],

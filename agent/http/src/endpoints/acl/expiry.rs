@@ -1,7 +1,8 @@
-//! When a token expires: `ExpirationTTL` and `ExpirationTime`.
+//! Parses and validates the token expiry fields `ExpirationTTL` and `ExpirationTime`.
 //!
-//! Never: reads the clock; `now` is a parameter.
-//! Source: Consul HTTP API, "ACL Tokens".
+//! The caller passes in the current time.
+//!
+//! See the Consul HTTP API docs, "ACL Tokens".
 
 use std::time::Duration;
 
@@ -15,17 +16,17 @@ use weft_proto::v1;
 use super::json::NO_TIME;
 use crate::request::error::ApiError;
 
-/// Shortest lifetime of a token that expires.
+/// Minimum TTL of an expiring token.
 pub(super) const TOKEN_TTL_MIN: Duration = Duration::from_secs(60);
-/// Longest lifetime of a token that expires.
+/// Maximum TTL of an expiring token.
 pub(super) const TOKEN_TTL_MAX: Duration = Duration::from_secs(86_400);
 
-/// Whether the token has expired. Such a token has no rights, and is deleted soon.
+/// Returns `true` if the token has expired. An expired token grants no permissions and will be deleted soon.
 pub(super) fn is_expired(token: &v1::AclToken, now: UnixMillis) -> bool {
     token.expires_millis != 0 && token.expires_millis <= now.get()
 }
 
-/// The expiry that a request asks for.
+/// The token expiry specified in a request.
 #[derive(Debug, Default)]
 pub(super) struct RequestedExpiry {
     ttl_nanos: i64,
@@ -51,7 +52,7 @@ impl RequestedExpiry {
         Ok(Self { ttl_nanos, time })
     }
 
-    /// The expiry of a new token in Unix milliseconds; 0: never.
+    /// Returns the expiry time for a new token in Unix milliseconds, or 0 if the token never expires.
     pub(super) fn for_new_token(&self, now: UnixMillis) -> Result<u64, ApiError> {
         let expires = match (self.ttl_nanos, self.time) {
             (0, None) => return Ok(0),
@@ -72,7 +73,7 @@ impl RequestedExpiry {
         Ok(expires)
     }
 
-    /// The field of the request that has the expiry.
+    /// Returns the name of the request field that specifies the expiry.
     pub(super) const fn field(&self) -> &'static str {
         match self.ttl_nanos {
             0 => "ExpirationTime",
@@ -80,7 +81,7 @@ impl RequestedExpiry {
         }
     }
 
-    /// Whether an update leaves the expiry of an existing token as it is.
+    /// Returns `true` if the requested expiry is absent or equal to the expiry of `token`.
     pub(super) fn is_that_of(&self, token: &v1::AclToken) -> bool {
         self.ttl_nanos == 0
             && self
@@ -89,7 +90,7 @@ impl RequestedExpiry {
     }
 }
 
-/// Refuses a new token that would expire too soon or too late.
+/// Rejects a new token if its lifetime is outside the allowed range.
 pub(super) fn check_lifetime(now: UnixMillis, expires_millis: u64) -> Result<(), ApiError> {
     let Some(millis) = expires_millis.checked_sub(now.get()) else {
         let text = "ExpirationTime cannot be before CreateTime";
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_token_expires_within_a_minute_to_a_day() {
+    fn token_ttl_must_be_between_one_minute_and_one_day() {
         for (body, expected) in [
             (json!({}), Ok(0)),
             (json!({"ExpirationTTL": ""}), Ok(0)),
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_cannot_be_read_is_refused() {
+    fn unparsable_expiration_time_is_rejected() {
         let error = parse(&json!({"ExpirationTime": "tomorrow"})).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_may_repeat_the_expiry_but_not_change_it() {
+    fn token_update_cannot_change_expiry() {
         let token = v1::AclToken {
             expires_millis: NOW.get(),
             ..v1::AclToken::default()

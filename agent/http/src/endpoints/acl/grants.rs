@@ -1,9 +1,8 @@
-//! What tokens and roles grant: links to policies and roles, and identities.
+//! Decodes and validates the grants of tokens and roles: linked policies and roles, identities and templated policies.
 //!
-//! Owns: decoding them from requests, in which a link has an id or a name; the checks of identities and templated
-//! policies; and the removal of duplicates.
-//! Never: evaluates a rule.
-//! Source: Consul HTTP API, "ACL Tokens", "ACL Roles".
+//! Links may be specified by ID or by name. Duplicate grants are removed. ACL rules are not evaluated here.
+//!
+//! See the Consul HTTP API docs, "ACL Tokens" and "ACL Roles".
 
 use std::collections::BTreeSet;
 
@@ -17,10 +16,10 @@ use weft_proto::v1;
 use super::names::{is_identity_name, is_service_identity_name};
 use crate::request::error::ApiError;
 
-/// Reason id of an invalid identity or templated policy.
+/// Error reason code for an invalid identity or templated policy.
 const IDENTITY_REASON: &str = "acl.identity";
 
-/// The grants of a request, as it names them.
+/// Grants as specified in a request, before links are resolved.
 #[derive(Debug, Default)]
 pub(super) struct RequestedGrants {
     policies: Vec<RequestedLink>,
@@ -43,7 +42,7 @@ pub(super) struct GrantedIdentities {
     pub(super) templated: Vec<v1::AclTemplatedPolicy>,
 }
 
-/// Grants with links by id, as the state stores them.
+/// Grants with all links resolved to IDs, ready to be stored.
 #[derive(Debug)]
 pub(super) struct ResolvedGrants {
     pub(super) policy_ids: Vec<String>,
@@ -51,7 +50,7 @@ pub(super) struct ResolvedGrants {
     pub(super) identities: GrantedIdentities,
 }
 
-/// The record that receives the grants.
+/// The kind of record (token or role) that the grants belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GrantOwner {
     Token { local: bool },
@@ -76,7 +75,7 @@ impl RequestedGrants {
         })
     }
 
-    /// Looks up the links, and checks the identities.
+    /// Resolves the links to IDs and validates the identities.
     pub(super) fn resolve(
         self,
         reader: StateReader<'_>,
@@ -117,7 +116,8 @@ fn link(object: &JsonObject<'_>) -> Result<RequestedLink, DecodeError> {
     })
 }
 
-/// Ids of the linked records, without duplicates. `kind`: what they are, and the reason id if one does not exist.
+/// Resolves links to a deduplicated list of IDs. `kind` is the record type for error messages, and `unknown` is the
+/// error reason code for a missing record.
 fn resolve_links(
     links: &[RequestedLink],
     kind: &str,
@@ -157,7 +157,7 @@ impl GrantedIdentities {
         })
     }
 
-    /// Checks names and removes duplicates.
+    /// Validates the identities and removes duplicates.
     pub(super) fn checked(mut self, owner: GrantOwner) -> Result<Self, ApiError> {
         for service in &self.services {
             check_service(service, owner).map_err(invalid)?;
@@ -259,7 +259,7 @@ fn check_node(node: &v1::AclNodeIdentity, owner: GrantOwner) -> Result<(), Strin
     Ok(())
 }
 
-/// Checks a templated policy. Removes the variable if the template has none.
+/// Validates a templated policy. Clears the variable if the template does not use it.
 fn check_templated(policy: &mut v1::AclTemplatedPolicy, owner: GrantOwner) -> Result<(), String> {
     let name = &policy.template_name;
     if name.is_empty() {
@@ -278,7 +278,7 @@ fn check_templated(policy: &mut v1::AclTemplatedPolicy, owner: GrantOwner) -> Re
     Ok(())
 }
 
-/// Checks the value of a template's variable `Name`.
+/// Validates the value of a template's `Name` variable.
 pub(super) fn check_variable(info: &TemplateInfo, value: &str) -> Result<(), String> {
     if !info.needs_name {
         return Ok(());
@@ -292,7 +292,7 @@ pub(super) fn check_variable(info: &TemplateInfo, value: &str) -> Result<(), Str
                 || (info.name == "builtin/service" && is_service_identity_name(value)),
             "Only lowercase alphanumeric characters, '-' and '_' are allowed",
         ),
-        // The name becomes a label in rules, which must remain the same when they are parsed again.
+        // The name is interpolated into a rule label, so reject characters that would change how the rule is parsed.
         _ => (
             !value.contains(['"', '\\', '$']) && !value.contains(char::is_control),
             "Quotation marks, backslashes, '$' and control characters are not allowed",
@@ -305,13 +305,13 @@ pub(super) fn check_variable(info: &TemplateInfo, value: &str) -> Result<(), Str
     }
 }
 
-/// Sorts the identities, and merges those of the same service.
+/// Sorts the service identities and merges entries with the same service name.
 fn merge_services(services: &mut Vec<v1::AclServiceIdentity>) {
     services.sort_by(|a, b| a.service_name.cmp(&b.service_name));
     services.dedup_by(|next, kept| {
         let is_same = next.service_name == kept.service_name;
         if is_same {
-            // Without datacenters, an identity is valid in all of them.
+            // An identity with an empty datacenter list is valid in all datacenters.
             if next.datacenters.is_empty() || kept.datacenters.is_empty() {
                 kept.datacenters.clear();
             } else {
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_of_the_same_service_become_one() {
+    fn duplicate_identities_are_merged() {
         let body = json!({
             "ServiceIdentities": [
                 {"ServiceName": "web", "Datacenters": ["dc2"]},
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_identities_get_consuls_error_texts() {
+    fn invalid_identity_errors_match_consul() {
         let local = GrantOwner::Token { local: true };
         for (body, owner, text) in [
             (

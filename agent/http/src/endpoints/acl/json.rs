@@ -1,8 +1,9 @@
-//! JSON of ACL records, with Consul's fields in Consul's order.
+//! Serializes ACL records to JSON, with the same fields and field order as Consul.
 //!
-//! Owns: the names of linked records, which are looked up when a record is shown, and the hash over its content.
-//! Never: shows a secret that the caller of these functions did not pass.
-//! Source: Consul HTTP API, "ACLs".
+//! The names of linked records and the content hash are computed during serialization. A secret is only written if the
+//! caller passes it in.
+//!
+//! See the Consul HTTP API docs, "ACLs".
 
 use std::time::Duration;
 
@@ -15,17 +16,17 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::json::JsonWriter;
 use weft_proto::{duration, v1};
 
-/// Stands for a secret that is not shown.
+/// Placeholder for a redacted secret.
 pub(super) const HIDDEN: &str = "<hidden>";
-/// A time that was never set, as Go writes it.
+/// Go's zero time value, used for unset timestamps.
 pub(super) const NO_TIME: &str = "0001-01-01T00:00:00Z";
-/// The only variable of templated policies, as binding rules store it.
+/// Name of the only template variable, spelled as it is stored in binding rules.
 pub(super) const BIND_VARIABLE: &str = "Name";
 
 /// Id and name of a linked record.
 type NamedLink = (String, String);
 
-/// A token. `secret` is shown as `SecretID`.
+/// Writes a token as JSON, with `secret` as its `SecretID`.
 pub(super) fn write_token(
     json: &mut JsonWriter,
     reader: StateReader<'_>,
@@ -35,7 +36,7 @@ pub(super) fn write_token(
     json.object(|json| token_members(json, reader, token, secret));
 }
 
-/// The members of a token, for responses that add others.
+/// Writes a token's fields without the enclosing object, so that the caller can add more fields.
 pub(super) fn token_members(
     json: &mut JsonWriter,
     reader: StateReader<'_>,
@@ -86,7 +87,7 @@ pub(super) fn write_policy(json: &mut JsonWriter, policy: &v1::AclPolicy) {
     });
 }
 
-/// A policy in a list: without its rules.
+/// Writes a policy without its rules, for list responses.
 pub(super) fn write_policy_stub(json: &mut JsonWriter, policy: &v1::AclPolicy) {
     json.object(|json| {
         json.key("ID").string(&policy.id);
@@ -134,7 +135,7 @@ pub(super) fn write_role(json: &mut JsonWriter, reader: StateReader<'_>, role: &
     });
 }
 
-/// An auth method. `config` is left out in lists.
+/// Writes an auth method as JSON. List responses pass `None` to omit `config`.
 pub(super) fn write_auth_method(
     json: &mut JsonWriter,
     method: &v1::AclAuthMethod,
@@ -173,7 +174,7 @@ pub(super) fn write_binding_rule(json: &mut JsonWriter, rule: &v1::AclBindingRul
     });
 }
 
-/// Links to policies that still exist, with their names.
+/// Returns the IDs and names of the linked policies, skipping deleted policies.
 fn policy_links(reader: StateReader<'_>, ids: &[String]) -> Vec<NamedLink> {
     let links = ids.iter().filter_map(|id| {
         let policy = reader.acl_policy(id).rows?;
@@ -182,7 +183,7 @@ fn policy_links(reader: StateReader<'_>, ids: &[String]) -> Vec<NamedLink> {
     links.collect()
 }
 
-/// Links to roles that still exist, with their names.
+/// Returns the IDs and names of the linked roles, skipping deleted roles.
 fn role_links(reader: StateReader<'_>, ids: &[String]) -> Vec<NamedLink> {
     let links = ids.iter().filter_map(|id| {
         let role = reader.acl_role(id).rows?;
@@ -244,7 +245,8 @@ fn write_templated(json: &mut JsonWriter, policies: &[v1::AclTemplatedPolicy]) {
     });
 }
 
-/// Consul writes this one member in lower case, contrary to its documentation.
+/// Writes the template variables. The `name` key is lowercase to match Consul's actual output, which differs from its
+/// documentation.
 fn write_variables(json: &mut JsonWriter, name: &str) {
     json.object(|json| json.key("name").string(name));
 }
@@ -266,11 +268,12 @@ fn indexes(json: &mut JsonWriter, create_index: u64, modify_index: u64) {
     json.key("ModifyIndex").number(modify_index);
 }
 
-/// Hash over the content of a record, without ids, indexes and names of links. Clients only compare it.
+/// Hashes the content of a record, excluding its IDs, its indexes and the names of linked records. Clients only compare
+/// the hash for equality.
 fn content_hash(content: impl FnOnce(&mut JsonWriter)) -> [u8; 32] {
     let mut json = JsonWriter::default();
     json.object(content);
-    // The function is a plain SHA-256 of a text.
+    // Despite its name, `secret_hash` is a plain SHA-256 of a string.
     secret_hash(&String::from_utf8_lossy(&json.into_bytes()))
 }
 
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_policies_have_no_rules_and_always_name_datacenters() {
+    fn policy_stub_omits_rules_and_always_includes_datacenters() {
         let mut policy = v1::AclPolicy {
             id: "p".to_owned(),
             name: "kv-ro".to_owned(),
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn an_auth_method_shows_only_the_settings_it_has() {
+    fn auth_method_json_omits_unset_fields() {
         let mut method = v1::AclAuthMethod {
             name: "ci".to_owned(),
             r#type: "jwt".to_owned(),

@@ -1,9 +1,9 @@
-//! `/v1/acl/login`, `/v1/acl/logout` and `/v1/acl/oidc/*`.
+//! Login endpoints: `/v1/acl/login`, `/v1/acl/logout` and `/v1/acl/oidc/*`.
 //!
-//! Owns: the token that a login creates: with the lifetime and locality of its auth method, and what the binding rules
-//! grant.
-//! Never: verifies an identity; [`weft_login`] does.
-//! Source: Consul HTTP API, "ACLs".
+//! A login creates a token with the TTL and locality of the auth method and the grants from the matching binding rules.
+//! Credentials are verified by [`weft_login`].
+//!
+//! See the Consul HTTP API docs, "ACLs".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// The body of a login, of each kind.
+/// Request body shared by the login and OIDC endpoints.
 struct LoginRequest {
     auth_method: String,
     bearer_token: Secret<String>,
@@ -61,7 +61,7 @@ pub(crate) async fn login(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     create_token(&call, &method, &claims, description).await
 }
 
-/// The address at which a browser begins a login.
+/// Returns the authorization URL at which the browser starts an OIDC login.
 pub(crate) async fn oidc_auth_url(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (request, method) = begin(&mut call, AclRequestBody::OidcAuthUrl).await?;
     let verifier = &call.api.deps.login;
@@ -78,7 +78,7 @@ pub(crate) async fn oidc_auth_url(mut call: ApiCall) -> Result<ApiReply, ApiErro
     }))
 }
 
-/// Completes a login with the code that the provider gave to the browser.
+/// Completes an OIDC login using the authorization code from the provider.
 pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (request, method) = begin(&mut call, AclRequestBody::OidcCallback).await?;
     let verifier = &call.api.deps.login;
@@ -95,7 +95,7 @@ pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiErro
     create_token(&call, &method, &claims, description).await
 }
 
-/// Decodes a login, and finds its auth method.
+/// Decodes a login request and looks up its auth method.
 async fn begin(
     call: &mut ApiCall,
     kind: AclRequestBody,
@@ -111,7 +111,8 @@ async fn begin(
     Ok((request, method))
 }
 
-/// The description of a token: its name by `TokenNameFormat`, or else `default`, and what the client says about itself.
+/// Builds a login token's description: the name generated from `TokenNameFormat` (falling back to `default`), followed
+/// by the client-supplied metadata.
 fn describe(
     method: &v1::AclAuthMethod,
     claims: &LoginClaims,
@@ -160,8 +161,8 @@ fn binding_rules(state: &CatalogState, method: &str) -> Vec<Arc<v1::AclBindingRu
     own.cloned().collect()
 }
 
-/// Adds the grants of a login to its token. Policies and roles that do not exist are ignored, as in Consul; a login
-/// that grants nothing is refused.
+/// Adds the grants from a login to the new token. Nonexistent policies and roles are ignored, as in Consul. Returns an
+/// error if the login grants nothing.
 fn grant(
     token: &mut v1::AclToken,
     grants: LoginGrants,
@@ -210,7 +211,7 @@ fn grant(
     Ok(())
 }
 
-/// Deletes the token of the request, if a login created it.
+/// Deletes the caller's token. Only tokens that were created by a login can be deleted this way.
 pub(crate) async fn logout(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let secret = call.token();
@@ -246,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_description_contains_the_metadata_as_json() {
+    fn login_token_description_includes_metadata_as_json() {
         let mut meta = BTreeMap::new();
         assert_eq!(
             with_meta("token created via login", &meta),

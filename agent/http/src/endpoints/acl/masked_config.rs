@@ -1,13 +1,13 @@
-//! Secrets in the `Config` of an auth method: hidden from callers that may not change it.
+//! Redacts secrets in an auth method's `Config` for callers without write permission.
 
 use serde_json::Value;
 
 use super::json::HIDDEN;
 
-/// Members that contain a secret, at any depth.
+/// JSON keys that hold secrets, matched at any nesting depth.
 const SECRETS: [&str; 3] = ["ServiceAccountJWT", "OIDCClientSecret", "PemKey"];
 
-/// Replaces the secrets by [`HIDDEN`].
+/// Replaces all secrets in `config` with [`HIDDEN`].
 pub(super) fn hide_secrets(config: &mut Value) {
     let Value::Object(members) = config else {
         return;
@@ -22,8 +22,8 @@ pub(super) fn hide_secrets(config: &mut Value) {
     }
 }
 
-/// Replaces [`HIDDEN`] by the secret in `known`. A client sends it if it changes a configuration that it has read
-/// without the secrets.
+/// Replaces each [`HIDDEN`] placeholder with the stored secret from `known`. Clients send the placeholder when they
+/// read a redacted configuration, modify it and write it back.
 pub(super) fn restore_secrets(config: &mut Value, known: &Value) {
     if config.as_str() == Some(HIDDEN) {
         *config = known.clone();
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hidden_secrets_come_back_when_the_configuration_is_written_again() {
+    fn redacted_secrets_are_restored_on_update() {
         let known = json!({
             "OIDCClientID": "weft",
             "OIDCClientSecret": "s3cret",

@@ -1,10 +1,13 @@
-//! `/v1/acl/*`, `/v1/internal/acl/authorize`, `/v1/agent/token/*` and `/v1/agent/acl/report`.
+//! ACL endpoints: `/v1/acl/*`, `/v1/internal/acl/authorize`, `/v1/agent/token/*` and `/v1/agent/acl/report`.
 //!
-//! Owns: Consul's JSON of tokens, policies, roles, auth methods and binding rules; the ids and secrets of new ones; the
-//! checks that need the request or the clock; and the explanation of a decision (`why`).
-//! Never: keeps or encrypts a secret; decides whether a token allows something, which
-//! [`weft_catalog::acl`] does; verifies a login, which [`weft_login`] does.
-//! Source: Consul HTTP API, "ACLs".
+//! This module implements Consul's JSON format for tokens, policies, roles, auth methods and binding rules, and
+//! generates IDs and secrets for new records. It also performs the validation that depends on the request or the clock,
+//! and explains authorization decisions (`why`).
+//!
+//! Secrets are neither stored nor encrypted here. Permissions are evaluated by [`weft_catalog::acl`], and logins are
+//! verified by [`weft_login`].
+//!
+//! See the Consul HTTP API docs, "ACLs".
 
 pub(crate) mod agent_token;
 pub(crate) mod auth_method;

@@ -1,14 +1,14 @@
-//! Which names and ids ACL records may have.
+//! Validates the names and IDs of ACL records.
 //!
-//! Source: Consul HTTP API, "ACL Policies", "ACL Roles", "ACL Tokens".
+//! See the Consul HTTP API docs, "ACL Policies", "ACL Roles" and "ACL Tokens".
 
 use weft_proto::service_name::{ServiceName, parse_namespace};
 
 /// Maximum length of the name of a policy or an auth method.
 const SHORT_NAME_MAX: usize = 128;
-/// Maximum length of the name of a role, and of a service or node in an identity.
+/// Maximum length of a role name, and of the service or node name in an identity.
 const LONG_NAME_MAX: usize = 256;
-/// Length of a UUID as text.
+/// Length of a hyphenated UUID string.
 const UUID_CHARS: usize = 36;
 
 pub(super) fn is_policy_name(name: &str) -> bool {
@@ -28,7 +28,7 @@ fn is_plain(name: &str, max: usize) -> bool {
     (1..=max).contains(&name.len()) && name.bytes().all(allowed)
 }
 
-/// Whether a service or node may have an identity with this name.
+/// Returns `true` if `name` is valid for a service or node identity.
 pub(crate) fn is_identity_name(name: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let allowed = |byte: u8| is_word(byte) || matches!(byte, b'-' | b'_');
@@ -38,7 +38,7 @@ pub(crate) fn is_identity_name(name: &str) -> bool {
         && name.bytes().all(allowed)
 }
 
-/// As [`is_identity_name`], for a service, which may be in a namespace: `shop/web`.
+/// Like [`is_identity_name`], but also accepts a namespace-qualified service name such as `shop/web`.
 pub(crate) fn is_service_identity_name(text: &str) -> bool {
     let name = ServiceName::parse(text);
     let namespace = parse_namespace(name.namespace());
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_policies_and_roles_have_no_slash_and_a_limit() {
+    fn policy_and_role_names_reject_invalid_characters_and_lengths() {
         for name in ["kv-ro", "A_1", "x"] {
             assert!(is_policy_name(name) && is_role_name(name), "{name}");
         }
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_are_for_lower_case_names_that_end_with_a_letter_or_digit() {
+    fn identity_names_must_be_lowercase_with_alphanumeric_start_and_end() {
         for name in ["web", "web-2_a", "0"] {
             assert!(is_identity_name(name), "{name}");
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_form_with_hyphens_is_a_uuid() {
+    fn is_uuid_accepts_only_hyphenated_format() {
         assert!(is_uuid("b5b1a918-50bc-fc46-dec2-d481359da4e3"));
         for text in [
             "",

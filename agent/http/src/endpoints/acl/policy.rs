@@ -1,8 +1,8 @@
-//! `/v1/acl/policy*` and `/v1/acl/policies`.
+//! Policy endpoints: `/v1/acl/policy*` and `/v1/acl/policies`.
 //!
-//! Owns: the endpoints of policies, and the parsing of their rules, so that no server parses text while it applies a
-//! write.
-//! Source: Consul HTTP API, "ACL Policies".
+//! Policy rules are parsed here, so that servers do not need to parse them when they apply the write.
+//!
+//! See the Consul HTTP API docs, "ACL Policies".
 
 use weft_catalog::acl::{MANAGEMENT_POLICY, READ_ONLY_POLICY};
 use weft_catalog::{CatalogState, ReadTrace};
@@ -55,7 +55,7 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     put(&call, v1::AclPolicy { id, ..policy }).await
 }
 
-/// Creates the policy, or changes it if it has an id.
+/// Creates the policy, or updates it if it has an ID.
 async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError> {
     let state = current_state(call).await?;
     let is_import = is_import(
@@ -89,7 +89,7 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
     Ok(ApiReply::json_from(|json| write_policy(json, written)))
 }
 
-/// Checks the policy against the others, and parses its rules. A new one gets its id.
+/// Validates the policy against the existing policies and parses its rules. Generates an ID if the policy is new.
 fn checked(state: &CatalogState, policy: v1::AclPolicy) -> Result<v1::AclPolicy, ApiError> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
@@ -106,7 +106,7 @@ fn checked(state: &CatalogState, policy: v1::AclPolicy) -> Result<v1::AclPolicy,
     if known.is_none_or(|known| known.name != policy.name) {
         check_name(&policy.name)?;
         if reader.acl_policy_by_name(&policy.name).rows.is_some() {
-            // Consul spells the two cases differently.
+            // Consul capitalizes this message differently for creates and updates.
             let what = if known.is_none() {
                 "Policy with Name"
             } else {
@@ -120,7 +120,7 @@ fn checked(state: &CatalogState, policy: v1::AclPolicy) -> Result<v1::AclPolicy,
         None => (ids::new_uuid(), parse_rules(&policy.rules)?),
         Some(known) => {
             check_builtin(known, &policy)?;
-            // Rules that stay the same stay valid, even if the parser has become stricter.
+            // Do not re-parse unchanged rules, so that they remain valid even if the parser has become stricter.
             let parsed = if policy.rules == known.rules {
                 known.parsed.clone()
             } else {
@@ -136,7 +136,7 @@ fn checked(state: &CatalogState, policy: v1::AclPolicy) -> Result<v1::AclPolicy,
     })
 }
 
-/// Refuses to change what a built-in policy allows.
+/// Rejects changes to the rules or datacenters of a built-in policy.
 fn check_builtin(known: &v1::AclPolicy, policy: &v1::AclPolicy) -> Result<(), ApiError> {
     let changed = if !policy.datacenters.is_empty() {
         "Datacenters of"
@@ -224,7 +224,7 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_bool(true))
 }
 
-/// Id of an existing policy that may be deleted.
+/// Checks that the policy exists and is not built in, and returns its stored ID.
 fn deletable(state: &CatalogState, id: &str) -> Result<String, ApiError> {
     let trace = ReadTrace::off();
     let policy = state.read(&trace).acl_policy(id).rows;

@@ -1,6 +1,7 @@
-//! `/v1/acl/replication`: how this datacenter follows the policies, roles and tokens of the primary one.
+//! Handler for `/v1/acl/replication`, which reports the status of policy, role and token replication from the primary
+//! datacenter.
 //!
-//! Source: Consul HTTP API, "ACLs".
+//! See the Consul HTTP API docs, "ACLs".
 
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -16,7 +17,7 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let deps = &call.api.deps;
     let report = deps.operator.replication().await?;
-    // Only a secondary datacenter has one.
+    // Only secondary datacenters have a replication report.
     let is_enabled = report.is_some();
     let report = report.unwrap_or_default();
     let progress = report.subjects.iter().find(|one| one.subject == "acl");

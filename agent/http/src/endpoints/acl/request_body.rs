@@ -1,6 +1,7 @@
-//! The kinds of request bodies of the ACL endpoints, and which of the fields that narrow a permission each of them applies.
+//! The kinds of ACL request bodies, and the permission-restricting fields that each kind supports.
 //!
-//! Such a field is refused at every other place of a body. "Fields that narrow a permission" in the guide lists them all.
+//! A restricting field is rejected wherever it is not supported. For the full list, see "Fields that narrow a
+//! permission" in the guide.
 
 use serde_json::Value;
 use weft_proto::json::JsonObject;
@@ -10,8 +11,8 @@ use crate::request::body::{BodySchema, schemas};
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::{refuse_conflicting, refuse_field, refuse_partition};
 
-/// The fields that narrow a permission somewhere in Consul's ACL API, with the advice for a place where they do not.
-/// Namespaces and partitions have their own.
+/// Fields that restrict permissions in some part of Consul's ACL API, each with the hint to show when the field is used
+/// where it has no effect. Namespace and partition fields are handled separately.
 const NARROWING_FIELDS: [(&str, &str); 14] = [
     ("BindVars", "set it in a binding rule"),
     ("BoundAudiences", "set it in the Config of an auth method"),
@@ -36,10 +37,11 @@ const LIFETIME: &str =
     "set ExpirationTTL or ExpirationTime in a new token, or MaxTokenTTL in an auth method";
 const LOCALITY: &str = "set Local in a new token, or TokenLocality in an auth method";
 
-/// More than an auth method has. Each setting is compared with all others.
+/// Maximum number of `Config` keys that are checked for conflicts. The check is quadratic, and no auth method has this
+/// many settings.
 const COMPARED_SETTINGS_MAX: usize = 64;
 
-/// The objects within a body, by the field that contains them, with the narrowing fields that they apply.
+/// Fields that contain nested objects, each with the permission-restricting fields that those objects support.
 const NESTED: [(&str, &[&str]); 8] = [
     ("BindVars", &[]),
     ("EnterpriseMeta", &[]),
@@ -51,7 +53,7 @@ const NESTED: [(&str, &[&str]); 8] = [
     ("TemplatedPolicies", &["Datacenters"]),
 ];
 
-/// What the body of a request describes.
+/// The kind of an ACL request body.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AclRequestBody {
     Token,
@@ -84,7 +86,7 @@ impl AclRequestBody {
         }
     }
 
-    /// The beginning of the error text for a body that cannot be decoded, as in Consul.
+    /// Returns the prefix of Consul's error message for a body that cannot be decoded.
     pub(super) const fn decode_failed(self) -> &'static str {
         match self {
             Self::Token => "Token decoding failed",
@@ -100,7 +102,7 @@ impl AclRequestBody {
         }
     }
 
-    /// Refuses the fields that would narrow a permission, but have no effect in this body.
+    /// Rejects fields that appear to restrict permissions but have no effect in this kind of body.
     pub(super) fn refuse_ignored_fields(self, body: &JsonObject<'_>) -> Result<(), ApiError> {
         let applied: &[&str] = match self {
             Self::Token => &["ExpirationTTL", "ExpirationTime", "Local"],
@@ -119,7 +121,7 @@ impl AclRequestBody {
         let (Self::AuthMethod, Ok(Some(config))) = (self, body.object("Config")) else {
             return Ok(());
         };
-        // The verifier of logins refuses the settings that it does not know.
+        // Only check for conflicting keys here. The login verifier rejects unknown settings.
         let mut settings = config.map().keys().take(COMPARED_SETTINGS_MAX);
         refuse_conflicting(body, "Config")?;
         settings.try_for_each(|name| refuse_conflicting(&config, name))
@@ -139,7 +141,7 @@ impl AclRequestBody {
         self.check_namespace_rules(object)?;
         for (name, applied) in NESTED {
             refuse_conflicting(object, name)?;
-            // A value of another type is refused when it is decoded.
+            // Ignore values of the wrong type here, because decoding rejects them.
             let inner = match object.get(name) {
                 Some(Value::Array(_)) => object.objects(name).unwrap_or_default(),
                 _ => Vec::from_iter(object.object(name).ok().flatten()),
@@ -149,7 +151,7 @@ impl AclRequestBody {
         Ok(())
     }
 
-    /// Accepts `NamespaceRules` only if they all bind to `default`, where every token is.
+    /// Accepts `NamespaceRules` only if every rule binds to `default`, the only namespace in which tokens exist.
     fn check_namespace_rules(self, object: &JsonObject<'_>) -> Result<(), ApiError> {
         let keys = object.map().keys();
         for key in keys.filter(|key| same_name(key, "NamespaceRules")) {

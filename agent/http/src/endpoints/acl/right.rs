@@ -1,11 +1,12 @@
-//! A right as requests name it: a resource, an access level, and what it is on.
+//! Parses the resource type and access level of a permission from a request.
 //!
-//! Owns: the names of resources and access levels that Consul accepts for each other.
-//! Source: Consul HTTP API, "ACLs"; Consul docs, "ACL rules".
+//! Accepts the same names and combinations as Consul.
+//!
+//! See the Consul HTTP API docs, "ACLs", and the Consul docs, "ACL rules".
 
 use weft_catalog::acl::{AclAccess, AclResource};
 
-/// Resources by the names that rules and messages use.
+/// Maps the resource names used in rules and messages to resource types.
 const RESOURCES: [(&str, AclResource); 14] = [
     ("acl", AclResource::Acl),
     ("agent", AclResource::Agent),
@@ -23,7 +24,7 @@ const RESOURCES: [(&str, AclResource); 14] = [
     ("session", AclResource::Session),
 ];
 
-/// Parses a resource and an access level. The error texts are Consul's.
+/// Parses a resource type and an access level. The error messages match Consul's.
 pub(super) fn parse_right(
     resource: &str,
     access: &str,
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_have_access_levels_for_whole_prefixes() {
+    fn prefix_access_levels_are_only_valid_for_keys() {
         for (resource, access, expected) in [
             ("key", "read", Ok((AclResource::Key, AclAccess::Read))),
             ("key", "List", Ok((AclResource::KeyPrefix, AclAccess::List))),

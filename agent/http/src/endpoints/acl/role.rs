@@ -1,7 +1,6 @@
-//! `/v1/acl/role*` and `/v1/acl/roles`.
+//! Role endpoints: `/v1/acl/role*` and `/v1/acl/roles`.
 //!
-//! Owns: the endpoints of roles.
-//! Source: Consul HTTP API, "ACL Roles".
+//! See the Consul HTTP API docs, "ACL Roles".
 
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::ids;
@@ -49,7 +48,7 @@ pub(crate) async fn update(call: ApiCall) -> Result<ApiReply, ApiError> {
     put(call, id).await
 }
 
-/// Creates a role, or changes the one with this id if it is not empty.
+/// Creates a role if `id` is empty, and updates the role with that ID otherwise.
 async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let request = decode_body(&mut call, AclRequestBody::Role, RequestedRole::parse).await?;
@@ -82,7 +81,7 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Checks the role against the others, and looks up its links. A new one gets its id.
+/// Validates the role against the existing roles and resolves its links. Generates an ID if the role is new.
 fn checked(
     state: &CatalogState,
     id: String,
@@ -102,7 +101,7 @@ fn checked(
     };
     let is_renamed = known.is_none_or(|known| known.name != request.name);
     if is_renamed && reader.acl_role_by_name(&request.name).rows.is_some() {
-        // Consul spells the two cases differently.
+        // Consul capitalizes this message differently for creates and updates.
         let what = if known.is_none() {
             "Role with Name"
         } else {

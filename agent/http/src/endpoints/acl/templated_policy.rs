@@ -1,6 +1,6 @@
-//! `/v1/acl/templated-policies` and `/v1/acl/templated-policy/*`.
+//! Templated policy endpoints: `/v1/acl/templated-policies` and `/v1/acl/templated-policy/*`.
 //!
-//! Source: Consul HTTP API, "ACL Templated Policies".
+//! See the Consul HTTP API docs, "ACL Templated Policies".
 
 use weft_catalog::acl::identity::{TEMPLATES, TemplateInfo, template_rules};
 use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
@@ -53,7 +53,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_from(|json| write_template(json, info)))
 }
 
-/// Shows the policy that a template makes of the variable in the body.
+/// Renders a template with the variable from the request body and returns the resulting policy.
 pub(crate) async fn preview(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let name = call.required_name(MISSING_NAME)?;

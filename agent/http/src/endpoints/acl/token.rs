@@ -1,8 +1,9 @@
-//! `/v1/acl/token*` and `/v1/acl/tokens`.
+//! Token endpoints: `/v1/acl/token*` and `/v1/acl/tokens`.
 //!
-//! Owns: the endpoints of tokens. A secret is shown to the caller who created or copied the token, and to the token
-//! itself; if it is stored (`acl.readable_secrets`), also to callers with `acl:write`.
-//! Source: Consul HTTP API, "ACL Tokens".
+//! A token's secret is returned to the caller that created or cloned the token, and to requests made with that token.
+//! If secrets are stored (`acl.readable_secrets`), callers with `acl:write` can also read them.
+//!
+//! See the Consul HTTP API docs, "ACL Tokens".
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     insert_requested(&call, request).await
 }
 
-/// `PUT /v1/acl/token/<accessor id>` changes a token, and with `/clone` at the end copies it.
+/// Handles `PUT /v1/acl/token/<accessor id>`. Updates the token, or clones it if the path ends in `/clone`.
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let name = call.path_name()?;
@@ -85,7 +86,7 @@ async fn copy(
     insert(call, NewToken::copy(&state, &original, request, now)?).await
 }
 
-/// Writes a new token, and responds with it and its secret.
+/// Stores a new token and returns it to the client, including its secret.
 pub(super) async fn insert(call: &ApiCall, new: NewToken) -> Result<ApiReply, ApiError> {
     let accessor = new.token.accessor_id.clone();
     let state = write_with_secret(call, Op::TokenSet(new.token), new.secret.reveal()).await?;
@@ -102,18 +103,19 @@ fn written_token(state: &CatalogState, accessor: &str, secret: &str) -> Result<A
     }))
 }
 
-/// A token by its accessor id.
+/// Looks up a token by accessor ID.
 fn find(state: &CatalogState, accessor: &str) -> Option<Arc<v1::AclToken>> {
     let trace = ReadTrace::off();
     state.read(&trace).acl_token(accessor).rows.cloned()
 }
 
-/// 403, as Consul answers for tokens that do not exist.
+/// Builds the 403 error that Consul returns for an unknown token.
 pub(super) fn unknown() -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, "acl.token.unknown", "ACL not found")
 }
 
-/// The secret for a caller with `acl:write`.
+/// Returns the token's stored secret, or a placeholder if the secret is not stored. Only use this for callers with
+/// `acl:write`.
 fn stored_secret(call: &ApiCall, token: &v1::AclToken) -> String {
     call.api
         .deps
@@ -122,7 +124,8 @@ fn stored_secret(call: &ApiCall, token: &v1::AclToken) -> String {
         .unwrap_or_else(|| HIDDEN.to_owned())
 }
 
-/// Requires `acl:read`, and returns what the caller gets as the secret of a token.
+/// Requires `acl:read` and returns a function that yields a token's `SecretID` value. The value is redacted unless the
+/// caller has `acl:write`.
 fn secret_reader(call: &ApiCall) -> Result<impl Fn(&v1::AclToken) -> String, ApiError> {
     call.guard.require(AclResource::Acl, b"", AclAccess::Read)?;
     require_enabled(call)?;
@@ -153,7 +156,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// The token of the request, which may always see itself.
+/// Returns the caller's token. A token is always allowed to read itself.
 pub(crate) async fn get_own(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let secret = call.token();
@@ -192,7 +195,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Selects tokens by what they are linked to.
+/// Filter for listing tokens by linked policy, role, service identity or auth method.
 #[derive(Debug)]
 enum TokenFilter {
     All,
@@ -262,7 +265,7 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_bool(true))
 }
 
-/// The command that deletes a token.
+/// Builds the operation that deletes `token`.
 pub(super) fn delete_one(token: &v1::AclToken) -> Op {
     Op::TokensDelete(v1::AclTokensDelete {
         accessor_ids: vec![token.accessor_id.clone()],
@@ -275,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_selected_by_one_condition_at_a_time() {
+    fn token_list_accepts_at_most_one_filter() {
         let token = v1::AclToken {
             policy_ids: vec!["p1".to_owned()],
             auth_method: "ci".to_owned(),

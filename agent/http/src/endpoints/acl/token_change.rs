@@ -1,8 +1,9 @@
-//! Makes the token that a request creates or changes.
+//! Builds new or updated tokens from requests.
 //!
-//! Owns: the decoded request, new ids and secrets, and the checks of fields that cannot be changed.
-//! Never: writes a token; [`super::token`] does.
-//! Source: Consul HTTP API, "ACL Tokens".
+//! Decodes the request, generates IDs and secrets, and rejects changes to immutable fields. The resulting token is
+//! written by [`super::token`].
+//!
+//! See the Consul HTTP API docs, "ACL Tokens".
 
 use weft_catalog::acl::secret_hash;
 use weft_catalog::{CatalogState, ReadTrace, StateReader};
@@ -18,7 +19,7 @@ use super::names::is_uuid;
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::unsupported;
 
-/// Ids with this beginning belong to built-in records.
+/// ID prefix reserved for built-in records.
 const RESERVED_ID_PREFIX: &str = "00000000-0000-0000-0000-0000000000";
 
 /// The body of a request that creates or changes a token.
@@ -45,25 +46,26 @@ impl RequestedToken {
         })
     }
 
-    /// Whether the request contains the secret, and not only a placeholder for it.
+    /// Returns `true` if the request contains an actual secret, rather than an empty string or the redaction
+    /// placeholder.
     pub(super) fn has_secret(&self) -> bool {
         !matches!(self.secret_id.reveal().as_str(), "" | HIDDEN)
     }
 }
 
-/// A token that does not exist yet, with its secret.
+/// A token that has not been stored yet, together with its secret.
 pub(super) struct NewToken {
     pub(super) token: v1::AclToken,
     pub(super) secret: Secret<String>,
 }
 
 impl NewToken {
-    /// A token with random ids. The caller sets its other fields.
+    /// Creates a token with a random accessor ID and secret. The caller sets the remaining fields.
     pub(super) fn random(now: UnixMillis) -> Self {
         Self::with_secret(Secret::new(ids::new_uuid()), now)
     }
 
-    /// As [`NewToken::random`], with a given secret.
+    /// Like [`NewToken::random`], but uses the given secret.
     pub(super) fn with_secret(secret: Secret<String>, now: UnixMillis) -> Self {
         let token = v1::AclToken {
             accessor_id: ids::new_uuid(),
@@ -74,8 +76,10 @@ impl NewToken {
         Self { token, secret }
     }
 
-    /// The token that a request describes. `is_import`: it exists in another cluster, where it may come from a login, have a
-    /// secret that is no UUID, or be about to expire.
+    /// Builds a new token from a request.
+    ///
+    /// `is_import` relaxes validation for a token imported from another cluster: the token may have been created by a
+    /// login, have a non-UUID secret, or be about to expire.
     pub(super) fn create(
         state: &CatalogState,
         request: RequestedToken,
@@ -102,7 +106,7 @@ impl NewToken {
             new.token.accessor_id = request.accessor_id;
         }
         new.token.expires_millis = match request.expiry.time.filter(|_| is_import) {
-            // 0 would mean that the token never expires.
+            // Clamp to at least 1, because 0 indicates that the token never expires.
             Some(time) => time.get().max(1),
             None => request.expiry.for_new_token(now)?,
         };
@@ -116,7 +120,7 @@ impl NewToken {
         Ok(new)
     }
 
-    /// A copy of a token with ids of its own. The request can change only the description.
+    /// Clones a token, generating a new accessor ID and secret. The request may only override the description.
     pub(super) fn copy(
         state: &CatalogState,
         original: &v1::AclToken,
@@ -149,7 +153,7 @@ impl NewToken {
     }
 }
 
-/// The existing token with the changes of a request.
+/// Returns a copy of the existing token with the requested changes applied.
 pub(super) fn changed_token(
     state: &CatalogState,
     accessor: &str,
@@ -188,7 +192,8 @@ fn grant(token: &mut v1::AclToken, grants: ResolvedGrants) {
     token.templated_policies = grants.identities.templated;
 }
 
-/// Refuses a request for a copy that asks for other rights than those of the original, which the copy would have anyway.
+/// Rejects a clone request that specifies different permissions or a different expiry than the original token, because
+/// those fields would be ignored.
 fn check_same_rights(
     state: &CatalogState,
     original: &v1::AclToken,
@@ -233,7 +238,7 @@ fn check_same_rights(
     }
 }
 
-/// Refuses to change a field that is fixed when a token is created.
+/// Rejects changes to a token's immutable fields.
 fn check_unchanged(request: &RequestedToken, known: &v1::AclToken) -> Result<(), ApiError> {
     let id = &known.accessor_id;
     let secret = request.secret_id.reveal();
@@ -251,7 +256,7 @@ fn check_unchanged(request: &RequestedToken, known: &v1::AclToken) -> Result<(),
     Err(ApiError::bad_request("acl.token.immutable", text))
 }
 
-/// Checks an id that a request chose for a new token; empty: it chose none.
+/// Validates a client-specified ID for a new token. An empty ID is accepted, because an ID is then generated.
 fn check_new_id(reader: StateReader<'_>, field: &str, id: &str) -> Result<(), ApiError> {
     if id.is_empty() {
         return Ok(());

@@ -1,7 +1,8 @@
-//! `/v1/acl/why`: whether a token has a right, which rule decides that, and the command that grants it. Not in Consul.
+//! Handler for `/v1/acl/why`, a weft extension. It reports whether a token has a permission, which rule determines the
+//! result, and which command would grant the permission.
 //!
-//! Owns: the question, the token that it is about, and the JSON of the answer.
-//! Never: decides. [`TokenAuthorizer`] does, as for every request.
+//! This module parses the request, finds the token and serializes the response. The permission is evaluated by
+//! [`TokenAuthorizer`], as for any other request.
 
 mod cause;
 mod command;
@@ -28,11 +29,11 @@ use crate::request::error::ApiError;
 use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
 
-/// The right that is asked about.
+/// The permission to explain.
 struct AskedRight {
     resource: AclResource,
     access: AclAccess,
-    /// Name of the service, key, node and so on; empty for resources without names.
+    /// Name of the resource (service, key, node, etc.). Empty for resource types without names.
     name: String,
 }
 
@@ -59,7 +60,7 @@ impl AskedRight {
     }
 }
 
-/// Writes `service:write on "web"`.
+/// Formats the permission as, for example, `service:write on "web"`.
 impl std::fmt::Display for AskedRight {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.resource.as_str(), self.access.as_str())?;
@@ -71,20 +72,20 @@ impl std::fmt::Display for AskedRight {
     }
 }
 
-/// How the token came into the request.
+/// Source of the token that is being explained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TokenOrigin {
-    /// The request names it by its accessor id.
+    /// The token was selected by the `accessor` query parameter.
     Accessor,
-    /// The request was sent with it.
+    /// The client sent the token with the request.
     Request,
-    /// It is the agent's `default` token, which the agent uses for requests without one.
+    /// The agent's `default` token, which is used for requests without a token.
     AgentDefault,
-    /// There is none.
+    /// The request has no token, and no default token applies.
     Missing,
 }
 
-/// What an explanation depends on.
+/// Inputs for explaining an authorization decision.
 struct DecisionFacts<'a> {
     state: &'a CatalogState,
     right: &'a AskedRight,
@@ -94,14 +95,15 @@ struct DecisionFacts<'a> {
     path: DecisionPath,
     defaults: AclDefaults,
     datacenter: &'a str,
-    /// Node of the agent to which the client is connected.
+    /// Node name of the agent that the client is connected to.
     agent: &'a str,
-    /// That agent is a client agent, which has forwarded the request.
+    /// True if a client agent forwarded the request to this server.
     is_forwarded: bool,
     now: UnixMillis,
 }
 
-/// Why a token has a right or not, and the command that changes it; empty if nothing needs to change.
+/// The reason why a permission is allowed or denied, and a command that fixes the problem. `fix` is empty if no change
+/// is needed.
 #[derive(Debug, PartialEq, Eq)]
 struct AccessExplanation {
     cause: String,
@@ -141,7 +143,7 @@ pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(answer(&call, &right, Some(&facts), &explanation))
 }
 
-/// The token that the question is about: the one that `accessor` names, else that of the request.
+/// Finds the token to explain: the token selected by the `accessor` parameter if present, or else the request's token.
 fn find_token(
     call: &ApiCall,
     state: &CatalogState,
@@ -152,7 +154,7 @@ fn find_token(
         let token = state.resolve_accessor(accessor, datacenter);
         return Ok((token, TokenOrigin::Accessor));
     }
-    // A server uses its own `default` token only for its own clients.
+    // The server's `default` token only applies to direct clients, not to forwarded requests.
     let default: Arc<str> = match call.forwarding_node() {
         None => call.api.deps.access.token(TokenSlot::Default),
         Some(_) => "".into(),
@@ -173,8 +175,8 @@ fn find_token(
     Ok((token, origin))
 }
 
-/// Any client may ask about its own token; the route therefore requires no permission. Asking about another one
-/// requires `acl:read`.
+/// Requires `acl:read`, which is needed to inspect a token by accessor ID. The route itself requires no permission,
+/// because any client may inspect the token that it sends.
 fn require_acl_read(call: &ApiCall) -> Result<(), ApiError> {
     let authorizer = call.guard.authorizer();
     if authorizer

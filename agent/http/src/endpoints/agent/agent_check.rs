@@ -1,8 +1,9 @@
-//! `/v1/agent/check*`.
+//! Handlers for `/v1/agent/check*`.
 //!
-//! Owns: registering, listing and removing this agent's checks, and the status updates of TTL checks.
-//! Never: runs a check.
-//! Source: Consul HTTP API, "Check - Agent".
+//! They register, list and deregister this agent's checks, and update the status of TTL checks. Checks are not run
+//! here.
+//!
+//! See the Consul HTTP API docs, "Check - Agent".
 
 use http::StatusCode;
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -36,7 +37,8 @@ fn require(call: &ApiCall, service_id: &str, given_id: &str) -> Result<(), ApiEr
     }
 }
 
-/// Requires write access to an existing check. An unknown one needs no permission, because it cannot be changed.
+/// Requires write access to an existing check. No permission is needed for an unknown check, because there is nothing
+/// to modify.
 pub(crate) fn require_on(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     match call.api.deps.local.check(id) {
         None => Ok(()),
@@ -48,7 +50,8 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json(&schemas::agent::CHECK).await?;
     let mut check = CheckDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
     require(&call, &check.service_id, &check.service_id)?;
-    // The id may belong to an existing check of another service: replacing it needs access to both.
+    // The ID may belong to an existing check of another service. Replacing that check requires write access to both
+    // services.
     require_on(&call, &check.id)?;
     if check.token.is_empty() {
         call.sent_token().clone_into(&mut check.token);

@@ -1,8 +1,9 @@
-//! `/v1/agent/service*` and `/v1/agent/health/service/*`.
+//! Handlers for `/v1/agent/service*` and `/v1/agent/health/service/*`.
 //!
-//! Owns: registering, listing and removing this agent's services, and blocking queries by content hash.
-//! Never: stores a registration; [`weft_local::LocalState`] does.
-//! Source: Consul HTTP API, "Service - Agent".
+//! They register, list and deregister this agent's services, and support hash-based blocking queries. Registrations are
+//! stored by [`weft_local::LocalState`].
+//!
+//! See the Consul HTTP API docs, "Service - Agent".
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -34,15 +35,16 @@ use crate::request::warnings::with_warnings;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
-/// Without a charset, as in Consul's responses of these endpoints.
+/// Plain text content type without a charset, matching Consul's responses on these endpoints.
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
-/// Interval at which a blocking query for a sidecar looks for changes of its config entries.
+/// Interval at which a blocking query for a sidecar polls for config entry changes.
 const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json(&schemas::agent::SERVICE).await?;
     let parsed = ServiceDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore);
-    // The rules for proxies take a value of the wrong type for an absent one, so their errors would mislead.
+    // Check field types first. Proxy validation treats a value of the wrong type as missing, which would produce a
+    // misleading error.
     if matches!(parsed, Ok(_) | Err(DefinitionError::Invalid { .. })) {
         mesh_fields::check_types(&JsonObject::root(&body)?)?;
     }
@@ -67,7 +69,8 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         }
     }
     namespace::require(&call, &definition.service.namespace).await?;
-    // The default token is not stored, because it may change. The machine's token for registrations is not the default one.
+    // Do not store the agent's default token with the registration, because it may change. The local registration token
+    // is not a default token, so it is stored.
     let token = if call.api.default_token().is_some() {
         call.sent_token()
     } else {
@@ -102,11 +105,12 @@ fn authorize(call: &ApiCall, definition: &ServiceDefinition) -> Result<(), ApiEr
             .require(AclResource::Service, name, AclAccess::Write)
     };
     write(&service.qualified_name())?;
-    // The mesh reads every name with a slash as one in a namespace.
+    // The mesh interprets any name that contains a slash as namespace-qualified, so check that name too.
     if service.name.contains('/') && (!service.kind.is_empty() || mesh::is_native(service)) {
         write(&service.name)?;
     }
-    // The id may belong to an existing service with another name: replacing it needs access to both.
+    // The ID may belong to an existing service with a different name. Replacing that service requires write access to
+    // both names.
     require_write(call, &service.id)?;
     for check in &definition.checks {
         agent_check::require_on(call, &check.id)?;
@@ -116,12 +120,12 @@ fn authorize(call: &ApiCall, definition: &ServiceDefinition) -> Result<(), ApiEr
         call.guard
             .require(AclResource::Mesh, b"", AclAccess::Write)?;
     }
-    // Callers of the destination are sent to its proxies.
+    // A proxy receives the traffic for its destination service, so also require write access to the destination.
     mesh::destination(service).map_or(Ok(()), |name| write(&name))
 }
 
-/// Stores the request's token with the registration, so that the catalog is written with it later. A token in the body
-/// takes precedence.
+/// Stores the request's token with the registration, for use when the service is synced to the catalog. A token in the
+/// request body takes precedence.
 fn keep_token(definition: &mut ServiceDefinition, token: &str) {
     if definition.token.is_empty() {
         token.clone_into(&mut definition.token);
@@ -145,7 +149,7 @@ pub(super) fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     )
 }
 
-/// A service that the caller may not read is answered like one that does not exist.
+/// Returns `true` if the caller may read the service. Handlers treat an unreadable service as nonexistent.
 fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
     call.guard
         .may_read(AclResource::Service, service.qualified_name().as_bytes())
@@ -229,7 +233,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply.with(CONTENT_HASH, header(&hash)))
 }
 
-/// A service that the caller may read, with the settings of config entries if it is a sidecar, and the hash of that.
+/// Returns a local service and its content hash, or `None` if the service is unknown or the caller may not read it. For
+/// a sidecar, settings from config entries are merged in.
 async fn merged_service(call: &ApiCall, id: &str) -> Option<(v1::Service, String)> {
     let found = call.api.deps.local.service(id);
     let (local, hash) = found.filter(|(local, _)| may_read(call, &local.service))?;
@@ -309,7 +314,8 @@ fn wants_text(call: &ApiCall) -> bool {
         || accept.is_some_and(|text| text.starts_with("text/plain"))
 }
 
-/// The status code reflects the health, because load balancers check nothing else.
+/// Builds a health response. The HTTP status code reflects the health status, because load balancers only check the
+/// status code.
 fn present(call: &ApiCall, status: AggregateStatus, json: JsonWriter) -> ApiReply {
     let code = match status {
         AggregateStatus::Passing => StatusCode::OK,

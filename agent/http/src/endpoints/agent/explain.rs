@@ -1,7 +1,8 @@
-//! `/v1/agent/explain/*`: why a call, a request, a DNS name, the health of a service or a lock is as it is.
+//! Handlers for `/v1/agent/explain/*`, which diagnose a service-to-service call, a recorded request, a DNS name, a
+//! service's health or a lock.
 //!
-//! Owns: collecting the facts: the state, and the reports of the agents concerned.
-//! Never: draws a conclusion; [`weft_explain`] does. Client agents forward these requests to a server, which has both.
+//! This module collects the catalog state and the reports of the affected agents, and [`weft_explain`] analyzes them.
+//! Client agents forward these requests to a server, because only servers have all of that data.
 
 mod recent_changes;
 
@@ -28,25 +29,25 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Longest time to wait for reports: agents send the first one only on demand.
+/// Timeout for receiving agent reports. Waiting is necessary because agents only start reporting on demand.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Longest time to wait for the results of a probe, and for the first report of a live agent.
+/// Timeout for receiving probe results and the first report from a live agent.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
-/// Maximum number of nodes that probe a call.
+/// Maximum number of nodes that run a probe for one service-to-service call.
 const PROBING_NODES_MAX: usize = 4;
-/// Pause between two requests for reports.
+/// Interval between polls for agent reports.
 const REPORT_PAUSE: Duration = Duration::from_millis(150);
-/// Duration of a step of traffic in milliseconds, and the number of steps that are read.
+/// Length of one traffic metrics bucket in milliseconds. `STEPS` is the number of buckets to read.
 const STEP_MILLIS: u64 = 15_000;
 const STEPS: u64 = 5;
-/// Problems with which a proxy does not settle.
+/// Problem reasons that prevent a proxy from applying its latest configuration.
 pub(crate) const STUCK: [&str; 3] = ["proxy.listen", "proxy.leaf_unknown", "proxy.roots_unknown"];
-/// Name of the `proxy-defaults`.
+/// Name of the `proxy-defaults` config entry.
 const ALL_PROXIES: &str = "global";
-/// Maximum number of headers of the request in question.
+/// Maximum number of `header` parameters that may describe the request being explained.
 const HEADERS_MAX: usize = 64;
 
-/// `source` calls `destination`.
+/// Explains what happens when the service `source` calls `destination`.
 pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     let source = named(&call, "source")?;
     let destination = named(&call, "destination")?;
@@ -88,7 +89,8 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     let headers = headers(&call)?;
     let has_leader = catch_up(&call).await?;
     let nodes = nodes_of(&call, &[source, destination]);
-    // A failure that the latest change has repaired must not be explained.
+    // Wait for reports that reflect the current index, to avoid explaining a failure that the latest change has already
+    // fixed.
     let index = call.api.deps.backend.state().index().get();
     let is_complete = |seen: &v1::ObserveReply| has_reports(seen, &nodes, index);
     let mut callers = Vec::from_iter(nodes_of(&call, &[source]));
@@ -99,7 +101,7 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
         )
     });
     callers.truncate(PROBING_NODES_MAX);
-    // A probe must not meet the settings from before the latest change.
+    // Wait for the proxies to apply the latest change, so that the probe does not run against stale configuration.
     let observations = observe(&call, source, index, is_complete).await;
     let probe = v1::ProbeRequest {
         nodes: callers,
@@ -133,7 +135,8 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply(&explanation))
 }
 
-/// A call from or to a name such as `(nobody)`, which no ACL rule is about.
+/// Explains a call where the source or destination is a placeholder such as `(nobody)`. Placeholders are not subject to
+/// ACL checks.
 async fn placeholder_call(
     call: &ApiCall,
     source: &str,
@@ -163,7 +166,8 @@ async fn placeholder_call(
     Ok(reply(&explanation))
 }
 
-/// `text` as a Service or pod in Kubernetes. The result shows the controller's keys, so the token must read them.
+/// Resolves `text` to a Kubernetes Service or pod. The result exposes data from the Kubernetes controller's KV keys, so
+/// the token needs read access to those keys.
 fn kubernetes_target(
     call: &ApiCall,
     source: &str,
@@ -182,14 +186,14 @@ fn kubernetes_target(
     Ok(target)
 }
 
-/// `text` as a host outside the mesh; `None`: it is the name of a service.
+/// Parses `text` as a host outside the mesh. Returns `None` if it is a service name.
 fn outside_target(call: &ApiCall, text: &str) -> Option<OutsideTarget> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
     OutsideTarget::read(state.read(&trace), text)
 }
 
-/// `source` calls a host outside the mesh.
+/// Explains a call from `source` to a host outside the mesh.
 async fn outside_call(
     call: &ApiCall,
     source: &str,
@@ -205,7 +209,7 @@ async fn outside_call(
     Ok(reply(&explanation))
 }
 
-/// A failed or recorded request, by its request id or trace id.
+/// Explains a failed or recorded request, identified by its request ID or trace ID.
 pub(crate) async fn request(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name("Missing request id")?;
     let has_leader = catch_up(&call).await?;
@@ -235,7 +239,7 @@ pub(crate) async fn request(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply(&explanation.ok_or_else(unknown)?))
 }
 
-/// What agents return for a DNS name.
+/// Explains how agents resolve a DNS name.
 pub(crate) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Missing DNS name")?;
     let info = &call.api.deps.info;
@@ -298,12 +302,12 @@ pub(crate) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply(&explanation))
 }
 
-/// The health of each instance of a service.
+/// Explains the health status of each instance of a service.
 pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
     let service = call.required_name("Missing service name")?;
     require_service(&call, &service)?;
     let has_leader = catch_up(&call).await?;
-    // The agent of a failed node may still report, and know the cause.
+    // The agent on a failed node may still be sending reports, which can reveal the cause of the failure.
     let failed = failed_nodes_of(&call, &service);
     let observations = if failed.is_empty() {
         v1::ObserveReply::default()
@@ -326,7 +330,7 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply(&explanation))
 }
 
-/// The lock on a key.
+/// Explains the state of the lock on a KV key.
 pub(crate) async fn lock(call: ApiCall) -> Result<ApiReply, ApiError> {
     let key = call.path_name_bytes()?.into_owned();
     if key.is_empty() {
@@ -353,7 +357,7 @@ fn reply(explanation: &Explanation) -> ApiReply {
     ApiReply::json_from(|json| explanation.write(json))
 }
 
-/// A query parameter with the name of a service.
+/// Returns the service name from a required query parameter.
 fn named<'c>(call: &'c ApiCall, parameter: &'static str) -> Result<&'c str, ApiError> {
     let name = call.query.get(parameter).unwrap_or_default();
     if name.is_empty() {
@@ -363,7 +367,7 @@ fn named<'c>(call: &'c ApiCall, parameter: &'static str) -> Result<&'c str, ApiE
     Ok(name)
 }
 
-/// The parameters `header=name:value`.
+/// Parses the `header=name:value` query parameters.
 fn headers(call: &ApiCall) -> Result<Vec<(String, String)>, ApiError> {
     let headers = call.query.all("header").map(|header| {
         let (name, value) = header.split_once(':')?;
@@ -387,7 +391,8 @@ fn require_service(call: &ApiCall, key: &str) -> Result<(), ApiError> {
             .require(AclResource::Service, name.as_bytes(), AclAccess::Read)
     };
     require(&call.qualified_name(key))?;
-    // With the namespace `team`, the key of `api` is also that of `team/api` in `default`.
+    // The key `team/api` can denote either `api` in the namespace `team` or a service named `team/api` in `default`.
+    // Also require access to the name that is actually registered.
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
     let registered = state.read(&trace).service_name(key);
@@ -398,8 +403,8 @@ fn require_service(call: &ApiCall, key: &str) -> Result<(), ApiError> {
     }
 }
 
-/// Waits until this server's state is as fresh as the request demands. Returns whether there is a leader: without one,
-/// an old state explains more than an error does.
+/// Waits until this server's state satisfies the request's consistency mode, and returns `true` if there is a leader.
+/// Falls back to a stale read if there is no leader, because a stale explanation is more useful than an error.
 async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
     let backend = &call.api.deps.backend;
     let fresh = backend.barrier(call.options()?.consistency).await;
@@ -414,7 +419,7 @@ async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
     }
 }
 
-/// Nodes with proxies of these services, in lower case.
+/// Returns the lowercased names of the nodes that run proxies for `services`.
 fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -436,7 +441,7 @@ fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
         .collect()
 }
 
-/// Nodes with instances of a service that gossip has declared failed, in lower case.
+/// Returns the lowercased names of the nodes that host an instance of `service` and are marked as failed by gossip.
 fn failed_nodes_of(call: &ApiCall, service: &str) -> BTreeSet<String> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -448,7 +453,7 @@ fn failed_nodes_of(call: &ApiCall, service: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether one of `nodes` reports, but has not finished its diagnostics yet.
+/// Returns `true` if any node in `nodes` has sent a current report but is still running its diagnostics.
 fn awaits_findings(seen: &v1::ObserveReply, nodes: &BTreeSet<String>) -> bool {
     seen.reports.iter().any(|report| {
         report.are_findings_pending
@@ -457,7 +462,8 @@ fn awaits_findings(seen: &v1::ObserveReply, nodes: &BTreeSet<String>) -> bool {
     })
 }
 
-/// Whether all `nodes` have reported since their proxies have applied everything up to `index`.
+/// Returns `true` if every node in `nodes` has reported that its proxies have applied all changes up to `index`, or
+/// that a proxy is stuck.
 fn has_reports(seen: &v1::ObserveReply, nodes: &BTreeSet<String>, index: u64) -> bool {
     let reports = seen.reports.iter();
     let reports = reports.filter(|report| report.settled_index >= index || is_stuck(report));
@@ -467,15 +473,18 @@ fn has_reports(seen: &v1::ObserveReply, nodes: &BTreeSet<String>, index: u64) ->
     nodes.is_subset(&reported)
 }
 
-/// Whether a node cannot settle, because one of its proxies has no port or no certificate.
+/// Returns `true` if a proxy on the node cannot apply its configuration, because it cannot bind its port or has no
+/// certificate.
 fn is_stuck(report: &v1::NodeReport) -> bool {
     let mut problems = report.proxies.iter().flat_map(|proxy| &proxy.problems);
     problems.any(|problem| STUCK.contains(&problem.reason.as_str()))
 }
 
-/// Reports of the agents, and the traffic of `service` in the last minute. Waits until the reports are complete, but
-/// not for long: a failed agent never reports. `settle_index`: agents report at once when their proxies use
-/// everything up to this index; 0: they report regularly.
+/// Collects agent reports and the recent traffic of `service`. Polls until `is_complete` returns `true` or a short
+/// timeout expires, because a failed agent never reports.
+///
+/// If `settle_index` is nonzero, agents report as soon as their proxies have applied all changes up to that index. If
+/// it is 0, they report at the regular interval.
 async fn observe(
     call: &ApiCall,
     service: &str,
@@ -489,7 +498,8 @@ async fn observe(
     observe_until(call, service, request, REPORT_TIMEOUT, is_complete).await
 }
 
-/// As [`observe`], once the live nodes of `probe` have run it, and those of `nodes` report. `None`: there is no such node.
+/// Like [`observe`], but also runs `probe`. Waits until the probe's nodes have returned results and all `nodes` have
+/// reported, ignoring nodes that are not alive. Returns `None` if no node is alive.
 async fn observe_probe(
     call: &ApiCall,
     service: &str,
@@ -514,7 +524,7 @@ async fn observe_probe(
                 report.is_some_and(|report| {
                     is_current(report, seen.now_millis)
                     && !(probe.nodes.contains(node) && report.probes.is_empty())
-    // The machine's resolver is part of the explanation of a name.
+    // DNS explanations include the node's resolver diagnostics, so wait for the findings.
     && (probe.dns_name.is_empty() || !report.are_findings_pending)
                 })
             })
@@ -522,7 +532,8 @@ async fn observe_probe(
     if nodes.is_empty() {
         return None;
     }
-    // With an index, servers answer from a shorter cache, and agents that have settled report nothing more.
+    // A nonzero `settle_index` makes servers use a shorter cache TTL. Agents that are already past this index send no
+    // extra reports.
     let request = v1::ObserveRequest {
         probe: Some(probe.clone()),
         settle_index: 1,
@@ -547,7 +558,8 @@ async fn observe_until(
         let step = deps.clock.wall().get() / STEP_MILLIS;
         let request = v1::ObserveRequest {
             traffic: Some(v1::TrafficQuery {
-                // Only the traffic of one service is compared with before.
+                // Read the longer history only for a single service, where current traffic is compared with earlier
+                // traffic.
                 from_step: step.saturating_sub(if service.is_empty() {
                     STEPS
                 } else {
@@ -570,7 +582,7 @@ async fn observe_until(
     }
 }
 
-/// Whether a node has an agent that is alive.
+/// Returns `true` if gossip considers the node's agent alive.
 fn is_alive(call: &ApiCall, node: &str) -> bool {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -580,7 +592,8 @@ fn is_alive(call: &ApiCall, node: &str) -> bool {
         .any(|check| check.id == "serfHealth" && check.status == "passing")
 }
 
-/// The name by which the proxies of `source` know `destination`, which may be a service of another cluster.
+/// Returns the upstream name that the proxies of `source` use for `destination`, which may be a service in another
+/// cluster.
 fn probed_name(call: &ApiCall, source: &str, destination: &str) -> String {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -592,8 +605,8 @@ fn probed_name(call: &ApiCall, source: &str, destination: &str) -> String {
     )
 }
 
-/// Time of the latest change of a config entry or registration with one of these names, in Unix milliseconds; 0: none is
-/// known.
+/// Returns the time of the latest change to a config entry or service with one of these names, in Unix milliseconds.
+/// Returns 0 if no change is recorded.
 fn last_change(call: &ApiCall, names: &[&str]) -> u64 {
     let Some(observer) = &call.api.deps.observer else {
         return 0;
@@ -612,7 +625,7 @@ fn last_change(call: &ApiCall, names: &[&str]) -> u64 {
     times.max().unwrap_or_default()
 }
 
-/// Calls `explain` with the newest state, and with the permissions of the caller.
+/// Calls `explain` with the latest catalog state, restricted to what the caller may read.
 fn with_facts<T>(
     call: &ApiCall,
     has_leader: bool,

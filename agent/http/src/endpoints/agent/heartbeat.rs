@@ -1,6 +1,7 @@
-//! `/v1/agent/service/heartbeat/`, for `weft run`.
+//! Handler for `/v1/agent/service/heartbeat/`, used by `weft run`.
 //!
-//! Owns: what a token that may only write one service learns about that service's proxy.
+//! The response reports the status of the service's proxy, limited to what a token with write access to only that
+//! service may see.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_config::definition::sidecar;
@@ -17,7 +18,7 @@ pub(crate) async fn record(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_write(&call, &id)?;
     let deps = &call.api.deps;
     deps.local.record_heartbeat(&id).await?;
-    // The registration of a worker is its proxy.
+    // A worker has no separate sidecar: its registration is the proxy, so fall back to the service ID.
     let sidecar = deps
         .local
         .registration(&sidecar::id_of(&id))

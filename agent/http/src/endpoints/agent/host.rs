@@ -1,7 +1,9 @@
-//! `/v1/agent/host`: the machine this agent runs on.
+//! Handler for `/v1/agent/host`, which describes the machine that this agent runs on.
 //!
-//! The response has the form that Consul's tools expect. Values that cannot be read are omitted and listed in `Errors`.
-//! Source: Consul HTTP API, "Retrieve host information"; os-release(5).
+//! The response uses the format that Consul's tools expect. Values that cannot be read are omitted and reported in
+//! `Errors`.
+//!
+//! See the Consul HTTP API docs, "Retrieve host information", and os-release(5).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +17,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Mount point whose usage is reported, as in Consul.
+/// Mount point for which disk usage is reported, as in Consul.
 const DISK_PATH: &str = "/";
 /// Maximum number of processors listed, which limits the size of the response.
 const PROCESSORS_MAX: usize = 1_024;
@@ -23,7 +25,7 @@ const PROCESSORS_MAX: usize = 1_024;
 pub(crate) async fn show(call: ApiCall) -> Result<ApiReply, ApiError> {
     let wall = call.api.deps.clock.wall();
     let at = Duration::from_millis(wall.get()).as_nanos();
-    // Reading these files can block.
+    // Run on a blocking thread, because collecting host information performs file I/O.
     let facts = tokio::task::spawn_blocking(move || HostReport::read(wall.get() / 1_000));
     let facts = facts
         .await
@@ -31,7 +33,7 @@ pub(crate) async fn show(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_from(|json| facts.write(json, at)))
 }
 
-/// Facts about this machine; `None`: could not be read, see `errors`.
+/// Information about this machine. A field is `None` if it could not be read, and `errors` contains the reason.
 struct HostReport {
     memory: Option<BTreeMap<String, u64>>,
     processors: Option<Vec<ProcessorInfo>>,
@@ -97,7 +99,8 @@ fn record_error<T>(result: io::Result<T>, errors: &mut Vec<String>) -> Option<T>
     result.map_err(|error| errors.push(error.to_string())).ok()
 }
 
-/// Consul's names and those of `/proc/meminfo`. Empty: Linux has no such value, or it is computed.
+/// Maps Consul's memory field names to `/proc/meminfo` keys. The key is empty if the value is computed or does not
+/// exist on Linux.
 const MEMORY: [(&str, &str); 35] = [
     ("total", "MemTotal"),
     ("available", "MemAvailable"),
@@ -132,7 +135,7 @@ const MEMORY: [(&str, &str); 35] = [
     ("hugepagestotal", "HugePages_Total"),
     ("hugepagesfree", "HugePages_Free"),
     ("hugepagesize", "Hugepagesize"),
-    // Computed from the others.
+    // These two fields are computed from the other values.
     ("used", ""),
     ("usedPercent", ""),
 ];
@@ -140,7 +143,7 @@ const MEMORY: [(&str, &str); 35] = [
 fn write_memory(json: &mut JsonWriter, memory: &BTreeMap<String, u64>) {
     let get = |name: &str| memory.get(name).copied().unwrap_or_default();
     let total = get("MemTotal");
-    // Memory that processes can still allocate does not count as used. Old kernels do not report it.
+    // Available memory does not count as used. Old kernels do not report `MemAvailable`, so estimate it in that case.
     let available_bytes = match memory.get("MemAvailable") {
         Some(available) => *available,
         None => get("MemFree") + get("Buffers") + get("Cached"),
@@ -165,13 +168,13 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{:.4}", part as f64 * 100.0 / whole as f64)
 }
 
-/// Only x86 processors have this flag.
+/// Returns `true` if the CPU has the `hypervisor` flag, which only exists on x86.
 fn has_hypervisor_flag(processor: &ProcessorInfo) -> bool {
     let flags = processor.get("flags").map_or("", String::as_str);
     flags.split_whitespace().any(|flag| flag == "hypervisor")
 }
 
-/// The names of a processor's values on x86, and on arm64.
+/// Maps x86 `/proc/cpuinfo` field names to their arm64 equivalents.
 const ARM64_NAMES: [(&str, &str); 5] = [
     ("vendor_id", "CPU implementer"),
     ("cpu family", "CPU architecture"),
@@ -203,14 +206,14 @@ fn write_processor(json: &mut JsonWriter, processor: &ProcessorInfo) {
         json.key("cores").number(1);
         json.key("modelName").string(text("model name"));
         json.key("mhz").number(number("cpu MHz"));
-        // In KiB, as in `/proc/cpuinfo`.
+        // The cache size is in KiB, as in `/proc/cpuinfo`.
         json.key("cacheSize").number(number("cache size"));
         json.key("flags").strings(text("flags").split_whitespace());
         json.key("microcode").string(text("microcode"));
     });
 }
 
-/// Formats an id as a UUID; empty if it is none.
+/// Normalizes a machine ID to a hyphenated UUID. Returns an empty string if `text` is not a valid UUID.
 fn uuid_of(text: &str) -> String {
     uuid::Uuid::try_parse(text.trim()).map_or_else(|_| String::new(), |id| id.to_string())
 }
@@ -232,14 +235,14 @@ impl SystemInfo {
     fn read(now_seconds: u64, virtual_machine: bool) -> Self {
         let uptime = platform::uptime().as_secs();
         let names = platform::kernel_names();
-        // Any of these files may be missing, for example in a container. Its values are then empty.
+        // Any of these files may be missing, e.g. in a container. Treat a missing file as empty.
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let release = match read("/etc/os-release") {
             text if text.is_empty() => read("/usr/lib/os-release"),
             text => text,
         };
         let mut platform = os_release(&release);
-        // Debian's os-release lacks the point release.
+        // Prefer `/etc/debian_version`, because Debian's os-release omits the point release.
         let debian = read("/etc/debian_version");
         if platform.get("ID").is_some_and(|id| id == "debian") && !debian.is_empty() {
             platform.insert("VERSION_ID".to_owned(), debian.trim().to_owned());
@@ -278,7 +281,7 @@ impl SystemInfo {
             json.key("platformVersion").string(platform("VERSION_ID"));
             json.key("kernelVersion").string(&self.kernel);
             json.key("kernelArch").string(&self.machine);
-            // The kernel does not report which hypervisor it is.
+            // The kernel does not report the hypervisor type.
             json.key("virtualizationSystem").string("");
             let role = if self.virtual_machine { "guest" } else { "" };
             json.key("virtualizationRole").string(role);
@@ -327,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn used_memory_is_what_is_not_available() {
+    fn used_memory_is_total_minus_available() {
         let memory = [("MemTotal", 102_400), ("MemAvailable", 40_960)];
         let mut json = JsonWriter::default();
         write_memory(
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_of_both_architectures_are_described() {
+    fn cpu_info_is_serialized_for_x86_and_arm64() {
         let show = |values: [(&str, &str); 3]| {
             let mut json = JsonWriter::default();
             write_processor(
@@ -369,13 +372,13 @@ mod tests {
     }
 
     #[test]
-    fn os_release_values_lose_their_quotes() {
+    fn os_release_parser_strips_quotes() {
         let release = os_release("ID=debian\nVERSION_ID=\"12\"\n");
         assert_eq!((&*release["ID"], &*release["VERSION_ID"]), ("debian", "12"));
     }
 
     #[test]
-    fn ids_are_shown_in_one_form() {
+    fn machine_ids_are_normalized_to_hyphenated_uuids() {
         let id = "6d1219c7-c4c5-404a-aa1f-6d2a48adfda4";
         for text in [
             "6D1219C7-C4C5-404A-AA1F-6D2A48ADFDA4\n",
@@ -387,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_can_be_read() {
+    fn host_report_reads_local_machine() {
         let facts = HostReport::read(2_000_000_000);
         let host = facts.host.unwrap();
         assert!(host.uptime > 0 && host.boot_time < 2_000_000_000 && host.processes > 0);
@@ -409,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_host_facts_are_listed_as_errors() {
+    fn unreadable_host_info_is_reported_in_errors() {
         let facts = HostReport {
             memory: None,
             processors: None,

@@ -1,10 +1,10 @@
-//! What a registration makes this agent's proxies do on its machine, and the rights that this needs.
+//! Authorizes the local paths and ports that a proxy registration uses.
 //!
-//! A proxy runs as weft's user. Without these rules, a token for one service could reach the agent's own sockets, or
-//! the application of another service without its intentions.
+//! Proxies run as the weft user. Without these checks, a token for one service could be used to reach the agent's
+//! sockets, or to connect to another service's application and bypass its intentions.
 //!
-//! Owns: which paths and ports belong to the agent, to the system or to another service.
-//! Never: applies to configuration files, which an operator writes, or to Nomad's jobs, which have networks of their own.
+//! The checks do not apply to configuration files, which are written by an operator, or to Nomad jobs, which run in
+//! separate networks.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::config::AgentPlaces;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
-/// Directories whose sockets control the machine.
+/// System paths that contain privileged files or sockets.
 const SYSTEM_DIRECTORIES: [&str; 11] = [
     "/dev",
     "/etc",
@@ -30,12 +30,12 @@ const SYSTEM_DIRECTORIES: [&str; 11] = [
     "/run/docker.sock",
     "/run/podman",
     "/run/systemd",
-    // macOS has no /run.
+    // Docker socket path on macOS, which has no `/run`.
     "/var/run/docker.sock",
 ];
 
-/// Requires the rights for what the proxy `service` listens at and connects to. `application`: the service that is
-/// registered together with it.
+/// Checks that the caller may use the paths and ports that the proxy `service` listens on or connects to. `application`
+/// is the service that is registered together with the proxy.
 pub(crate) fn authorize(
     call: &ApiCall,
     service: &v1::Service,
@@ -100,7 +100,7 @@ pub(crate) fn authorize(
     Ok(())
 }
 
-/// The ports on this machine to which a proxy forwards.
+/// Returns the local ports that a proxy forwards traffic to.
 fn dialed_ports(proxy: &Value, application: &v1::Service, node_address: &str) -> BTreeSet<u16> {
     if !is_on_machine(
         proxy["LocalServiceAddress"].as_str().unwrap_or_default(),
@@ -132,7 +132,7 @@ fn ports_of(service: &v1::Service) -> impl Iterator<Item = u16> {
     ports.filter_map(|port| u16::try_from(port).ok())
 }
 
-/// Whether an address may lead to this machine. A name may.
+/// Returns `true` if `address` may refer to this machine. Host names are conservatively treated as local.
 fn is_on_machine(address: &str, node_address: &str) -> bool {
     let ip = address
         .parse::<std::net::IpAddr>()
@@ -152,7 +152,7 @@ fn is_reserved(path: &Path, places: &AgentPlaces) -> bool {
             .any(|reserved| path.starts_with(resolved(reserved)))
 }
 
-/// The path without symbolic links, as far as it exists.
+/// Resolves symbolic links in the longest existing prefix of `path`.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let existing = path.ancestors().find_map(|ancestor| {
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_of_the_agent_and_the_system_are_reserved_under_every_name() {
+    fn reserved_paths_are_detected_through_symlinks_and_parent_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();

@@ -1,8 +1,9 @@
-//! `/v1/agent/*` about the agent itself.
+//! Handlers for the `/v1/agent/*` endpoints that manage the agent itself: self, version, members, join, leave, reload
+//! and node maintenance.
 //!
-//! Owns: self, version, members, join and leave, reload, node maintenance.
-//! Never: performs these actions itself; the traits in [`weft_cluster`] and the binary do.
-//! Source: Consul HTTP API, "Agent".
+//! The handlers delegate these actions to the binary and to the traits in [`weft_cluster`].
+//!
+//! See the Consul HTTP API docs, "Agent".
 
 pub(crate) mod agent_check;
 pub(crate) mod agent_service;
@@ -33,7 +34,7 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
 
-/// Network coordinate that is shown while this node has no measurements.
+/// Default network coordinate, reported until this node has RTT measurements.
 const NO_COORDINATE: &str =
     r#"{"Adjustment":0,"Error":1.5,"Height":0.00001,"Vec":[0,0,0,0,0,0,0,0]}"#;
 
@@ -101,7 +102,7 @@ pub(crate) async fn about(call: ApiCall) -> Result<ApiReply, ApiError> {
             }
             write_member(json.key("Member"), &member);
             write_stats(json.key("Stats"), &stats);
-            // As after the last reload, without the keys that the agent adds.
+            // Report the node metadata as of the last reload, without the `consul-` keys that the agent adds.
             let mut meta = BTreeMap::from_iter(
                 deps.local
                     .node()
@@ -127,7 +128,7 @@ pub(crate) async fn about(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Version fields as Consul shows them: the revision is cut to eight digits.
+/// Returns the `build` section of the agent stats. As in Consul, the revision is truncated to eight characters.
 fn build(info: &AgentInfo) -> BTreeMap<String, String> {
     let revision = info.revision.chars().take(8).collect();
     section([
@@ -138,7 +139,7 @@ fn build(info: &AgentInfo) -> BTreeMap<String, String> {
     ])
 }
 
-/// Machine and process in Go's terms; the number of tokio tasks takes the place of goroutines.
+/// Returns the `runtime` section of the agent stats, using Go's naming. `goroutines` is the number of tokio tasks.
 fn runtime() -> BTreeMap<String, String> {
     let tokio = tokio::runtime::Handle::current().metrics();
     let arch = match std::env::consts::ARCH {
@@ -156,7 +157,7 @@ fn runtime() -> BTreeMap<String, String> {
     ])
 }
 
-/// The name of the operating system in Go, which Consul's clients expect.
+/// Returns Go's name for the operating system (`GOOS`), which Consul clients expect.
 fn go_os_name() -> &'static str {
     match std::env::consts::OS {
         "macos" => "darwin",
@@ -191,7 +192,7 @@ fn write_stats(json: &mut JsonWriter, stats: &BTreeMap<String, BTreeMap<String, 
     });
 }
 
-/// Writes a gossip member. The protocol versions are those that Consul 1.x reports.
+/// Writes a gossip member as JSON, using the same protocol version numbers as Consul 1.x.
 fn write_member(json: &mut JsonWriter, member: &PoolMember) {
     json.object(|json| write_fields(json, member));
 }
@@ -271,7 +272,7 @@ pub(crate) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
         return Err(ApiError::internal("scope.enterprise", text));
     }
     let deps = &call.api.deps;
-    // Only servers are in the WAN pool. Client agents list nothing, as in Consul.
+    // Only servers are in the WAN pool. On client agents the WAN member list is empty, as in Consul.
     let pool = if wide(&call) {
         deps.wan.as_ref()
     } else {
@@ -310,7 +311,7 @@ pub(crate) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(call.mark_filtered(reply))
 }
 
-/// A member as a row that `filter` can select.
+/// Wrapper that lets `filter` expressions match on a gossip member.
 struct MemberRow<'a>(&'a PoolMember);
 
 impl Selectable for MemberRow<'_> {
@@ -380,7 +381,7 @@ pub(crate) async fn force_leave(call: ApiCall) -> Result<ApiReply, ApiError> {
         members.any(|member| member.name.eq_ignore_ascii_case(name))
     };
     let wan = deps.wan.as_deref();
-    // The name `<node>.<datacenter>` is enough to select the pool.
+    // A name of the form `<node>.<datacenter>` selects the WAN pool even without `?wan`.
     let is_wide =
         wan.is_some_and(|wan| is_member(wan, &node) && !is_member(deps.membership.as_ref(), &node));
     if call.query.has("wan") || is_wide {
@@ -390,7 +391,7 @@ pub(crate) async fn force_leave(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let left = deps.membership.force_leave(&node, prune).await;
     left.map_err(failed)?;
-    // A server of this datacenter is in both pools.
+    // A server in this datacenter is a member of both pools, so also remove it from the WAN pool.
     let name = format!("{node}.{}", deps.info.datacenter);
     if let Some(wan) = wan.filter(|wan| is_member(*wan, &name)) {
         wan.force_leave(&name, prune).await.map_err(failed)?;

@@ -1,8 +1,8 @@
-//! `/v1/agent/monitor`: streams the log.
+//! Handler for `/v1/agent/monitor`, which streams the agent's log.
 //!
-//! Owns: the requested level, and the end of the stream when the agent stops.
-//! Never: formats a line.
-//! Source: Consul HTTP API, "Stream Logs".
+//! It parses the requested level and closes the stream on shutdown. Log lines arrive already formatted.
+//!
+//! See the Consul HTTP API docs, "Stream Logs".
 
 use tokio::sync::mpsc;
 
@@ -38,7 +38,7 @@ pub(crate) async fn stream(call: ApiCall) -> Result<ApiReply, ApiError> {
     ))
 }
 
-/// Forwards the lines until the agent stops: an endless response would delay the shutdown.
+/// Forwards log lines until `stop` completes, so that an open stream does not delay shutdown.
 fn forward_until(mut lines: LogLines, stop: impl Future<Output = ()> + Send + 'static) -> LogLines {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -51,7 +51,7 @@ fn forward_until(mut lines: LogLines, stop: impl Future<Output = ()> + Send + 's
                 line = lines.recv() => line,
             };
             let Some(line) = line else { return };
-            // A client that does not read must not delay the shutdown either.
+            // Also watch for shutdown while sending, because the client may have stopped reading.
             tokio::select! {
                 biased;
                 () = &mut stop => return,
@@ -62,7 +62,7 @@ fn forward_until(mut lines: LogLines, stop: impl Future<Output = ()> + Send + 's
     receiver
 }
 
-/// Parses Consul's names of the levels, in any case.
+/// Parses a Consul log level name, ignoring case.
 fn level(text: &str) -> Option<LogStreamLevel> {
     Some(match text.to_ascii_lowercase().as_str() {
         "trace" => LogStreamLevel::Trace,
@@ -79,18 +79,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_consuls() {
+    fn consul_log_levels_are_parsed_case_insensitively() {
         assert_eq!(level("ERR"), Some(LogStreamLevel::Error));
         assert_eq!(level("Debug"), Some(LogStreamLevel::Debug));
         assert_eq!(level("loud"), None);
     }
 
     #[tokio::test]
-    async fn the_stream_ends_with_the_agent_and_with_the_reader() {
+    async fn log_stream_closes_on_shutdown_or_client_disconnect() {
         let (sender, lines) = mpsc::channel(4);
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let mut seen = forward_until(lines, async move {
-            // A value and a dropped sender both end the stream.
+            // Ignore the result: the stream should close whether the sender fires or is dropped.
             let _ = stopped.await;
         });
         sender.send(Ok("one\n".into())).await.unwrap();
@@ -98,7 +98,7 @@ mod tests {
         stop.send(()).unwrap();
         assert!(seen.recv().await.is_none());
 
-        // The client does not read, and the buffer of the response is full.
+        // Shutdown must also close the stream when the client is not reading and the response buffer is full.
         let (sender, lines) = mpsc::channel(4);
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let _unread = forward_until(lines, async move {

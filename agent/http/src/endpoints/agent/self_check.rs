@@ -1,4 +1,5 @@
-//! `/v1/agent/findings`, `/v1/agent/history` and `/v1/agent/own-tokens`: what `weft check` cannot find out in another way.
+//! Handlers for `/v1/agent/findings`, `/v1/agent/history` and `/v1/agent/own-tokens`. They provide data for `weft
+//! check` that no other endpoint exposes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +17,14 @@ use crate::request::error::ApiError;
 use crate::request::namespace::may_see_namespace;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of tokens of services that are examined.
+/// Maximum number of service tokens to check.
 const SERVICE_TOKENS_MAX: usize = 64;
-/// Checks whose details name only addresses of servers, which `/v1/status/peers` shows to everybody.
+/// Checks with details that are safe to show without a token. They only contain server addresses, which are already
+/// public through `/v1/status/peers`.
 const PUBLIC_CHECKS: [&str; 2] = ["servers.reachable", "views.served"];
 
-/// Which checks of this agent fail, for programs on its machine that have no token, or none that it can check.
+/// Lists this agent's failing diagnostics. Only local clients may call it. It is intended for clients that have no
+/// token, or a token that the agent cannot verify.
 pub(crate) async fn findings(call: ApiCall) -> Result<ApiReply, ApiError> {
     let own = call.api.deps.membership.local().address;
     let is_here = |client: std::net::IpAddr| {
@@ -68,7 +71,7 @@ pub(crate) async fn findings(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// Null while the agent starts or stops.
+/// Returns the agent's diagnostics history, or `null` while the agent is starting or stopping.
 pub(crate) async fn history(call: ApiCall) -> Result<ApiReply, ApiError> {
     call.api.deps.mesh.refresh_telemetry().await;
     let is_visible = |key: &str| may_see_namespace(&call, ServiceName::parse(key));
@@ -80,7 +83,8 @@ pub(crate) async fn history(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_from(|json| json.raw(&history)))
 }
 
-/// The state of each token that this agent uses, as the servers have it now. Empty without ACLs.
+/// Reports the current status of each token that this agent uses, as resolved by the servers. The list is empty if ACLs
+/// are disabled.
 pub(crate) async fn own_tokens(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let access = &call.api.deps.access;

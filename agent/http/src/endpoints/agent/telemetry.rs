@@ -1,7 +1,9 @@
-//! `/v1/agent/metrics`, in Prometheus' text format and in Consul's JSON.
+//! Handler for `/v1/agent/metrics`.
 //!
-//! Owns: the conversion of the registry's text to both, with Consul's names besides weft's.
-//! Source: Consul HTTP API, "View Metrics"; Prometheus docs, "Exposition formats".
+//! Converts the metrics registry to the Prometheus text format or to Consul's JSON format. Both include the
+//! Consul-compatible metric names in addition to weft's native names.
+//!
+//! See the Consul HTTP API docs, "View Metrics", and the Prometheus docs, "Exposition formats".
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Prometheus' own text format, which every scraper reads.
+/// Content type of the classic Prometheus text format, which every scraper supports.
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// The last line of OpenMetrics' text format.
@@ -61,7 +63,7 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// The response at `ports.metrics`.
+/// Builds the response for a scrape of the dedicated metrics port (`ports.metrics`).
 pub(crate) async fn scrape(api: &HttpApi) -> Response<String> {
     let mut response = Response::new(String::new());
     match text_for_prometheus(api, false).await {
@@ -83,7 +85,8 @@ async fn text_for_prometheus(api: &HttpApi, open_metrics: bool) -> Result<String
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(ApiError::new(status, "metrics.prometheus_off", text));
     }
-    // Only for this format: the diagnostics themselves read the metrics as JSON.
+    // Refresh the findings metric only for Prometheus scrapes. The diagnostics read the JSON format, so refreshing
+    // there would recurse.
     if let Some(diagnostics) = api.diagnostics() {
         diagnostics.passive_findings().await;
     }
@@ -94,7 +97,7 @@ async fn text_for_prometheus(api: &HttpApi, open_metrics: bool) -> Result<String
     } else {
         (to_prometheus_text(&figures.text), TextForm::Prometheus)
     };
-    // Prometheus prefers OpenMetrics, so Consul's names are in both formats.
+    // Include the Consul-compatible metrics in both text formats, because Prometheus prefers OpenMetrics.
     let points = figures.points(api);
     let mut before = None;
     for point in &points {
@@ -107,7 +110,7 @@ async fn text_for_prometheus(api: &HttpApi, open_metrics: bool) -> Result<String
     Ok(body)
 }
 
-/// Reads the metrics after the proxies have reported theirs.
+/// Refreshes the proxy metrics and then takes a snapshot of all metrics.
 async fn fresh_snapshot(api: &HttpApi) -> Result<MetricsSnapshot, ApiError> {
     api.deps.mesh.refresh_telemetry().await;
     MetricsSnapshot::read(api).await.map_err(|error| {
@@ -118,7 +121,7 @@ async fn fresh_snapshot(api: &HttpApi) -> Result<MetricsSnapshot, ApiError> {
     })
 }
 
-/// All metrics with Consul's names, with their current values.
+/// Returns the current values of all Consul-compatible metrics.
 pub(crate) async fn points(api: &HttpApi) -> Vec<ConsulMetric> {
     match MetricsSnapshot::read(api).await {
         Ok(figures) => figures.points(api),
@@ -127,12 +130,12 @@ pub(crate) async fn points(api: &HttpApi) -> Vec<ConsulMetric> {
     }
 }
 
-/// All metrics of this agent at one moment.
+/// A point-in-time snapshot of this agent's metrics.
 struct MetricsSnapshot {
     /// weft's metrics in OpenMetrics' text format.
     text: String,
     process: ProcessUsage,
-    /// Whether all servers are healthy; known to the leader only.
+    /// Whether all servers are healthy. `None` unless this agent is the leader.
     healthy: Option<bool>,
 }
 
@@ -163,8 +166,8 @@ impl MetricsSnapshot {
     }
 }
 
-/// Converts OpenMetrics to Prometheus' older format, in which the `HELP` and `TYPE` lines of counters include `_total`,
-/// and there is no end mark.
+/// Converts OpenMetrics text to the classic Prometheus format. In that format, counter names in `HELP` and `TYPE` lines
+/// include `_total`, and there is no `# EOF` line.
 fn to_prometheus_text(open_metrics: &str) -> String {
     let mut out = String::with_capacity(open_metrics.len());
     let mut help: Option<(&str, &str)> = None;
@@ -191,8 +194,10 @@ fn to_prometheus_text(open_metrics: &str) -> String {
     out
 }
 
-/// Writes Consul's JSON. Counters and their rates cover the time since the start, and each increment counts as one.
-/// Totals of seconds are written as gauges: Consul's clients expect whole numbers in counters.
+/// Writes the metrics in Consul's JSON format.
+///
+/// Counters and their rates cover the time since the agent started, and are reported as if every increment were 1.
+/// Fractional counters, such as total seconds, are written as gauges because Consul clients expect integer counters.
 fn write_json(
     json: &mut JsonWriter,
     samples: &[MetricSample<'_>],
@@ -277,7 +282,8 @@ fn rate(total: f64, uptime: Duration) -> String {
     format!("{:.4}", total / uptime.as_secs_f64().max(1.0))
 }
 
-/// Writes count, sum and mean since the start. Minimum, maximum and standard deviation are not recorded.
+/// Writes the count, sum and mean of a timer since the agent started. The minimum, maximum and standard deviation are
+/// not recorded.
 fn write_times(json: &mut JsonWriter, name: &str, count: f64, sum: f64, uptime: Duration) {
     let mean = if count > 0.0 { sum / count } else { 0.0 };
     json.key("Name").string(name);
@@ -315,7 +321,7 @@ fn write_labels(json: &mut JsonWriter, labels: &[(&str, String)]) {
     });
 }
 
-/// Formats seconds since 1970 like Go prints a time: `2026-11-23 06:30:10 +0000 UTC`.
+/// Formats a Unix timestamp in seconds using Go's default time format, e.g. `2026-11-23 06:30:10 +0000 UTC`.
 fn timestamp(seconds: u64) -> String {
     let text = weft_proto::clock::rfc3339(weft_proto::ids::UnixMillis(seconds * 1_000));
     format!("{} {} +0000 UTC", &text[..10], &text[11..19])
@@ -328,7 +334,7 @@ mod tests {
     const TEXT: &str = "# HELP a_requests Requests.\n# TYPE a_requests counter\na_requests_total{route=\"/v1/\\\"x\",code=\"2xx\"} 4\n# HELP b Open.\n# TYPE b gauge\nb 7\nc NaN\n# EOF\n";
 
     #[test]
-    fn counters_are_renamed_for_the_older_form() {
+    fn prometheus_format_adds_total_suffix_to_counter_metadata() {
         assert_eq!(
             to_prometheus_text(TEXT),
             "# HELP a_requests_total Requests.\n# TYPE a_requests_total counter\na_requests_total{route=\"/v1/\\\"x\",code=\"2xx\"} 4\n# HELP b Open.\n# TYPE b gauge\nb 7\nc NaN\n"
@@ -336,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn json_shows_gauges_and_totals() {
+    fn json_output_contains_gauges_and_counters() {
         let mut json = JsonWriter::default();
         let samples: Vec<_> = TEXT.lines().filter_map(MetricSample::parse).collect();
         write_json(&mut json, &samples, &[], 0, Duration::from_secs(2));
@@ -356,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_are_not_counted() {
+    fn fractional_counter_is_written_as_gauge() {
         let mut json = JsonWriter::default();
         let samples = [MetricSample::parse("waited_seconds_total 0.008").unwrap()];
         write_json(&mut json, &samples, &[], 0, Duration::from_secs(2));
@@ -366,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_printed_as_go_prints_them() {
+    fn timestamp_matches_go_time_format() {
         assert_eq!(timestamp(1_795_415_410), "2026-11-23 06:30:10 +0000 UTC");
         assert_eq!(timestamp(951_782_400), "2000-02-29 00:00:00 +0000 UTC");
     }

@@ -1,6 +1,6 @@
-//! `/v1/agent/views`: lists this agent's cached views of the catalog.
+//! Handler for `/v1/agent/views`, which lists this agent's cached catalog views.
 //!
-//! Owns: the JSON. Never: starts a view, or keeps one from expiring.
+//! Listing does not create views or extend their lifetime.
 
 use weft_client::views::{ViewStatus, ViewUnavailable};
 use weft_proto::duration;
@@ -10,7 +10,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Lists the views. A server has none, because it answers from its own state.
+/// Lists the cached views. The list is empty on servers, which serve reads from their local state.
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let views = call.api.deps.views.as_ref();
     let listed = views.map(|views| views.list()).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! `/v1/canary/…`: new versions that get a rising share of a service's requests. Not in Consul.
+//! Handlers for `/v1/canary/…`, a weft extension. A canary gradually shifts a service's traffic to a new version.
 //!
-//! Owns: their JSON, and writing the entry that the leader uses.
-//! Never: changes a share; the leader does.
+//! The handlers serialize canaries and write the canary config entry. The leader reads that entry and adjusts the
+//! traffic split.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,13 +28,13 @@ use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of attempts to write a person's change.
+/// Maximum number of check-and-set attempts for a user-initiated change.
 const WRITES_MAX: usize = 4;
 const SPLITTER_INTERVAL: Duration = Duration::from_millis(20);
 const SPLITTER_TIMEOUT: Duration = Duration::from_secs(10);
 const NAME_MISSING: &str = "Missing service name";
 
-/// What is known about the current step.
+/// Progress of the canary's current step.
 struct CanaryProgress {
     counts: CanaryCounts,
     wait: CanaryWait,
@@ -110,7 +110,7 @@ pub(crate) async fn abort(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 async fn change(call: ApiCall, change: CanaryChange) -> Result<ApiReply, ApiError> {
     let service = call.required_name(NAME_MISSING)?;
-    // The leader may write the entry at the same time.
+    // Retry on conflict, because the leader may update the entry concurrently.
     for _ in 0..WRITES_MAX {
         let state = fresh_state(&call).await?;
         let entry = known_entry(&state, &service)?;
@@ -127,7 +127,8 @@ async fn change(call: ApiCall, change: CanaryChange) -> Result<ApiReply, ApiErro
     Err(contended(&service))
 }
 
-/// Waits until the leader has written the canary's share. Before that, it would undo a change of the splitter.
+/// Waits until the leader has written the canary's traffic share to the splitter. Until then, the leader would
+/// overwrite manual changes to the splitter.
 async fn wait_for_splitter(call: &ApiCall, service: &str) {
     let is_pending = || {
         known_entry(&call.api.deps.backend.state(), service)
@@ -138,7 +139,7 @@ async fn wait_for_splitter(call: &ApiCall, service: &str) {
             tokio::time::sleep(SPLITTER_INTERVAL).await;
         }
     };
-    // The canary is aborted in any case.
+    // Ignore a timeout, because the canary has already been aborted.
     let _ = tokio::time::timeout(SPLITTER_TIMEOUT, written).await;
 }
 
@@ -196,7 +197,7 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
             counts: facts.counts(canary),
             wait: match next_action(&entry.name, canary, &facts) {
                 CanaryAction::Wait(wait) => wait,
-                // The leader is about to do it.
+                // The leader is about to perform the next action, so report this as a timed wait.
                 _ => CanaryWait::Time,
             },
         }
@@ -211,7 +212,7 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// The state with everything that was committed before the request.
+/// Returns a catalog state that includes all writes committed before this request.
 async fn fresh_state(call: &ApiCall) -> Result<Arc<CatalogState>, ApiError> {
     let backend = &call.api.deps.backend;
     call.barrier(ReadConsistency::Default).await?;
@@ -247,7 +248,7 @@ fn contended(service: &str) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, "canary.changed", text)
 }
 
-/// Writes the entry unless it has changed since `modify_index`. Returns whether it was written.
+/// Writes the canary entry using check-and-set on `modify_index`. Returns `true` if the write was applied.
 async fn write(
     call: &ApiCall,
     service: &str,

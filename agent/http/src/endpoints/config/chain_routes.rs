@@ -1,7 +1,6 @@
-//! The JSON of the routes in a discovery chain.
+//! Serializes the routes of a resolved discovery chain to JSON.
 //!
-//! Owns: the form that chains and plans share, and what a caller may see of it.
-//! Never: resolves a chain.
+//! The format is shared by chain and dry-run responses. Names that the caller may not read are hidden.
 
 use weft_catalog::acl::AclResource;
 use weft_mesh::{ChainRoute, ChainShare, ChainTarget};
@@ -22,8 +21,8 @@ pub(crate) fn write_routes(json: &mut JsonWriter, call: &ApiCall, routes: &[Chai
     });
 }
 
-/// Writes a share with the target that has its requests, and the names of those that replace it. Instances on nodes that
-/// the caller may not read are omitted, and count as hidden rows.
+/// Writes one traffic split with its primary target and the names of its failover targets. Instances on nodes that the
+/// caller may not read are omitted and counted as hidden rows.
 fn write_share(json: &mut JsonWriter, call: &ApiCall, share: &ChainShare) {
     let (first, failover) = match share.targets.split_first() {
         Some((first, failover)) => (Some(first), failover),
@@ -47,7 +46,7 @@ fn write_share(json: &mut JsonWriter, call: &ApiCall, share: &ChainShare) {
     });
 }
 
-/// A service, or `service/subset`.
+/// Formats a target as `service` or `service/subset`.
 fn target_name(call: &ApiCall, target: &ChainTarget) -> String {
     match service_name(call, &target.service) {
         HIDDEN => HIDDEN.to_owned(),

@@ -1,8 +1,8 @@
-//! `/v1/config`.
+//! Handlers for `/v1/config`, which authorize and perform reads, writes and deletions of config entries.
 //!
-//! Owns: reading, writing and deleting config entries over HTTP, and the permissions that each needs.
-//! Never: validates an entry; the catalog does, with the time that it gets from here.
-//! Source: Consul HTTP API, "Config".
+//! Entries are validated by the catalog. The handlers pass in the current time.
+//!
+//! See the Consul HTTP API docs, "Config".
 
 use std::sync::Arc;
 
@@ -76,14 +76,14 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     wait.finish(&call, reply, concerned).await
 }
 
-/// A valid entry to which the caller has this access, and warnings about its parts that have expired.
+/// Decodes, authorizes and validates a config entry. Returns the entry and warnings about any expired parts.
 pub(super) fn authorized_entry(
     call: &ApiCall,
     value: &serde_json::Value,
     access: AclAccess,
 ) -> Result<(Arc<ParsedConfigEntry>, Vec<String>), ApiError> {
     let (kind, name, body) = ParsedConfigEntry::decode(call.namespace(), value).map_err(refused)?;
-    // Before the validation, which can take seconds to compile the patterns of a large entry.
+    // Authorize before validating, because compiling the patterns of a large entry can take seconds.
     require_access(call, kind, &name, access)?;
     let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
     let expired = entry
@@ -94,7 +94,7 @@ pub(super) fn authorized_entry(
     Ok((entry, expired))
 }
 
-/// Requires the right to change or, with `Read`, to plan a change of the entry with this qualified name.
+/// Requires `access` to the entry with the qualified name `name`: `Write` to change the entry, or `Read` for a dry run.
 pub(super) fn require_access(
     call: &ApiCall,
     kind: Kind,
@@ -110,12 +110,13 @@ pub(super) fn require_access(
     Ok(())
 }
 
-/// Rules for the mesh name no namespace, so outside `default` an entry also needs the right on a service of its name.
+/// Returns `true` if an entry also requires a permission on the service of the same name. This applies outside the
+/// `default` namespace, because ACL rules such as `mesh` are not namespaced.
 fn needs_namespace_right(resource: AclResource, name: &str) -> bool {
     !resource.has_namespaces() && !ServiceName::parse(name).is_in_default()
 }
 
-/// The key of the entry that a request names.
+/// Returns the storage key of the entry that a request refers to.
 pub(super) fn entry_key(namespace: &str, kind: Kind, name: &str) -> Result<String, ApiError> {
     if namespace == WILDCARD && (kind, name) != (Kind::ServiceIntentions, WILDCARD) {
         return Err(namespace::only_in_lists());
@@ -123,7 +124,7 @@ pub(super) fn entry_key(namespace: &str, kind: Kind, name: &str) -> Result<Strin
     Ok(key_in(namespace, name))
 }
 
-/// The body of a request that writes entries.
+/// Reads and parses the JSON body of a request that writes config entries.
 pub(super) async fn written_json(
     call: &mut ApiCall,
     schema: &BodySchema,
@@ -144,7 +145,7 @@ pub(super) async fn written_json(
         .map_err(|error| decode_failure("config.decode", &error.to_string()))
 }
 
-/// Requires read access to the services to which the entry leads requests.
+/// Requires read access to every service that the entry routes traffic to.
 fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
     if !call.guard.is_enforced() {
         return Ok(());
@@ -157,7 +158,7 @@ fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(
     })
 }
 
-/// Warnings for settings of an entry that have no effect.
+/// Returns a warning for each setting in the entry that has no effect.
 pub(super) fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
     if entry.notices().is_empty() {
         return Vec::new();
@@ -167,8 +168,8 @@ pub(super) fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
     notices.map(|notice| notice.message_for(&subject)).collect()
 }
 
-/// Warnings for parts of a router, splitter or resolver that no proxy can apply, given the other entries as they are
-/// now.
+/// Returns warnings for the parts of a router, splitter or resolver that proxies cannot apply, given the currently
+/// stored entries.
 fn chain_warnings(call: &ApiCall, entry: &Arc<ParsedConfigEntry>) -> Vec<String> {
     chain_warnings_in(&call.api.deps.backend.state(), call, entry)
 }
@@ -186,7 +187,8 @@ pub(super) fn chain_warnings_in(
     })
 }
 
-/// Malformed entries get 400, entries that break a rule get 500, as in Consul.
+/// Converts a config entry error to an API error: 400 for malformed entries and 500 for validation failures, as in
+/// Consul.
 fn refused(error: ConfigEntryError) -> ApiError {
     match &error {
         ConfigEntryError::Invalid(text) => ApiError::internal(error.reason(), text.clone()),
@@ -229,7 +231,7 @@ async fn run(
     ))
 }
 
-/// Refuses an entry that some servers could not store.
+/// Rejects a command that the current cluster version does not support.
 pub(super) fn check_cluster_version(call: &ApiCall, command: &Command) -> Result<(), ApiError> {
     let state = call.api.deps.backend.state();
     if required_cluster_version(command) <= state.cluster_version().max(1) {
@@ -266,7 +268,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiError> {
-    // What is about the whole mesh applies in every namespace.
+    // Mesh-wide entry kinds apply to all namespaces, so ignore the request's namespace for these kinds.
     let namespace = if kind.has_namespaces() {
         call.namespace()
     } else {
@@ -281,14 +283,15 @@ async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiErro
     read(call, ReadFeatures::PLAIN, |pass| {
         let answer = pass.reader.config_entry(kind, name);
         let index = answer.index.get();
-        // The namespace may have been created while the request was waiting.
+        // The key may resolve to a namespace that was created while the query was blocking, so check that the entry is
+        // in the namespace that was authorized.
         let is_authorized = |entry: &&Arc<ParsedConfigEntry>| {
             entry
                 .service_name()
                 .is_in(ServiceName::parse(&qualified).namespace())
         };
         let Some(entry) = answer.rows.filter(is_authorized) else {
-            // The index is that of the whole kind, so it also changes with other entries.
+            // A missing entry uses the index of its whole kind, which also changes when other entries change.
             return ReadResult::coarse(index, not_found(kind.as_str(), name));
         };
         if gateway::has_status(kind) {
@@ -297,7 +300,7 @@ async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiErro
                 gateway::write_entry(json, entry, status.rows.as_deref());
             });
             let reply = with_warnings(reply, without_effect(entry));
-            // The status of a gateway depends on all routes, also on those of other gateways.
+            // A gateway's status depends on all routes, including the routes of other gateways.
             return ReadResult::coarse(index.max(status.index.get()), reply);
         }
         if !pass.wants(index) {
@@ -314,14 +317,15 @@ fn not_found(kind: &str, name: &str) -> ApiReply {
     ApiReply::text(text).status(StatusCode::NOT_FOUND)
 }
 
-/// The default decision of intentions, for the `Status` of gateways; `None` if the caller may not read intentions.
+/// Returns the default intention policy for computing a gateway's `Status`, or `None` if the caller may not read
+/// intentions.
 pub(super) fn intention_policy(call: &ApiCall) -> Option<DefaultPolicy> {
     let resource = AclResource::Intention;
     let may_read = call.guard.allows(resource, b"*", AclAccess::Read);
     may_read.then_some(call.api.config.default_intention_policy)
 }
 
-/// Shows the routes and certificates of an API gateway's listeners.
+/// Returns the routes and certificates that are bound to an API gateway's listeners.
 async fn bound_api_gateway(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
     call.guard
         .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
@@ -336,7 +340,7 @@ async fn bound_api_gateway(call: &ApiCall, name: &str) -> Result<ApiReply, ApiEr
     .await
 }
 
-/// Lists them for all API gateways.
+/// Lists the bound routes and certificates of all API gateways.
 async fn bound_api_gateways(call: &ApiCall) -> Result<ApiReply, ApiError> {
     read(call, ReadFeatures::PLAIN, |pass| {
         let gateways = pass.reader.config_entries(Kind::ApiGateway);
@@ -394,7 +398,7 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
         });
         let reply = with_warnings(ApiReply::json(json.into_bytes()), warnings);
         if has_status {
-            // It also changes with entries that are not shown.
+            // A gateway's status index also changes with entries that are not in the response.
             ReadResult::coarse(index, reply)
         } else {
             ReadResult::exact(index, reply)
@@ -403,7 +407,8 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Whether rights on services are enough for an entry that otherwise needs `mesh:read`, as in Consul.
+/// Returns `true` if the caller's service permissions allow reading an entry that would otherwise require `mesh:read`,
+/// as in Consul.
 fn is_read_by_services(call: &ApiCall, kind: Kind, name: &str) -> bool {
     match kind {
         Kind::ApiGateway => {
@@ -418,7 +423,8 @@ fn is_read_by_services(call: &ApiCall, kind: Kind, name: &str) -> bool {
     }
 }
 
-/// What the caller must be allowed to read for the entry with this qualified name.
+/// Returns the resource types on which the caller needs read access in order to read the entry with the qualified name
+/// `name`.
 fn read_resources(call: &ApiCall, kind: Kind, name: &str) -> impl Iterator<Item = AclResource> {
     let own = kind
         .read_resource()

@@ -1,7 +1,7 @@
-//! `?dry-run` of config entries: what a change would do.
+//! Implements `?dry-run` for config entries.
 //!
-//! Owns: the comparison of the state with its preview: routes of services, and decisions about calls.
-//! Never: writes. Chains and decisions come from the same code as those of the proxies.
+//! Compares the current state with a preview of the change and reports which routes and intention decisions would
+//! differ. Nothing is written. Discovery chains and decisions are computed by the same code that the proxies use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,44 +25,45 @@ use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of services whose chains are compared.
+/// Maximum number of services for which discovery chains are compared.
 const SERVICES_MAX: usize = 2_000;
-/// Maximum number of changed decisions in a plan: those about the most frequent calls.
+/// Maximum number of changed intention decisions in a plan. The decisions with the highest request rates are kept.
 const DECISIONS_MAX: usize = 1_000;
 
-/// `cas` of clients that only want a plan. No entry has this index, so that servers of an older version, which ignore
-/// `dry-run`, write nothing.
+/// The `cas` value that clients send with a dry run. No entry can have this index, so older servers that ignore
+/// `dry-run` do not write anything.
 const PLAN_ONLY_INDEX: u64 = u64::MAX;
 
 /// Requests per minute by source and destination.
 type CallRates = BTreeMap<(String, String), f64>;
 
-/// A change of a config entry that is not written.
+/// A config entry change to preview in a dry run.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedChange {
     pub(crate) kind: Kind,
-    /// `None`: the entry is deleted.
+    /// The new entry, or `None` for a deletion.
     pub(crate) entry: Option<v1::ConfigEntry>,
     pub(crate) name: String,
-    /// `cas`: the modify index that the entry must have.
+    /// Expected modify index of the stored entry, from the `cas` parameter.
     pub(crate) expected: Option<u64>,
     pub(crate) warnings: Vec<String>,
 }
 
-/// Services with other routes, and calls with other decisions.
+/// Result of a dry run: the routes and intention decisions that would change.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct ConfigPlan {
     routes: Vec<RouteChange>,
     decisions: Vec<DecisionChange>,
-    /// Some calls would be denied only after the change, but pass because of audit mode.
+    /// True if the change would deny some calls, but audit mode would still allow them.
     is_audited: bool,
     /// Number of services that were not compared.
     omitted: usize,
-    /// Services whose chain is too large for their callers or for the plan, each with the warning.
+    /// Services with a discovery chain that is too large for their callers' proxies or for the plan, as `(service,
+    /// warning)` pairs.
     too_large: Vec<(String, String)>,
 }
 
-/// Where the requests for a service go before and after the change.
+/// A service's routes before and after the change.
 #[derive(Clone, Debug, PartialEq)]
 struct RouteChange {
     service: String,
@@ -71,7 +72,7 @@ struct RouteChange {
     after: Vec<ChainRoute>,
 }
 
-/// The decisions about a call before and after the change.
+/// The intention decision for a source and destination, before and after the change.
 #[derive(Clone, Debug, PartialEq)]
 struct DecisionChange {
     source: String,
@@ -81,23 +82,23 @@ struct DecisionChange {
     requests_per_minute: f64,
 }
 
-/// What happens to a call.
+/// The effective intention decision for a service-to-service call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CallOutcome {
-    /// `allow`, `deny`, or `permissions`: each request is decided by itself.
+    /// One of `allow`, `deny` or `permissions`. `permissions` indicates that each request is authorized individually.
     word: &'static str,
-    /// An intention denies it, but audit mode lets it pass.
+    /// True if an intention denies the call, but audit mode allows it.
     is_audited: bool,
 }
 
-/// Settings of this agent on which chains and decisions depend.
+/// Agent settings that affect discovery chains and intention decisions.
 #[derive(Clone, Debug)]
 struct PlanContext {
     datacenter: String,
     default_policy: DefaultPolicy,
 }
 
-/// Whether the request sets `dry-run`.
+/// Returns `true` if the request sets `dry-run`.
 pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
     match call.query.get("dry-run") {
         None => Ok(false),
@@ -109,9 +110,9 @@ pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
     }
 }
 
-/// The response to a dry run.
+/// Builds the response to a dry run.
 ///
-/// Errors: the refusal that the change would get.
+/// If the actual write would be rejected, returns the same error as that write.
 pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiReply, ApiError> {
     let backend = &call.api.deps.backend;
     call.barrier(ReadConsistency::Default).await?;
@@ -141,7 +142,8 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
     .await
 }
 
-/// The plan for two states that differ in the `changed` entries. `first` writes the first members of the response.
+/// Builds the plan response by comparing two states that differ in the `changed` entries. `first` writes the leading
+/// JSON fields of the response.
 pub(super) async fn plan_reply(
     call: &ApiCall,
     before: Arc<CatalogState>,
@@ -159,7 +161,7 @@ pub(super) async fn plan_reply(
         datacenter: call.api.deps.info.datacenter.clone(),
         default_policy: call.api.config.default_intention_policy,
     };
-    // Many chains may have to be resolved.
+    // Run on a blocking thread, because the comparison may resolve many discovery chains.
     let compare = move || compare((&before, &after), &changed, &rates, &context);
     let plan = tokio::task::spawn_blocking(compare).await;
     let plan = plan.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
@@ -208,12 +210,13 @@ impl PlannedChange {
     }
 }
 
-/// Whether entries of a kind decide where calls go, or whether they are allowed.
+/// Returns `true` if entries of this kind affect routing or intention decisions.
 fn changes_calls(kind: Kind) -> bool {
     changes_decisions(kind) || changes_routes(kind)
 }
 
-/// The `mesh` entry turns audit mode on and off.
+/// Returns `true` if entries of this kind affect intention decisions. This includes the `mesh` entry, which controls
+/// audit mode.
 fn changes_decisions(kind: Kind) -> bool {
     matches!(kind, Kind::ServiceIntentions | Kind::Mesh)
 }
@@ -229,7 +232,8 @@ fn changes_routes(kind: Kind) -> bool {
     )
 }
 
-/// Compares two states that differ in the `changed` entries. `rates`: the observed calls.
+/// Compares two states that differ in the `changed` entries. `rates` contains the observed request rates between
+/// services.
 fn compare(
     (before, after): (&CatalogState, &CatalogState),
     changed: &[(Kind, String)],
@@ -251,7 +255,7 @@ fn compare(
             _ => services_leading_to(before, name),
         });
         let mut services = Vec::from_iter(services.collect::<BTreeSet<String>>());
-        // The services of the entries are compared in any case.
+        // Sort the services of the changed entries first, so that they survive the truncation below.
         services.sort_by_key(|service| {
             !rerouted
                 .iter()
@@ -309,7 +313,8 @@ fn compare(
     plan
 }
 
-/// Calls that were observed or that a proxy has an upstream for, with their requests per minute. In lower case.
+/// Returns all known (source, destination) pairs with their requests per minute, from observed traffic and from
+/// registered upstreams. Names are lowercased.
 fn known_calls(reader: StateReader<'_>, rates: &CallRates) -> CallRates {
     let lower = |name: &String| name.to_ascii_lowercase();
     let mut calls = CallRates::new();
@@ -330,7 +335,7 @@ fn known_calls(reader: StateReader<'_>, rates: &CallRates) -> CallRates {
     calls
 }
 
-/// What happens to the call of one service to another.
+/// Evaluates the intentions for a call from `source` to `destination`.
 fn call_outcome(
     reader: StateReader<'_>,
     (source, destination): &(String, String),
@@ -356,7 +361,7 @@ fn call_outcome(
 }
 
 impl ConfigPlan {
-    /// Writes the members `Routes` and `Decisions`, as far as the caller may see them.
+    /// Writes the `Routes` and `Decisions` fields, omitting entries that the caller may not read.
     fn write(&self, json: &mut JsonWriter, call: &ApiCall) {
         let routes = self.routes.iter().filter(|route| {
             let is_visible = may_read_service(call, &route.service);

@@ -1,7 +1,7 @@
-//! `PUT /v1/txn/config`: writes and deletes several config entries, all or none.
+//! Handler for `PUT /v1/txn/config`, which atomically writes and deletes multiple config entries.
 //!
-//! Owns: the form of the request, and which of its operations change something. Permissions and validation are those of
-//! `/v1/config`, except that a dry run requires only read permissions.
+//! Operations that would change nothing are skipped. Authorization and validation are the same as for `/v1/config`,
+//! except that a dry run only requires read permissions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,13 +29,13 @@ use crate::request::reply::ApiReply;
 
 const OPERATIONS_MAX: usize = 1_024;
 
-/// One item of the request: `{"Verb": "set" | "delete", "Entry": {…}, "Index": …}`.
+/// A single operation in the request: `{"Verb": "set" | "delete", "Entry": {…}, "Index": …}`.
 struct EntryOperation {
     kind: Kind,
     name: String,
-    /// `None`: it is deleted.
+    /// The new entry, or `None` for a deletion.
     entry: Option<Arc<ParsedConfigEntry>>,
-    /// The modify index that the stored entry must have; 0: there must be none.
+    /// Expected modify index of the stored entry. A value of 0 requires that the entry does not exist.
     expected: Option<u64>,
 }
 
@@ -123,7 +123,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("Warnings").strings(&warnings);
         });
     });
-    // Unchanged entries count too, so that repeating a request does not hide a proxy that is still behind.
+    // Also wait for unchanged entries, so that a retried request still reports proxies that have not caught up.
     let requested = [requested, own_changes(&call)].concat();
     let concerned = match &requested[..] {
         [] => ConcernedProxies::Nothing,
@@ -133,8 +133,8 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     wait.finish(&call, reply, concerned).await
 }
 
-/// With `own-changes`, the entries that the token changed in the last hour. A repeated request no longer names those that it
-/// has pruned.
+/// Returns the entries that the caller's token changed in the last hour, if `?own-changes` is set. This covers entries
+/// that an earlier attempt pruned, which a retried request no longer lists.
 fn own_changes(call: &ApiCall) -> Vec<(Kind, String)> {
     const PERIOD_MILLIS: u64 = 3_600_000;
     let deps = &call.api.deps;
@@ -256,7 +256,8 @@ fn operations(
 }
 
 impl EntryOperation {
-    /// The word for what it does in `state`, and its command if that is anything.
+    /// Returns the action that this operation would perform on `state` (`create`, `update`, `delete` or `none`), and
+    /// its command unless the operation is a no-op.
     fn plan(
         &self,
         state: &CatalogState,

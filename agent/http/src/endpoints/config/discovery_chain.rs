@@ -1,9 +1,10 @@
-//! `/v1/discovery-chain/:service`: the compiled discovery chain of a service, for programs that configure proxies.
+//! Handlers for `/v1/discovery-chain/:service`, which return a service's compiled discovery chain to programs that
+//! configure proxies.
 //!
-//! Owns: the overrides in the request, and the JSON.
-//! Never: compiles a chain; [`weft_mesh::compile_chain`] does. Parts that weft's own proxies cannot apply are in the
-//! response, too, and a header names each.
-//! Source: Consul HTTP API, "Discovery chain".
+//! The chain is compiled by [`weft_mesh::compile_chain`], using any overrides in the request. Parts that weft's
+//! built-in proxy cannot apply are still included in the response, and each is reported in a header.
+//!
+//! See the Consul HTTP API docs, "Discovery chain".
 
 use std::time::Duration;
 
@@ -27,16 +28,16 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 use crate::request::warnings::with_warnings;
 
-/// Modes of mesh gateways that a request can set.
+/// Mesh gateway modes that a request may specify as an override.
 const MESH_GATEWAY_MODES: [&str; 4] = ["", "none", "local", "remote"];
-/// The only partition.
+/// Name of the only supported admin partition.
 const PARTITION: &str = "default";
 
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     answer(&call, &ChainOverrides::default()).await
 }
 
-/// Like [`get`], with overrides in the body. Nothing is written.
+/// Like [`get`], but reads overrides from the request body. Does not modify any state.
 pub(crate) async fn post(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let text = call.json_text().await?;
     let body = call.parse_json(&text, &schemas::mesh::CHAIN_OVERRIDES);
@@ -73,7 +74,7 @@ async fn answer(call: &ApiCall, overrides: &ChainOverrides) -> Result<ApiReply, 
     };
     read(call, features, |pass| {
         let (index, reply) = compiled(call, pass, &service, overrides);
-        // The index of a missing entry is that of its whole kind.
+        // The index is coarse because a missing config entry uses the index of its whole kind.
         ReadResult::coarse(index, reply.unwrap_or_else(ApiError::into_reply))
     })
     .await
@@ -181,7 +182,7 @@ fn write_scope(json: &mut JsonWriter, service: ServiceName<'_>) {
     json.key("Partition").string(PARTITION);
 }
 
-/// `own`: the service of the chain.
+/// Writes the fields of a discovery chain node. `own` is the service that the chain belongs to.
 fn write_node(json: &mut JsonWriter, own: ServiceName<'_>, full_name: &str, node: &ChainNode) {
     let (kind, name) = full_name.split_once(':').unwrap_or(("", full_name));
     json.key("Type").string(kind);
@@ -208,7 +209,8 @@ fn write_node(json: &mut JsonWriter, own: ServiceName<'_>, full_name: &str, node
     }
 }
 
-/// Writes a route or split in Consul's form: where `write` has the key of a service, with its name and its namespace.
+/// Writes a route or split definition in Consul's format. Namespace-qualified service keys in the output of `write` are
+/// split into `Service` and `Namespace` fields.
 fn write_definition(json: &mut JsonWriter, own: ServiceName<'_>, write: impl Fn(&mut JsonWriter)) {
     let mut stored = JsonWriter::default();
     write(&mut stored);
@@ -245,7 +247,7 @@ fn write_route(json: &mut JsonWriter, own: ServiceName<'_>, route: &GraphRoute) 
     });
 }
 
-/// The route of all requests that match no other one.
+/// Writes the catch-all route for requests that match no other route.
 fn write_last_route(json: &mut JsonWriter, service: ServiceName<'_>) {
     json.object(|json| {
         json.key("Match").object(|json| {
@@ -280,7 +282,7 @@ fn write_resolver(json: &mut JsonWriter, resolver: &GraphResolver) {
         json.key("Default").boolean(true);
     }
     if !resolver.request_timeout.is_zero() {
-        // In Consul, this one is a number of nanoseconds.
+        // Consul encodes `RequestTimeout` as a number of nanoseconds rather than as a duration string.
         let nanos = u64::try_from(resolver.request_timeout.as_nanos());
         json.key("RequestTimeout").number(nanos.unwrap_or(u64::MAX));
     }

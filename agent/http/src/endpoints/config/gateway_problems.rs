@@ -1,6 +1,6 @@
-//! The routes and listeners of API gateways that would not be served after a change of config entries.
+//! Finds API gateway routes and listeners that would not be served after a config entry change.
 //!
-//! Owns: which conditions of their `Status` a plan reports, and how serious each is.
+//! Selects the `Status` conditions that a dry run reports, and classifies each as an error or a warning.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,22 +25,23 @@ pub(super) struct GatewayProblem {
 }
 
 pub(super) struct GatewayCheck {
-    /// The entries of the request, with names in lower case.
+    /// Kinds and lowercased names of the entries in the request.
     pub(super) requested: BTreeSet<(Kind, String)>,
-    /// `None`: the caller may not read intentions.
+    /// The default intention policy, or `None` if the caller may not read intentions.
     pub(super) intention_policy: Option<DefaultPolicy>,
-    /// False for a request from another datacenter, which has certificates of its own.
+    /// Whether certificate references can be checked. False for a request from another datacenter, because each
+    /// datacenter stores its certificates separately.
     pub(super) knows_certificates: bool,
 }
 
 impl GatewayCheck {
-    /// All problems of the requested entries, and the new problems of other entries.
+    /// Returns all problems of the requested entries, plus any problems that the change introduces in other entries.
     pub(super) fn problems(
         &self,
         before: &CatalogState,
         after: &CatalogState,
     ) -> Vec<GatewayProblem> {
-        // An empty request needs no permission, so it must not cause work.
+        // Return early, because an empty request requires no permissions and must not trigger expensive work.
         if self.requested.is_empty() {
             return Vec::new();
         }
@@ -57,7 +58,7 @@ impl GatewayCheck {
             let key = (entry.kind, entry.name.to_ascii_lowercase());
             if !failed.is_empty() && !self.requested.contains(&key) {
                 let known = self.failed_conditions(before, entry);
-                // A route that was served nowhere cannot get worse.
+                // Do not report new problems for a route that was already rejected before the change.
                 let was_rejected = known.iter().any(|old| old.kind == "Accepted");
                 failed.retain(|new| {
                     !was_rejected
@@ -77,7 +78,7 @@ impl GatewayCheck {
         problems
     }
 
-    /// Leaves out conditions that only repeat another one.
+    /// Returns the failed status conditions of an entry, omitting redundant conditions.
     fn failed_conditions(
         &self,
         reader: StateReader<'_>,
@@ -96,7 +97,7 @@ impl GatewayCheck {
     }
 
     fn is_error(&self, condition: &GatewayCondition) -> bool {
-        // An ACME certificate can be issued only after its gateway has been written.
+        // A pending ACME certificate is not an error, because it can only be issued after its gateway has been written.
         let is_pending = |text: &str| {
             text.starts_with(Kind::AcmeCertificate.as_str()) && !text.ends_with("does not exist")
         };

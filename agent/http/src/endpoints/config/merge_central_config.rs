@@ -1,7 +1,7 @@
-//! The `merge-central-config` parameter, and the sidecars of this agent with their central settings.
+//! Implements the `merge-central-config` parameter, and applies central configuration to this agent's sidecars.
 //!
-//! Owns: parsing it, and reading the config entries so that blocking queries depend on them.
-//! Never: merges; [`weft_mesh::central_config`] does.
+//! Config entries are read so that blocking queries wake up when they change. The merge is performed by
+//! [`weft_mesh::central_config`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::request::blocking::ReadPass;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 
-/// Longest wait of a client agent for the config entries of one of its sidecars.
+/// Timeout for fetching the config entries of a local sidecar on a client agent.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the request sets `merge-central-config`.
+/// Returns `true` if the request sets `merge-central-config`.
 pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
     match call.query.get("merge-central-config") {
         None => Ok(false),
@@ -34,7 +34,7 @@ pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
     }
 }
 
-/// Reads the config entries that apply to these instances. A blocking query then watches them too.
+/// Reads the config entries that apply to `instances`, and adds them to the blocking query's watch set.
 pub(crate) fn read<'a>(
     pass: &ReadPass<'_>,
     instances: impl Iterator<Item = &'a v1::Service>,
@@ -45,8 +45,8 @@ pub(crate) fn read<'a>(
     })
 }
 
-/// A sidecar of this agent with the config entries that the caller may read. `None`: there are none, or no server has sent
-/// them, which must not hide the registration.
+/// Returns a local sidecar merged with the config entries that the caller may read. Returns `None` if there are no such
+/// entries or they could not be fetched, in which case the unmerged registration is used.
 pub(crate) async fn of_local_sidecar(call: &ApiCall, service: &v1::Service) -> Option<v1::Service> {
     let mut needed = Vec::new();
     CentralConfig::read([service].into_iter(), &mut |kind, name| {

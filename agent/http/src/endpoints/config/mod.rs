@@ -1,4 +1,4 @@
-//! Config entries, and what follows from them: dry runs, canaries and discovery chains.
+//! Endpoints for config entries and related features: dry runs, canaries and discovery chains.
 
 pub(crate) mod canary;
 pub(crate) mod chain_routes;

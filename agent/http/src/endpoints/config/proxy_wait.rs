@@ -1,7 +1,7 @@
-//! `?wait-for-proxies`: a write responds once the proxies that it concerns use it.
+//! Implements `?wait-for-proxies`, which delays the response to a write until the affected proxies have applied the
+//! change.
 //!
-//! Owns: the parameter, which proxies are concerned, and the response that names those that are behind.
-//! Never: undoes a write because proxies are behind.
+//! If some proxies do not catch up in time, the response lists them. The write is not rolled back.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -25,33 +25,33 @@ use crate::request::query::QueryString;
 use crate::request::reply::{ApiReply, BodyKind, ReplyContent};
 
 const PARAMETER: &str = "wait-for-proxies";
-/// Default and maximum of the parameter.
+/// Default wait time if the parameter has no value. `WAIT_MAX` is the upper limit.
 const WAIT: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_mins(5);
-/// Pauses between two queries of the proxies' progress.
+/// Backoff for polling the progress of the proxies.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
-/// Reason id of a gateway's port that cannot be opened.
+/// Reason code reported when a gateway cannot bind its port.
 const GATEWAY_LISTEN: &str = "gateway.listen";
-/// Problems with which a gateway is up to date, but does not serve a listener as it is configured.
+/// Reason codes reported when a gateway has the latest configuration but cannot serve a listener as configured.
 const LISTENER_PROBLEMS: [&str; 2] = ["gateway.certificate", "gateway.port"];
 
-/// The proxies that a write concerns.
+/// The set of proxies affected by a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConcernedProxies<'a> {
-    /// None of them, because nothing was written.
+    /// No proxies, because nothing was written.
     Nothing,
-    /// Those of this service, and those that call it.
+    /// The proxies of this service and of its callers.
     OfService(&'a str),
-    /// The API gateways, which routes and certificates configure.
+    /// All API gateways. Used for changes to routes and certificates.
     ApiGateways,
-    /// Those that any of these entries concerns.
+    /// The proxies affected by any of these config entries.
     OfEntries(&'a [(Kind, String)]),
     All,
 }
 
 impl<'a> ConcernedProxies<'a> {
-    /// The proxies that an entry with this name concerns.
+    /// Returns the proxies affected by a change to the config entry with this kind and name.
     pub(crate) fn of_entry(kind: Kind, name: &'a str) -> Self {
         match kind {
             Kind::Mesh | Kind::ProxyDefaults | Kind::JwtProvider => Self::All,
@@ -63,7 +63,7 @@ impl<'a> ConcernedProxies<'a> {
     }
 }
 
-/// Parses the parameter; `None`: the client does not wait.
+/// Parses the `wait-for-proxies` parameter. Returns `None` if it is absent.
 pub(crate) fn requested_wait(query: &QueryString) -> Result<Option<Duration>, ApiError> {
     let refuse = |text: String| {
         let text = format!("{PARAMETER} {text}. Nothing was written");
@@ -80,13 +80,14 @@ pub(crate) fn requested_wait(query: &QueryString) -> Result<Option<Duration>, Ap
     }
 }
 
-/// A wait that the client has requested, if it has.
+/// An optional wait for proxies, as requested by the client.
 pub(crate) struct ProxyWait {
     requested: Option<(Duration, BlockingQueryPermit)>,
 }
 
 impl ProxyWait {
-    /// Reads the parameter. Call this before the write, which must not happen if the wait is refused.
+    /// Parses the parameter and acquires a blocking query permit. Call this before the write, so that nothing is
+    /// written if the wait is rejected.
     pub(crate) fn prepare(call: &ApiCall) -> Result<Self, ApiError> {
         let Some(wait) = requested_wait(&call.query)? else {
             return Ok(Self { requested: None });
@@ -101,7 +102,7 @@ impl ProxyWait {
         })
     }
 
-    /// Waits for the proxies, and adds their progress to the response of the write.
+    /// Waits for the affected proxies and adds their progress to the write's response.
     pub(crate) async fn finish(
         self,
         call: &ApiCall,
@@ -115,7 +116,7 @@ impl ProxyWait {
         let observer = observer(call)?;
         let state = api.deps.backend.state();
         let index = match call.written_index() {
-            // The state was as requested already.
+            // The write was a no-op, so wait for the current index.
             0 => state.index().get(),
             index => index,
         };
@@ -151,12 +152,12 @@ impl ProxyWait {
     }
 }
 
-/// The proxies in the catalog, and which of them a write concerns.
+/// All proxies in the catalog, plus the criteria that select the proxies affected by a write.
 struct ProxySelection {
     registered: Vec<LinkedProxy>,
-    /// In lower case; `None`: all proxies are concerned.
+    /// Lowercased names of the affected services, or `None` if all proxies are affected.
     services: Option<BTreeSet<String>>,
-    /// The services whose requests may reach them, in lower case.
+    /// Lowercased names of the services that may route requests to an affected service.
     leading: BTreeSet<String>,
 }
 
@@ -198,7 +199,8 @@ impl ProxySelection {
         }
     }
 
-    /// `observed`: what its agent reports of the proxy. Transparent proxies have upstreams that are not registered.
+    /// Returns `true` if the write affects `proxy`. `observed` is the agent's report for the proxy, which is needed
+    /// because the upstreams of transparent proxies are not registered.
     fn concerns(&self, proxy: &LinkedProxy, observed: Option<&v1::ObservedProxy>) -> bool {
         let Some(services) = &self.services else {
             return true;
@@ -210,7 +212,7 @@ impl ProxySelection {
             || called.any(|name| self.leading.contains(&name.to_ascii_lowercase()))
     }
 
-    /// Which concerned proxies have applied everything up to `index`.
+    /// Determines which affected proxies have applied all changes up to `index`.
     fn progress(&self, reports: &[v1::NodeReport], index: u64) -> ProxyProgress {
         let reports: HashMap<String, &v1::NodeReport> = reports
             .iter()
@@ -251,7 +253,8 @@ impl ProxySelection {
     }
 }
 
-/// The sidecars, and the gateways, whose upstreams only their agents know.
+/// Returns all sidecars and gateways in the catalog. Gateways are returned without upstreams, because only their agents
+/// have that information.
 fn proxies_and_gateways(reader: StateReader<'_>) -> Vec<LinkedProxy> {
     let instances = reader.all_instances().rows.into_iter();
     let gateways = instances
@@ -268,7 +271,8 @@ fn proxies_and_gateways(reader: StateReader<'_>) -> Vec<LinkedProxy> {
         .collect()
 }
 
-/// Why a proxy has not applied everything up to `index`, and whether that can change soon; `None`: it has.
+/// Returns the reason why a proxy has not applied all changes up to `index`, and whether further waiting may help.
+/// Returns `None` if the proxy is up to date.
 fn why_behind(
     report: Option<&v1::NodeReport>,
     observed: Option<&v1::ObservedProxy>,
@@ -282,7 +286,7 @@ fn why_behind(
         let text = format!("it is run by {}, which does not report", proxy.run_by);
         return Some((text, false));
     }
-    // Agents of older versions report only the index that all their proxies have reached.
+    // Older agents report only one index for all of their proxies, so fall back to the node's index.
     let settled = observed.and_then(|proxy| proxy.settled_index);
     let settled = settled.unwrap_or(report.settled_index);
     if settled >= index {
@@ -300,16 +304,16 @@ fn why_behind(
     Some((text, true))
 }
 
-/// How far the concerned proxies are.
+/// Progress of the affected proxies in applying a write.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ProxyProgress {
     concerned: usize,
     behind: Vec<LaggingProxy>,
-    /// Gateways with one of [`LISTENER_PROBLEMS`].
+    /// Gateways that report any of the [`LISTENER_PROBLEMS`].
     problems: Vec<LaggingProxy>,
 }
 
-/// A proxy that does not use the write yet.
+/// A proxy that has not applied the write yet.
 #[derive(Debug, PartialEq, Eq)]
 struct LaggingProxy {
     proxy: LinkedProxy,
@@ -322,7 +326,7 @@ impl ProxyProgress {
         self.behind.iter().any(|proxy| proxy.may_improve)
     }
 
-    /// The response of the write with the progress around its body.
+    /// Wraps the body of the write's response in a JSON object that also reports the proxies' progress.
     fn add_to(&self, reply: ApiReply, call: &ApiCall, index: u64, waited: Duration) -> ApiReply {
         let result = match &reply.content {
             ReplyContent::Whole(BodyKind::Json, body) => String::from_utf8_lossy(body).into_owned(),
@@ -353,7 +357,7 @@ impl ProxyProgress {
 }
 
 impl LaggingProxy {
-    /// Writes the proxy. If the caller may not read its service, it shows neither id nor reason.
+    /// Writes the proxy as JSON. The ID and reason are blank if the caller may not read the proxy's service.
     fn write(&self, json: &mut JsonWriter, call: &ApiCall) {
         let service = service_name(call, &self.proxy.service);
         let shown = |text| if service == HIDDEN { "" } else { text };
@@ -379,7 +383,8 @@ mod tests {
         }
     }
 
-    /// Reports of `n1`, `n2` and so on, whose proxies have applied everything up to these indexes.
+    /// Builds one report per element of `settled`, for nodes `n1`, `n2`, etc., using the element as the node's applied
+    /// index.
     fn reports(settled: &[u64]) -> Vec<v1::NodeReport> {
         let report = |(at, settled_index): (usize, &u64)| v1::NodeReport {
             node_name: format!("N{}", at + 1),
@@ -395,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_concerns_its_service_and_the_callers() {
+    fn write_affects_proxies_of_service_and_callers() {
         let selection = ProxySelection {
             registered: vec![
                 proxy("n1", "DB", &[]),
@@ -428,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_proxy_with_a_fault_is_behind() {
+    fn lag_is_tracked_per_proxy_on_same_node() {
         let selection = ProxySelection {
             registered: vec![proxy("n1", "db", &[]), proxy("n1", "web", &[])],
             services: None,
@@ -456,7 +461,7 @@ mod tests {
         let behind = &progress.behind[0];
         let found = (behind.proxy.id.as_str(), behind.why.as_str());
         assert_eq!(found, ("web-proxy", "proxy.listen: detail"));
-        // An agent of an older version.
+        // Simulate an older agent that does not report per-proxy indexes.
         for proxy in &mut reports[0].proxies {
             proxy.settled_index = None;
         }
@@ -465,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named_before_other_problems_of_a_gateway() {
+    fn gateway_listen_failure_is_reported_before_other_problems() {
         let problems = ["gateway.intention", GATEWAY_LISTEN].map(|reason| v1::ObservedProblem {
             reason: reason.to_owned(),
             ..v1::ObservedProblem::default()
@@ -479,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_awaited_of_other_programs() {
+    fn wait_does_not_block_on_externally_run_proxy() {
         let selection = ProxySelection {
             registered: vec![proxy("n1", "db", &[])],
             services: None,

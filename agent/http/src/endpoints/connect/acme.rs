@@ -1,6 +1,6 @@
-//! `/v1/acme`: the certificates that the servers get from public certificate authorities.
+//! Handlers for `/v1/acme`, which report the state of the certificates that the servers obtain from public CAs.
 //!
-//! Owns: the JSON form of their state. Never: returns a private key in clear text, or orders a certificate; the leader does.
+//! Private keys are never returned in plaintext. Certificates are ordered by the leader.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
@@ -17,7 +17,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Bytes of an uncompressed point on P-256.
+/// Size in bytes of an uncompressed P-256 point.
 const POINT_BYTES: u64 = 65;
 
 /// `GET /v1/acme/certificates`: lists the certificates with their state.
@@ -43,8 +43,8 @@ pub(crate) async fn renew(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_bool(true))
 }
 
-/// `PUT /v1/internal/connect/ca/key/:gateway`: returns the private key of a certificate that the gateway serves, sealed for
-/// the public key in the body.
+/// Handles `PUT /v1/internal/connect/ca/key/:gateway`. Returns the private key of a certificate that the gateway
+/// serves, encrypted to the public key in the request body.
 pub(crate) async fn gateway_key(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let gateway = call.required_name("Missing gateway name")?;
     call.guard
@@ -101,7 +101,7 @@ fn write(json: &mut JsonWriter, entry: &ParsedConfigEntry, now: u64) {
     });
 }
 
-/// `issued`, `renewal-failed`, `expired`, `ordering` or `failed`.
+/// Returns the certificate's state: `issued`, `renewal-failed`, `expired`, `ordering` or `failed`.
 fn state_name(state: &v1::AcmeState, now: u64) -> &'static str {
     match &state.certificate {
         Some(issued) if issued.not_after_millis < now => "expired",

@@ -1,8 +1,9 @@
-//! `/v1/connect/ca/*` and `/v1/agent/connect/ca/*`: CA roots, CA settings and leaf certificates.
+//! Handlers for `/v1/connect/ca/*` and `/v1/agent/connect/ca/*`: CA roots, CA configuration and leaf certificates.
 //!
-//! Owns: Consul's JSON of them, and the permissions that they need.
-//! Never: signs a certificate; the leader's CA does. Only `/v1/agent/connect/ca/leaf/` returns private keys.
-//! Source: Consul HTTP API, "Certificate authority - Connect", "Agent - Connect".
+//! The handlers check permissions and use Consul's JSON format. Certificates are signed by the CA on the leader. Only
+//! `/v1/agent/connect/ca/leaf/` returns private keys.
+//!
+//! See the Consul HTTP API docs, "Certificate authority - Connect" and "Agent - Connect".
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -44,7 +45,7 @@ pub(crate) async fn roots(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Returns the CA roots from this agent's cached view, which needs no server.
+/// Returns the CA roots from this agent's cached view, without contacting a server.
 pub(crate) async fn agent_roots(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     call.view = call.api.local_view(ViewTopic::MeshCa).await?;
     roots(call).await
@@ -67,7 +68,7 @@ fn json_roots(row: Option<&v1::MeshCa>) -> ApiReply {
             json.key("TrustDomain").string(&row.trust_domain);
             json.key("Roots")
                 .list(&row.roots, |json, root| json_root(json, row, root));
-            // Not in Consul: for proxies that run outside of an agent.
+            // `CutOffs` is a weft extension for proxies that run outside an agent.
             if !row.cut_offs.is_empty() {
                 json.key("CutOffs").list(&row.cut_offs, |json, cut| {
                     json.object(|json| {
@@ -83,7 +84,8 @@ fn json_roots(row: Option<&v1::MeshCa>) -> ApiReply {
 
 fn json_root(json: &mut JsonWriter, row: &v1::MeshCa, root: &v1::MeshRoot) {
     let Some(facts) = root_facts(&root.certificate) else {
-        // Certificates are parsed before they are stored. Only a newer version can have stored one that fails here.
+        // Certificates are parsed before they are stored, so parsing can only fail if a newer weft version stored this
+        // certificate.
         return json.null();
     };
     let external = row
@@ -186,7 +188,7 @@ fn flag(body: &JsonObject<'_>, name: &str) -> Result<bool, ApiError> {
     }
 }
 
-/// `PUT /v1/operator/ca/import`: replaces the CA by that of a Consul cluster.
+/// Handles `PUT /v1/operator/ca/import`, which replaces the CA with a CA imported from a Consul cluster.
 pub(crate) async fn import(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json(&schemas::mesh::CA_IMPORT).await?;
     let object = JsonObject::root(&body)?;
@@ -212,7 +214,7 @@ pub(crate) async fn rotate(call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn cut_off(call: ApiCall) -> Result<ApiReply, ApiError> {
     let service = call.required_name("Missing service name")?;
     let datacenter = call.origin_datacenter().unwrap_or_default().to_owned();
-    // A secondary datacenter names the time at which it has revoked a machine.
+    // A request from a secondary datacenter includes the time at which that datacenter revoked the machine.
     let time = call
         .head
         .headers
@@ -227,7 +229,7 @@ pub(crate) async fn cut_off(call: ApiCall) -> Result<ApiReply, ApiError> {
     action_reply(call_ca(&call, op).await?)
 }
 
-/// `PUT /v1/operator/ca/retire/:root`: ends the trust in an old root certificate.
+/// Handles `PUT /v1/operator/ca/retire/:root`, which stops trusting an old root certificate.
 pub(crate) async fn retire(call: ApiCall) -> Result<ApiReply, ApiError> {
     let root_id = call.required_name("Missing root id")?;
     action_reply(call_ca(&call, Op::Retire(v1::CaRetire { root_id })).await?)
@@ -252,7 +254,7 @@ pub(crate) async fn leaves(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// `GET /v1/operator/ca/provider`: whether the CA can sign.
+/// Handles `GET /v1/operator/ca/provider`, which reports whether the CA provider can sign certificates.
 pub(crate) async fn provider(call: ApiCall) -> Result<ApiReply, ApiError> {
     let Some(status) = report(&call, true).await?.provider else {
         return Err(ApiError::internal(
@@ -364,7 +366,8 @@ pub(crate) async fn sign(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     ))
 }
 
-/// `PUT /v1/internal/connect/ca/agent/:node`: signs the certificate of a client agent's own ports. The body is as for [`sign`].
+/// Handles `PUT /v1/internal/connect/ca/agent/:node`, which signs the TLS certificate for a client agent's listeners.
+/// The body has the same format as for [`sign`].
 pub(crate) async fn sign_agent(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = call.required_name("Missing node name")?;
     check_clock(&call)?;
@@ -393,8 +396,8 @@ pub(crate) async fn sign_agent(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     ))
 }
 
-/// Refuses an agent whose clock is far off before the request reaches the CA: such an agent would retry again and
-/// again, and use up `CSRMaxPerSecond`.
+/// Rejects a request from an agent with a large clock skew before it reaches the CA. Such an agent would retry
+/// indefinitely and exhaust `CSRMaxPerSecond`.
 fn check_clock(call: &ApiCall) -> Result<(), ApiError> {
     let theirs = call.head.headers.get(CLOCK_HEADER);
     let Some(theirs) = theirs.and_then(|millis| millis.to_str().ok()?.parse().ok()) else {
@@ -407,8 +410,8 @@ fn check_clock(call: &ApiCall) -> Result<(), ApiError> {
     }
 }
 
-/// `PUT /v1/internal/connect/ca/intermediate/:datacenter`: signs the CA of a secondary datacenter. The body is a PKCS#10
-/// request in PEM or DER.
+/// Handles `PUT /v1/internal/connect/ca/intermediate/:datacenter`, which signs the intermediate CA certificate of a
+/// secondary datacenter. The body is a PKCS#10 request in PEM or DER.
 pub(crate) async fn sign_intermediate(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let datacenter = call.required_name("Missing datacenter")?;
     let max = weft_identity::ca::CSR_BYTES_MAX as u64;
@@ -477,8 +480,10 @@ pub(crate) async fn leaf(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply.indexed(index, was_known))
 }
 
-/// A client agent caches the permissions of tokens. The token of a machine that was just revoked would otherwise get the
-/// certificate that replaces those which were cut off. Without servers, the cache decides.
+/// Revalidates the caller's token with the servers, bypassing the client agent's token cache. Otherwise, a machine that
+/// was just revoked could use its cached token to obtain a replacement certificate.
+///
+/// If no server is reachable, the cached result applies.
 async fn require_current_token(call: &ApiCall) -> Result<(), ApiError> {
     let deps = &call.api.deps;
     if deps.relay.is_some()

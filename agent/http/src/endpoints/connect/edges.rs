@@ -1,7 +1,7 @@
-//! `/v1/agent/connect/edges`: recent calls between services through this node's proxies, with rates, failures and
-//! latencies.
+//! Handler for `/v1/agent/connect/edges`, which reports request rates, failures and latencies of recent
+//! service-to-service traffic through this node's proxies.
 //!
-//! Owns: the parameters and the JSON. Never: counts; the proxies do.
+//! The metrics are collected by the proxies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Default of the parameter `window`.
+/// Default value of the `window` parameter.
 const WINDOW: Duration = Duration::from_mins(1);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -43,7 +43,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         if !is_selected(&pair.source) && !is_selected(&pair.destination) {
             continue;
         }
-        // A service can have several instances on this node, whose proxies count separately.
+        // Aggregate across instances, because a service can have several instances on this node and each proxy keeps
+        // separate metrics.
         let pair = ServicePair {
             instance: "".into(),
             ..pair
@@ -64,7 +65,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json(answer.to_string()))
 }
 
-/// Removes the remote service, so that all calls from or to the local one are added up.
+/// Clears the remote service in `pair`, so that all traffic to or from the local service is aggregated.
 fn without_remote_service(pair: ServicePair) -> ServicePair {
     match pair.direction {
         TrafficDirection::Inbound => ServicePair {

@@ -1,4 +1,4 @@
-//! The mesh's certificates, intentions and proxies.
+//! Service mesh endpoints: certificates, intentions and proxies.
 
 pub(crate) mod acme;
 pub(crate) mod connect_ca;

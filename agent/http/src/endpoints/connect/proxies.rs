@@ -1,6 +1,7 @@
-//! `/v1/agent/connect/proxies`: status of this node's proxies, and claims of other programs that run one of them.
+//! Handlers for `/v1/agent/connect/proxies`. They report the status of this node's proxies, and let an external program
+//! claim a proxy in order to run it.
 //!
-//! Owns: the parameters and the JSON. Never: starts or changes a proxy.
+//! This module does not start or configure proxies itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// `GET /v1/agent/connect/proxies/config/:id`: the current and the previous configuration of a proxy.
+/// Handles `GET /v1/agent/connect/proxies/config/:id`, which returns a proxy's current and previous configuration.
 pub(crate) async fn config(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name("Missing proxy ID")?;
     let Some((now, before)) = call.api.deps.mesh.plan(&id) else {
@@ -51,17 +52,19 @@ pub(crate) async fn config(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json(answer.to_string()))
 }
 
-/// Time in which a proxy that has just been claimed gets its plan.
+/// Timeout for the first plan of a newly claimed proxy.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `GET /v1/agent/connect/proxies/plan/:id`: the plan of a claimed proxy, as far as the token may have it.
+/// Handles `GET /v1/agent/connect/proxies/plan/:id`. Returns the plan (configuration) of a claimed proxy, filtered by
+/// the token's permissions.
 pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
     let known = call.query.get("hash").unwrap_or_default();
     let id = claimable_proxy_id(&call)?;
     let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
     let mut plans = call.api.deps.mesh.follow_plan(&id);
     let current = |plans: &ExternalPlans| {
-        // An agent that has just started may know less than the one before, from which the proxy has its plan.
+        // If the proxy already has a plan, only send a server-confirmed replacement. A freshly restarted agent may have
+        // less complete data than before the restart.
         let plan = plans
             .get(&id)
             .filter(|plan| plan.is_confirmed || known.is_empty())?;
@@ -82,7 +85,8 @@ pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
         call.api.wait_time(options::wait(&call.query)?)
     };
     tokio::select! {
-        // The claim may have been lost, or the agent restarted, since the plan was requested.
+        // Resubscribe periodically, because the claim may have been lost or the agent restarted since the plan was
+        // requested.
         () = async { loop { tokio::time::sleep(PLAN_TIMEOUT / 8).await; drop(call.api.deps.mesh.follow_plan(&id)); } } => {}
         () = async { drop(plans.wait_for(is_new).await) } => {}
         () = tokio::time::sleep(wait) => {}
@@ -104,10 +108,11 @@ pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json(answer).with(HeaderName::from_static("x-consul-contenthash"), hash))
 }
 
-/// Default duration of a claim.
+/// Default TTL of a proxy claim.
 const HOLD_TTL: Duration = Duration::from_secs(15);
 
-/// `PUT /v1/agent/connect/proxies/hold/:id`: claims a proxy for another program, which must renew the claim in time.
+/// Handles `PUT /v1/agent/connect/proxies/hold/:id`, which claims a proxy for an external program. The program must
+/// renew the claim before its TTL expires.
 pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = claimable_proxy_id(&call)?;
     let body = call.optional_json(&schemas::mesh::PROXY_CLAIM).await?;
@@ -146,7 +151,8 @@ pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// `DELETE /v1/agent/connect/proxies/hold/:id`: releases a claim. This agent runs the proxy again.
+/// Handles `DELETE /v1/agent/connect/proxies/hold/:id`, which releases a claim so that this agent resumes running the
+/// proxy.
 pub(crate) async fn release(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = claimable_proxy_id(&call)?;
     let holder = call.query.get("holder");
@@ -154,7 +160,8 @@ pub(crate) async fn release(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_from(|json| json.boolean(was_held)))
 }
 
-/// Id of the proxy in the path. Requires write access to its service, as obtaining the service's private key does.
+/// Returns the proxy ID from the URL path. Requires write access to the proxy's destination service, the same
+/// permission that is needed to obtain the service's private key.
 fn claimable_proxy_id(call: &ApiCall) -> Result<String, ApiError> {
     let id = call.required_name("Missing proxy ID")?;
     let found = call.api.deps.local.service(&id);
@@ -228,7 +235,7 @@ fn proxy(
     });
 }
 
-/// Writes the member `Certificates` of a gateway.
+/// Writes a gateway's `Certificates` field.
 pub(crate) fn write_certificates(
     json: &mut JsonWriter,
     certificates: &[weft_proto::v1::ServedCertificate],

@@ -1,8 +1,8 @@
-//! `/v1/operator/autopilot/{health,state}` and `/v1/operator/usage`.
+//! Handlers for `/v1/operator/autopilot/{health,state}` and `/v1/operator/usage`.
 //!
-//! Owns: their JSON, and the health of the cluster as derived from the health of its servers.
-//! Never: determines the health of a server; the leader does.
-//! Source: Consul HTTP API, "Autopilot", "Usage".
+//! Cluster health is derived from the per-server health that the leader reports.
+//!
+//! See the Consul HTTP API docs, "Autopilot" and "Usage".
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,12 +25,12 @@ use crate::request::reply::{ApiReply, ReplyContent};
 
 /// Gossip tag that contains a server's Raft id.
 const RAFT_ID: &str = "raft_id";
-/// Gossip tag of a server that never gets a vote.
+/// Gossip tag that marks a server as a permanent non-voter.
 const READ_REPLICA: &str = "read_replica";
 /// Gossip tag that contains a server's version.
 const BUILD: &str = "build";
 
-/// Raft peers as reported by the leader, and gossip members, which add status and version.
+/// The Raft peers reported by the leader, plus the gossip members that provide each server's status and version.
 struct AutopilotServers {
     peers: Vec<v1::RaftPeer>,
     members: Vec<PoolMember>,
@@ -77,7 +77,7 @@ impl AutopilotServers {
         !self.peers.is_empty() && self.peers.iter().all(|peer| peer.healthy)
     }
 
-    /// Number of voters that may fail without losing the quorum.
+    /// Returns the number of voters that can fail without losing quorum.
     fn failure_tolerance(&self) -> u64 {
         let voters = self.peers.iter().filter(|peer| peer.voter);
         let well = voters.clone().filter(|peer| peer.healthy).count();
@@ -85,7 +85,7 @@ impl AutopilotServers {
     }
 }
 
-/// Whether all servers are healthy; `None` unless this server is the leader.
+/// Returns whether all servers are healthy, or `None` if this server is not the leader.
 pub(crate) async fn healthy(api: &HttpApi) -> Option<bool> {
     let operator = &api.deps.operator;
     let leads = operator.stats().get("consul")?.get("leader")? == "true";
@@ -117,7 +117,7 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
             });
         });
     });
-    // Load balancers and scripts check only the status code.
+    // Return 429 when unhealthy, because load balancers and scripts only check the status code.
     let status = if servers.healthy() {
         StatusCode::OK
     } else {
@@ -166,7 +166,7 @@ fn write_state(json: &mut JsonWriter, servers: &AutopilotServers, peer: &v1::Raf
     let kind = match (peer.voter, servers.is_read_replica(peer)) {
         (true, _) => "voter",
         (false, true) => "read-replica",
-        // It is still catching up.
+        // The server has not been promoted yet because it is still catching up.
         (false, false) => "non-voter",
     };
     json.key("NodeType").string(kind);
@@ -189,7 +189,7 @@ fn progress(json: &mut JsonWriter, peer: &v1::RaftPeer) {
     json.key("LastIndex").number(peer.last_index);
 }
 
-/// A new leader has not checked the servers yet, and knows no time.
+/// Writes `StableSince` if it is known. A newly elected leader has no value until it has checked the servers.
 fn stable_since(json: &mut JsonWriter, peer: &v1::RaftPeer) {
     if peer.stable_since_millis > 0 {
         json.key("StableSince")
@@ -197,7 +197,7 @@ fn stable_since(json: &mut JsonWriter, peer: &v1::RaftPeer) {
     }
 }
 
-/// Service kinds that Consul counts separately, in its order.
+/// Service kinds that Consul counts separately, in the order of Consul's response.
 const KINDS: [&str; 6] = [
     "connect-proxy",
     "connect-native",
@@ -225,7 +225,7 @@ pub(crate) async fn usage(call: ApiCall) -> Result<ApiReply, ApiError> {
                 });
             }
         }
-        // Consul counts as billable all instances except proxies, gateways and its own servers.
+        // As in Consul, all instances are billable except proxies, gateways and the `consul` service.
         let billable = instances
             .rows
             .iter()
@@ -259,7 +259,8 @@ pub(crate) async fn usage(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply)
 }
 
-/// Adds the values of the consistency headers to the body. They are known only after the read, which may have blocked.
+/// Copies the consistency headers into the JSON body. Their values are only available after the read, which may have
+/// blocked.
 fn add_consistency_to_body(reply: &mut ApiReply) {
     let header = |name| {
         let value = reply.headers.get(name);
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerance_is_what_may_fail_beyond_the_quorum() {
+    fn failure_tolerance_is_healthy_voters_minus_quorum() {
         for (well, tolerance) in [
             (&[true][..], 0),
             (&[true, true, true], 1),

@@ -1,7 +1,6 @@
-//! `/v1/operator/tls/ca*`: the CA of servers and agents. Not in Consul.
+//! Handlers for `/v1/operator/tls/ca*`, a weft extension that manages the CA for server and agent certificates.
 //!
-//! Owns: requests and responses.
-//! Never: sees the key of a root; the command line makes the signer.
+//! The root's private key is never sent to this API. The CLI creates the signing certificate.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_cluster::{ClusterCaChange, PoolMember, ReadConsistency, SerfMemberStatus};
@@ -27,7 +26,7 @@ pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let may_replace = body.flag("Replace")?;
     call.barrier(ReadConsistency::Default).await?;
     let state = call.api.deps.backend.state();
-    // A signer of the same CA changes nothing for Consul's hosts, unless it is the next step of a replacement.
+    // A new signer under the same root does not affect Consul hosts, so only check them when the CA is being replaced.
     if may_replace || consul_hosts::is_replacing_ca(&state) {
         consul_hosts::check_ca_change(&state, call.ignores_consul()?)?;
     }
@@ -49,7 +48,8 @@ pub(crate) async fn retire(call: ApiCall) -> Result<ApiReply, ApiError> {
     answer(&call, Some(ClusterCaChange::Retire { force })).await
 }
 
-/// The owner of the CA can add a server, and so gets every right.
+/// Checks that the caller may change the CA and that the cluster version supports it. Requires both `operator:write`
+/// and `acl:write`, because control of the CA allows adding a server and thus grants full access.
 fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
     call.guard
         .require(AclResource::Operator, b"", AclAccess::Write)?;
@@ -65,7 +65,7 @@ async fn answer(call: &ApiCall, change: Option<ClusterCaChange>) -> Result<ApiRe
     let of_others = deps.wan.iter().flat_map(|wan| wan.members());
     let mut members = deps.membership.members();
     members.extend(of_others.filter(|member| member.tags.get("dc") != Some(&deps.info.datacenter)));
-    // A client agent leaves whenever its machine shuts down, and may well come back.
+    // Keep client agents that have left, because they leave on every shutdown and may rejoin.
     let is_gone = |member: &PoolMember| {
         (member.status == SerfMemberStatus::Left && is_server(member))
             || deps.backend.state().is_revoked(&member.name, None)
@@ -106,7 +106,7 @@ async fn answer(call: &ApiCall, change: Option<ClusterCaChange>) -> Result<ApiRe
     Ok(reply)
 }
 
-/// Why a member will not follow a replacement by itself.
+/// Returns the reason why a member will not pick up a CA replacement automatically, if any.
 fn obstacle(member: &PoolMember) -> Option<&'static str> {
     match member.status {
         SerfMemberStatus::Left => Some("has left"),

@@ -1,7 +1,6 @@
-//! `/v1/operator/join-token*`: tokens with which new nodes obtain their certificate. Not in Consul.
+//! Handlers for `/v1/operator/join-token*`, a weft extension. New nodes use join tokens to obtain their certificate.
 //!
-//! Owns: their JSON. The text of a token is returned only once.
-//! Never: stores a secret; the state contains its hash.
+//! A token's secret is returned only once, on creation. Only its hash is stored.
 
 use std::time::Duration;
 
@@ -28,9 +27,9 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Default of `TTL`.
+/// Default `TTL` of a single-node join token.
 const TTL_DEFAULT: Duration = Duration::from_hours(1);
-/// Default of `TTL` for a group.
+/// Default `TTL` of a group join token.
 const GROUP_TTL_DEFAULT: Duration = Duration::from_hours(30 * 24);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -38,14 +37,16 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .require(AclResource::Operator, b"", AclAccess::Write)?;
     let body = call.optional_json(&schemas::operator::JOIN_TOKEN).await?;
     let body = JsonObject::root(&body)?;
-    // The machines would get the services of `default` instead of those that the caller meant.
+    // Reject `Namespace` instead of ignoring it. If it were ignored, the machines would be granted services in
+    // `default` rather than in the intended namespace.
     if !is_default(&body.text("Namespace")?) {
         let text = "Namespace is not supported here: write NAMESPACE/NAME in Services and Gateways, or use ReadNamespaces";
         return Err(ApiError::bad_request("namespace.invalid", text));
     }
     let node = body.text("Node")?;
     let group = requested_group(&body, &node)?;
-    // The new agent gets an ACL token with write access to its node. The names of a group are not known yet.
+    // The new agent receives an ACL token with write access to its node, so the caller needs that permission too. A
+    // group token requires `acl:write`, because its node names are not known in advance.
     let (ttl_default, ttl_millis_max) = if group.is_some() {
         call.guard
             .require(AclResource::Acl, b"", AclAccess::Write)?;
@@ -117,7 +118,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }))
 }
 
-/// `None`: the token is for `node`.
+/// Parses the group settings (`NodePrefix` and `MaxUses`). Returns `None` if the token is for the single node `node`.
 fn requested_group(body: &JsonObject<'_>, node: &str) -> Result<Option<v1::JoinGroup>, ApiError> {
     let node_prefix = body.text("NodePrefix")?;
     let uses_max = body.unsigned32("MaxUses")?;
@@ -146,7 +147,8 @@ fn requested_group(body: &JsonObject<'_>, node: &str) -> Result<Option<v1::JoinG
     Err(ApiError::bad_request(reason, problem))
 }
 
-/// Reads and checks the fields `Services`, `Gateways` and `ReadNamespaces`, each with this prefix.
+/// Parses and validates the `Services`, `Gateways` and `ReadNamespaces` fields, with `prefix` prepended to each field
+/// name.
 pub(super) fn requested_services(
     body: &JsonObject<'_>,
     prefix: &str,
@@ -160,7 +162,7 @@ pub(super) fn requested_services(
     for text in body.texts(&field)? {
         let namespace = parse_namespace(&text)
             .map_err(|why| ApiError::bad_request("namespace.invalid", format!("{field}: {why}")))?;
-        // Every machine may read `default`.
+        // Skip `default`, which every machine may already read.
         if !namespace.is_empty() && !allowed.read_namespaces.contains(&namespace) {
             allowed.read_namespaces.push(namespace);
         }
@@ -180,7 +182,7 @@ pub(super) fn requested_services(
     }
 }
 
-/// Requires the permission that the machine gets for further namespaces.
+/// Requires the caller to have read access to each additional namespace that the machine will be granted.
 async fn authorize_namespaces(call: &ApiCall, namespaces: &[String]) -> Result<(), ApiError> {
     let authorizer = call.guard.authorizer();
     let is_unreadable = |namespace: &&String| {
@@ -199,7 +201,7 @@ async fn authorize_namespaces(call: &ApiCall, namespaces: &[String]) -> Result<(
     require_namespaces(call, namespaces).await
 }
 
-/// A misspelled namespace would otherwise be noticed only when a machine's calls fail.
+/// Checks that all `namespaces` exist, so that a typo is reported now rather than when the machine's requests fail.
 pub(super) async fn require_namespaces(
     call: &ApiCall,
     namespaces: &[String],
@@ -224,7 +226,7 @@ pub(super) async fn require_namespaces(
     Ok(())
 }
 
-/// Requires the rights that the machine gets for its services and gateways.
+/// Requires the caller to hold the permissions that the machine will be granted for its services and gateways.
 fn authorize_services(
     call: &ApiCall,
     services: &[String],

@@ -1,8 +1,8 @@
-//! `/v1/operator/keyring`.
+//! Handlers for `/v1/operator/keyring`, which manage the gossip encryption keys of all members.
 //!
-//! Owns: Consul's JSON of the gossip keys of all members, and of the errors of single members.
-//! Never: keeps a key longer than a request.
-//! Source: Consul HTTP API, "Keyring"; JSON and texts as in Consul 1.8.7.
+//! Keys are not retained after the request. Responses and per-member errors use the same format as Consul 1.8.7.
+//!
+//! See the Consul HTTP API docs, "Keyring".
 
 use weft_cluster::{KeyringAction, KeyringReport};
 use weft_proto::json::JsonObject;
@@ -14,7 +14,7 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
 const RELAY_FACTOR_MAX: i64 = 5;
-/// The pool of all datacenters' servers, in error texts.
+/// Name of the WAN gossip pool in error messages.
 const WAN: &str = "WAN";
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -62,7 +62,7 @@ async fn change(mut call: ApiCall, action: KeyringAction) -> Result<ApiReply, Ap
         let text = "Bad request: Request decode failed: EOF";
         return Err(ApiError::bad_request("keyring.body", text));
     }
-    // Go's decoder of base64 skips line breaks.
+    // Strip line breaks, because Go's base64 decoder ignores them.
     let key = JsonObject::root(&body)?
         .text("Key")?
         .replace(['\r', '\n'], "");
@@ -73,13 +73,13 @@ async fn change(mut call: ApiCall, action: KeyringAction) -> Result<ApiReply, Ap
     Ok(ApiReply::empty())
 }
 
-/// Performs the action in the pool of this datacenter, and in that of all datacenters' servers if this server is in it.
+/// Performs a keyring action in the LAN pool, and also in the WAN pool if this server is a member.
 async fn act(
     call: &ApiCall,
     action: KeyringAction,
     key: &str,
 ) -> Result<Vec<(&'static str, KeyringReport)>, ApiError> {
-    // Members reply directly, without relays. The factor is only validated.
+    // `relay-factor` is validated but not used, because members always reply directly.
     if let Some(text) = call.query.get("relay-factor").filter(|t| !t.is_empty()) {
         let factor: Result<i64, _> = text.parse();
         let factor = factor.map_err(|_| {
@@ -137,7 +137,8 @@ fn member_errors(
     lines
 }
 
-/// Addition to the error of a member that did not reply to a change.
+/// Returns a hint to append to the error if a member did not respond to a key change, since the outcome is then
+/// unknown.
 fn unknown_outcome_hint(action: KeyringAction, text: &str) -> &'static str {
     let unanswered = text.starts_with("cannot exchange gossip state with");
     if unanswered && action != KeyringAction::List {
@@ -160,7 +161,7 @@ fn flag(call: &ApiCall, name: &'static str) -> Result<bool, ApiError> {
     }
 }
 
-/// Formats several errors like Consul's Go library for them.
+/// Combines several errors in the format of `go-multierror`, as Consul does.
 fn failed(lines: &[String]) -> ApiError {
     let count = lines.len();
     let head = if count == 1 { "1 error" } else { "errors" };

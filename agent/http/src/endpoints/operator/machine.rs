@@ -1,6 +1,5 @@
-//! `/v1/operator/machine-services/:node`: what a machine that has joined with a token may run. Not in Consul.
-//!
-//! Owns: the JSON of requests and responses.
+//! Handlers for `/v1/operator/machine-services/:node`, a weft extension. They read and change the services that a
+//! machine may run after it has joined with a join token.
 
 use weft_catalog::machine::{MACHINES_MIN_VERSION, allowed_services};
 use weft_catalog::{CatalogState, FINALIZE_HINT};
@@ -26,7 +25,7 @@ const FIELDS: [&str; 6] = [
 pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = call.required_name("Missing node name")?;
     read(&call, ReadFeatures::PLAIN, |pass| {
-        // The response changes with the table of tokens.
+        // The response is derived from the machine's ACL token, so block on the token table's index.
         let index = pass.reader.acl_token("").index;
         let reply = services_reply(&call.api.deps.backend.state(), &node);
         ReadResult::coarse(index.get(), reply.unwrap_or_else(ApiError::into_reply))
@@ -38,7 +37,7 @@ pub(crate) async fn change_services(mut call: ApiCall) -> Result<ApiReply, ApiEr
     let node = call.required_name("Missing node name")?;
     let body = call.optional_json(&schemas::STRICT).await?;
     let body = JsonObject::root(&body)?;
-    // A misspelled removal must not look like a success.
+    // Reject unknown fields, so that a removal with a misspelled field name does not appear to succeed.
     if let Some(unknown) = body
         .map()
         .keys()

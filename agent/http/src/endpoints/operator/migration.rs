@@ -1,6 +1,7 @@
-//! The state of a migration from Consul, and its steps, for `weft migrate`. Not in Consul.
+//! Endpoints for `weft migrate` that read the state of a migration from Consul and apply its steps. This is a weft
+//! extension.
 //!
-//! Owns: the test that this server reaches Consul. Never: decides whether a step is possible; the catalog does.
+//! This module tests that the server can reach Consul. The catalog validates whether a step is allowed.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ pub(crate) async fn read(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 pub(crate) async fn step(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    // A step can write any key, and decides where the tokens of requests are sent.
+    // Require both permissions, because a migration step can write any key and controls where request tokens are sent.
     call.guard
         .require(AclResource::Operator, b"", AclAccess::Write)?;
     call.guard
@@ -77,7 +78,8 @@ pub(crate) async fn step(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_bool(true))
 }
 
-/// Sends an empty transaction, which changes nothing, but is subject to Consul's `allow_write_http_from`.
+/// Tests write access to Consul by sending an empty transaction. It changes nothing, but is still subject to Consul's
+/// `allow_write_http_from`.
 async fn test_connection(call: &ApiCall, servers: &v1::ConsulServers) -> Result<(), String> {
     let consul = ConsulClient::new(servers.clone(), call.api.config.certificate_files.clone());
     let request = Request::put("/v1/txn")

@@ -1,8 +1,8 @@
-//! `/v1/operator/*`.
+//! Handlers for `/v1/operator/*`, including Raft membership and the autopilot configuration.
 //!
-//! Owns: Raft membership and autopilot's settings over HTTP.
-//! Never: decides about a change of the membership; the leader does.
-//! Source: Consul HTTP API, "Operator".
+//! Membership changes are validated and performed by the leader.
+//!
+//! See the Consul HTTP API docs, "Operator".
 
 pub(crate) mod autopilot;
 pub(crate) mod cluster_ca;
@@ -26,7 +26,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Version of the Raft protocol that Consul's tools expect of servers with UUIDs as ids.
+/// Raft protocol version that Consul's tools expect for servers with UUID IDs.
 const RAFT_PROTOCOL: &str = "3";
 
 pub(crate) async fn raft_configuration(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -151,7 +151,7 @@ mod tests {
     use weft_cluster::{OperatorError, WriteError};
 
     #[test]
-    fn an_unknown_outcome_is_not_reported_as_a_failure() {
+    fn unknown_operator_outcome_maps_to_same_error_as_unknown_write() {
         let as_write = ApiError::from(WriteError::Unknown("the leader died".into()));
         let as_operator = ApiError::from(OperatorError::Unknown("the leader died".into()));
         assert_eq!(as_operator, as_write);

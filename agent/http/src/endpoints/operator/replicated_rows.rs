@@ -1,8 +1,8 @@
-//! `/v1/internal/replication/*`: what servers of secondary datacenters follow, as it is stored.
+//! Handlers for `/v1/internal/replication/*`, which serve raw records to the servers of secondary datacenters as
+//! [`v1::PrimaryRows`].
 //!
-//! Owns: the form of the responses, [`v1::PrimaryRows`].
-//! Never: filters by permissions. Callers need the permission to write tokens, which gives them everything, and a partial
-//! list would delete the rest in the other datacenters.
+//! Results are not filtered by ACLs, because a partial list would make the secondary delete the missing records.
+//! Instead, callers need `acl:write`, which implies full access.
 
 use http::StatusCode;
 use prost::Message as _;
@@ -16,8 +16,10 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// The config entries with the namespaces. Servers of earlier versions send no parameter `namespaces`, and get only the
-/// entries of `default`: they would store the others there.
+/// Returns the replicated config entries and the namespaces.
+///
+/// Older servers do not send the `namespaces` parameter. They only receive entries from the `default` namespace,
+/// because they would store all other entries in `default` too.
 pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> {
     let has_namespaces = call.query.get("namespaces").is_some();
     send(&call, |pass| {
@@ -64,7 +66,7 @@ pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> 
 }
 
 pub(crate) async fn acl(call: ApiCall) -> Result<ApiReply, ApiError> {
-    // An empty list would delete the tokens of the other datacenters.
+    // Return an error rather than an empty list, which would make the secondary datacenters delete their tokens.
     if !call.api.deps.access.is_enabled() {
         let text = "ACL support disabled";
         return Err(ApiError::new(
@@ -100,7 +102,8 @@ async fn send(
     call: &ApiCall,
     find: impl Fn(&ReadPass<'_>) -> (u64, Result<v1::PrimaryRows, ApiError>) + Send + Sync,
 ) -> Result<ApiReply, ApiError> {
-    // Two datacenters that follow each other would delete each other's rows.
+    // Only the primary may serve replication. Two datacenters that replicate from each other would delete each other's
+    // records.
     if call.api.deps.primary.is_some() {
         return Err(call.api.not_primary());
     }

@@ -1,8 +1,8 @@
-//! `/v1/operator/revoked*`: machines that are locked out. Not in Consul.
+//! Handlers for `/v1/operator/revoked*`, a weft extension that revokes a machine's access to the cluster.
 //!
-//! A revocation first writes the record that the servers check credentials against. It then extends the revocation to the
-//! mesh's CA, the primary datacenter and, during a migration, Consul. Each step can be repeated. The request fails if a step
-//! did not take effect, and its response lists what weft cannot revoke.
+//! A revocation first writes the record that the servers check credentials against. It is then propagated to the mesh
+//! CA, the primary datacenter and, during a migration, Consul. Each step is idempotent. The request fails if any step
+//! does not take effect. The response lists the credentials that weft cannot revoke.
 
 mod remaining;
 
@@ -151,7 +151,8 @@ fn requested_node(call: &ApiCall) -> Result<String, ApiError> {
     call.required_name("Missing node name")
 }
 
-/// The other datacenters that this server knows of. The primary datacenter counts even if it has not been reached.
+/// Returns the names of all known remote datacenters. The primary datacenter is included even if it has never been
+/// reached.
 fn other_datacenters(call: &ApiCall) -> BTreeSet<String> {
     let deps = &call.api.deps;
     let federated = deps.datacenters.iter().flat_map(|others| others.names());
@@ -178,8 +179,8 @@ fn check_is_client_agent(call: &ApiCall, state: &CatalogState, node: &str) -> Re
     Ok(())
 }
 
-/// The services for which the leader has signed leaf certificates of this node. The replicated state lacks those from before
-/// cluster version 7.
+/// Returns the services for which the leader has issued leaf certificates to `node`. This queries the leader because
+/// the replicated state does not include certificates issued before cluster version 7.
 async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> {
     let report = v1::CaReport {
         without_leaves: false,
@@ -188,7 +189,7 @@ async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> 
     let CaResult::Issued(issued) = call_ca(call, Op::Report(report)).await? else {
         return Ok(Vec::new());
     };
-    // A leader of an earlier version reports all nodes.
+    // Filter by node, because an older leader returns the certificates of all nodes.
     let leaves = issued
         .leaves
         .into_iter()
@@ -196,7 +197,8 @@ async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> 
     Ok(leaves.map(|leaf| leaf.service).collect())
 }
 
-/// Below cluster version 7, the command neither deletes tokens nor finds their services.
+/// Revokes a machine using several writes. This is the fallback below cluster version 7, where the revoke command
+/// neither deletes tokens nor looks up their services.
 async fn revoke_in_steps(
     call: &ApiCall,
     mut command: v1::RevokeNode,
@@ -204,7 +206,7 @@ async fn revoke_in_steps(
 ) -> Result<(), ApiError> {
     command.services.extend(machine.services.iter().cloned());
     call.write(Command::RevokeNode(command.clone())).await?;
-    // The machine may have got a token back before the record was written.
+    // Look up the tokens again, because the machine may have obtained a token before the revocation was written.
     let state = call.api.deps.backend.state();
     let datacenter = &call.api.deps.info.datacenter;
     let mut accessor_ids = machine.accessor_ids();
@@ -226,12 +228,12 @@ async fn revoke_in_steps(
         }))
         .await?;
     }
-    // A registration that was in flight may have created the node again.
+    // Repeat the revocation, because an in-flight registration may have recreated the node.
     call.write(Command::RevokeNode(command)).await?;
     Ok(())
 }
 
-/// Cuts off the machine's leaf certificates in this datacenter.
+/// Revokes the machine's leaf certificates in the local datacenter.
 async fn cut_off_here(
     call: &ApiCall,
     node: &str,
@@ -239,10 +241,11 @@ async fn cut_off_here(
 ) -> Result<(), ApiError> {
     if records_credentials {
         call_ca(call, Op::ApplyRevocations(v1::CaApplyRevocations {})).await?;
-        // The next steps need the time that the leader has set.
+        // Wait for the write to be visible locally, because the next steps need the cut-off time that the leader
+        // assigned.
         return call.barrier(ReadConsistency::Default).await.map(drop);
     }
-    // A secondary datacenter then gets its cut-offs only from the primary one.
+    // Below cluster version 7, a secondary datacenter only receives certificate cut-offs from the primary.
     if call.api.deps.primary.is_some() {
         return Ok(());
     }
@@ -261,13 +264,15 @@ async fn cut_off_here(
     Ok(())
 }
 
-/// Errors: what has not taken effect, for the operator.
+/// Propagates a revocation to the primary datacenter. On failure, returns a message for the operator that describes
+/// which credentials are still valid.
 async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), String> {
     let deps = &call.api.deps;
     let Some(primary) = deps.primary.as_deref() else {
         return Ok(());
     };
-    // The caller's token may exist only here. The leader uses the replication token for the same requests.
+    // Prefer the replication token, as the leader does for these requests, because the caller's token may be local to
+    // this datacenter.
     let replication = deps.access.token(TokenSlot::Replication);
     let primary = PrimaryRevocation {
         primary,
@@ -284,7 +289,7 @@ async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), 
             deps.info.primary_datacenter
         )
     };
-    // First, because such a token could request new certificates there.
+    // Delete global tokens first, because they could be used to request new certificates in the primary datacenter.
     for token in row.tokens.iter().filter(|token| !token.local) {
         let deleted = primary.delete_token(&token.accessor_id).await;
         deleted.map_err(|why| failed("its tokens and leaf certificates", why))?;
@@ -298,7 +303,8 @@ async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), 
     Ok(())
 }
 
-/// Errors: what has not taken effect, for the operator.
+/// Deletes the machine's tokens from Consul during a migration. On failure, returns a message for the operator that
+/// identifies the token that may still be valid.
 async fn extend_to_consul(
     call: &ApiCall,
     state: &CatalogState,

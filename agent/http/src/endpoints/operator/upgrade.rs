@@ -1,7 +1,7 @@
-//! `/v1/operator/upgrade*`: which version each machine runs, and the end of an upgrade. Not in Consul.
+//! Handlers for `/v1/operator/upgrade*`, a weft extension that reports each machine's version and finalizes an upgrade.
 //!
-//! Owns: the response, and the refusal of an entry that a machine would not enforce.
-//! Never: raises the cluster's version; the leader does.
+//! This module also rejects config entries that an outdated machine would not enforce. The cluster version is raised by
+//! the leader.
 
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -16,7 +16,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of machines in the text of a refusal.
+/// Maximum number of machines to list in an error message.
 const NAMED_MAX: usize = 20;
 
 pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -27,7 +27,7 @@ pub(crate) async fn finalize(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply(&call, &call.api.deps.operator.upgrade(true).await?))
 }
 
-/// Refuses an entry with a protection that the proxy on some machine would ignore.
+/// Rejects a config entry that contains a security setting that an outdated proxy in the cluster would ignore.
 pub(crate) fn require_enforcement(
     call: &ApiCall,
     entry: &ParsedConfigEntry,
@@ -68,7 +68,8 @@ pub(super) fn may_read_node(call: &ApiCall, node: &str) -> bool {
         .allowed
 }
 
-/// Failed members count too: they come back with the version that they had.
+/// Returns all members that have not left, servers first. Failed members are included because they may rejoin with
+/// their old version.
 fn members(call: &ApiCall) -> Vec<PoolMember> {
     let mut members = call.api.deps.membership.members();
     members.retain(|member| member.status != SerfMemberStatus::Left);

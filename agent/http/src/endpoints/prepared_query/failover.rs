@@ -1,7 +1,6 @@
-//! Executes a prepared query in other datacenters and peers if it finds no instance here.
+//! Executes a prepared query in remote datacenters and peers when it finds no local instances.
 //!
-//! Owns: trying one datacenter after the other.
-//! Never: chooses their order; [`failover_places`] does.
+//! The failover targets are tried one at a time, in the order given by [`failover_places`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +17,11 @@ use crate::request::call::ApiCall;
 use crate::request::error::WEFT_REASON;
 use crate::request::reply::ApiReply;
 
-/// Time for another datacenter to confirm that its instances are current.
+/// Timeout for confirming that the cached instances of a remote datacenter are up to date.
 const CONFIRMATION: Duration = Duration::from_secs(3);
 
-/// Executes a rendered query in the datacenters to which it fails over, until one has an instance. `local`: the reply
-/// without instances of this datacenter, which remains if there is no other one.
+/// Executes a rendered query against each failover target until a target returns instances. `local` is the empty
+/// response from the local datacenter, which is returned if there are no targets.
 pub(super) async fn fail_over(
     call: &ApiCall,
     query: &PreparedQuery,
@@ -62,14 +61,14 @@ pub(super) async fn fail_over(
         }
     }
     let Some(mut reply) = last else { return local };
-    // Index and freshness are those of this datacenter, as in Consul.
+    // As in Consul, keep the index and staleness headers of the local datacenter.
     let mut headers = local.headers;
     headers.remove(WEFT_REASON);
     headers.extend(std::mem::take(&mut reply.headers));
     ApiReply { headers, ..reply }
 }
 
-/// The instances of a datacenter; `None` if it cannot be reached.
+/// Returns a state with the query's instances in the datacenter `name`, or `None` if that datacenter is unreachable.
 async fn instances_in(
     datacenters: Option<&RemoteDatacenters>,
     name: &str,
@@ -89,7 +88,7 @@ async fn instances_in(
     views.look(&topic).map(|seen| seen.state)
 }
 
-/// Returns the reply, and whether it has no instances.
+/// Executes the query against a failover target's `state`. Returns the response, and `true` if no instances were found.
 fn execute_there(
     call: &ApiCall,
     query: &PreparedQuery,

@@ -1,6 +1,7 @@
-//! The service of a prepared query: `Service` and `Namespace` in JSON, and one key in the stored query (ADR 64).
+//! Converts between the `Service` and `Namespace` JSON fields of a prepared query and the single service key that is
+//! stored (ADR 64).
 //!
-//! Queries themselves are in no namespace. In a template, both parts of the key may contain variables.
+//! Queries themselves are not namespaced. In a template, both parts of the key may contain variables.
 
 use weft_catalog::CatalogState;
 use weft_proto::json::{JsonObject, JsonWriter};
@@ -12,10 +13,11 @@ use crate::request::error::ApiError;
 use crate::request::namespace::{invalid, may_see_namespace};
 use crate::request::narrowing_fields::{refuse_conflicting, refuse_partition, unsupported};
 
-/// The beginning of a variable in a template.
+/// Opening delimiter of a template variable.
 const VARIABLE: &str = "${";
 
-/// The key of the service in the object `Service` of a definition. Without `Namespace`, it is in the request's namespace.
+/// Parses the service key from the `Service` object of a query definition. The namespace defaults to the request's
+/// namespace.
 pub(super) fn parse(
     call: &ApiCall,
     service: &JsonObject<'_>,
@@ -37,7 +39,7 @@ pub(super) fn parse(
             ServiceName::new(&namespace, &name).key().into_owned()
         });
     };
-    // In `default`, a name may contain a slash unless it begins with a namespace.
+    // A service name in `default` may contain a slash, unless the part before the slash is an existing namespace.
     let is_consistent = written.is_empty()
         || prefix.eq_ignore_ascii_case(&written)
         || (is_default(&written) && !call.api.deps.backend.state().has_namespace(prefix));
@@ -50,7 +52,7 @@ pub(super) fn parse(
     }
 }
 
-/// Refuses a target of a failover in another namespace than that of the query's service, `key`.
+/// Rejects a failover target if its namespace differs from the namespace of the query's service `key`.
 pub(super) fn check_target(target: &JsonObject<'_>, key: &str) -> Result<(), ApiError> {
     refuse_partition(target)?;
     refuse_conflicting(target, "Namespace")?;
@@ -63,7 +65,8 @@ pub(super) fn check_target(target: &JsonObject<'_>, key: &str) -> Result<(), Api
     Err(unsupported(&target.path_of("Namespace"), advice))
 }
 
-/// Refuses a query for a namespace that does not exist, which would never find an instance. `body`: its definition.
+/// Rejects a query for a nonexistent namespace, because it could never return instances. `body` is the query
+/// definition.
 pub(super) async fn require_namespace(
     call: &ApiCall,
     body: &JsonObject<'_>,
@@ -74,7 +77,8 @@ pub(super) async fn require_namespace(
         .map(|service| service.text("Service"));
     let has_slash = written.transpose()?.is_some_and(|name| name.contains('/'));
     let name = ServiceName::parse(&query.service);
-    // A caller without a right in the namespace does not learn whether it exists.
+    // Skip the check for callers with no permissions in the namespace, so that it does not reveal whether the namespace
+    // exists.
     if has_slash
         || is_for_peer(query)
         || name.namespace().contains(VARIABLE)
@@ -89,13 +93,15 @@ pub(super) async fn require_namespace(
 pub(super) fn write(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery) {
     let name = split(query, &call.api.deps.backend.state());
     json.key("Service").string(name.name());
-    // A client that always sends `ns` must not move the query when it writes back what it has read.
+    // Include the namespace if the request sets `ns`. Otherwise, a client that writes the response back with the same
+    // `ns` would change the query's namespace.
     if !name.is_in_default() || !is_default(call.namespace()) {
         json.key("Namespace").string(name.namespace());
     }
 }
 
-/// The name and the namespace of a query's service. The key `team/api` is a name in `default` if there is no namespace `team`.
+/// Splits a query's service key into namespace and name. If the namespace `team` does not exist, the key `team/api` is
+/// treated as a name in `default`.
 pub(super) fn split<'q>(query: &'q PreparedQuery, state: &CatalogState) -> ServiceName<'q> {
     let name = ServiceName::parse(&query.service);
     let is_namespace = state.has_namespace(name.namespace())
@@ -109,7 +115,8 @@ pub(super) fn split<'q>(query: &'q PreparedQuery, state: &CatalogState) -> Servi
     }
 }
 
-/// Whether the query selects instances of a peer, whose namespaces need not exist here.
+/// Returns `true` if the query targets a peer, directly or through failover. A peer's namespaces need not exist
+/// locally.
 fn is_for_peer(query: &PreparedQuery) -> bool {
     let mut targets = query.failover.iter().flat_map(|failover| &failover.targets);
     !query.peer.is_empty() || targets.any(|target| !target.peer.is_empty())

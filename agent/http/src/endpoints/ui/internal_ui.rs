@@ -1,8 +1,6 @@
-//! `/v1/internal/ui/*`: summaries of the catalog for dashboards.
+//! Handlers for `/v1/internal/ui/*`, which summarize the catalog for dashboards: per node, per service and overall.
 //!
-//! Owns: the summaries by node, by service and of the whole catalog.
-//! Never: determines health; it counts statuses.
-//! Source: Consul 1.8.7's responses to the same requests.
+//! Health is reported as counts of the stored check statuses. The responses are modeled on Consul 1.8.7.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +20,7 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
 
-/// Service metadata key with which other systems mark the services that they registered.
+/// Service metadata key that external systems set on the services they register.
 pub(crate) const EXTERNAL_SOURCE: &str = "external-source";
 
 pub(crate) async fn nodes(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -70,7 +68,7 @@ pub(crate) async fn node(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(reply)
 }
 
-/// All nodes, and the index that covers nodes, services and checks.
+/// Returns all nodes, and an index that covers nodes, services and checks.
 fn all_nodes<'a>(pass: &ReadPass<'a>) -> (u64, Vec<&'a Arc<v1::Node>>) {
     let nodes = pass.reader.nodes();
     let services = pass.reader.services().index;
@@ -124,7 +122,7 @@ impl CheckCounts {
         }
     }
 
-    /// Counts something with several checks once, by the worst status.
+    /// Counts one node or instance under the worst status among its checks.
     fn count_worst<'s>(&mut self, statuses: impl Iterator<Item = &'s str>) {
         let mut own = Self::default();
         statuses.for_each(|status| own.count(status));
@@ -139,7 +137,7 @@ impl CheckCounts {
 /// Summary of the instances with the same name and kind.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceSummary<'a> {
-    /// `None` until it has an instance.
+    /// The service name, or `None` until the first instance is added.
     pub(crate) name: Option<ServiceName<'a>>,
     tags: BTreeSet<&'a str>,
     nodes: BTreeSet<&'a str>,
@@ -149,7 +147,7 @@ pub(crate) struct ServiceSummary<'a> {
     native: bool,
     /// Whether all sidecar proxies of the service are transparent; `None` if it has no proxies.
     pub(crate) transparent: Option<bool>,
-    /// A gateway that is linked to the service has instances.
+    /// True if a gateway that is linked to this service has at least one instance.
     with_gateway: bool,
     /// Services that are linked to this gateway.
     linked: BTreeSet<String>,
@@ -188,7 +186,8 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
             return ReadResult::unchanged(index);
         }
         let mut all = summarise(&call, pass, None);
-        // Most of these services have nothing to do with the gateway, so the hidden ones do not count.
+        // Reset the hidden row count, because most of the services that were filtered above are unrelated to this
+        // gateway.
         call.guard.restart_count();
         let links = pass.reader.gateway_services(&gateway).rows;
         let shown = links.iter().filter(|link| {
@@ -210,8 +209,8 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
     .await
 }
 
-/// Summarises the instances that the caller may see with their links to gateways. With a selection, those that match it in
-/// the requested namespace.
+/// Builds per-service summaries of the instances that the caller may read, including gateway links. If `selection` is
+/// set, only matching instances in the requested namespace are included.
 fn summarise<'a>(
     call: &ApiCall,
     pass: &ReadPass<'a>,
@@ -268,7 +267,7 @@ fn links_index(pass: &ReadPass<'_>) -> u64 {
         .unwrap_or_default()
 }
 
-/// Adds the links that the config entries of gateways define.
+/// Adds the gateway-to-service links defined in gateway config entries to `summaries`.
 fn add_gateway_links(pass: &ReadPass<'_>, zone: &str, summaries: &mut ServiceSummaries<'_>) {
     for kind in [Kind::IngressGateway, Kind::TerminatingGateway] {
         for entry in pass.reader.config_entries(kind).rows {
@@ -281,7 +280,7 @@ fn add_gateway_links(pass: &ReadPass<'_>, zone: &str, summaries: &mut ServiceSum
     }
 }
 
-/// Adds one link. `zone` is the suffix of the datacenter's DNS names.
+/// Adds one gateway-to-service link to `summaries`. `zone` is the DNS suffix of the datacenter.
 fn add_gateway_link(zone: &str, summaries: &mut ServiceSummaries<'_>, link: &GatewayService<'_>) {
     let service = link.service.to_ascii_lowercase();
     let gateway = (link.gateway.to_ascii_lowercase(), link.kind.as_str());
@@ -296,7 +295,7 @@ fn add_gateway_link(zone: &str, summaries: &mut ServiceSummaries<'_>, link: &Gat
     }
 }
 
-/// Addresses where an ingress gateway accepts requests for a service.
+/// Returns the addresses at which an ingress gateway accepts requests for a service.
 fn addresses(zone: &str, link: &GatewayService<'_>) -> Vec<String> {
     if link.hosts.is_empty() {
         let service = ServiceName::parse(&link.service);
@@ -312,7 +311,7 @@ fn addresses(zone: &str, link: &GatewayService<'_>) -> Vec<String> {
     link.hosts.iter().map(at).collect()
 }
 
-/// The instances of a service that the caller may see.
+/// Returns the instances of a service that the caller may read.
 pub(crate) fn shown<'a>(
     call: &ApiCall,
     pass: &ReadPass<'a>,
@@ -348,7 +347,7 @@ impl<'a> ServiceSummary<'a> {
         }
     }
 
-    /// Writes the members that all lists of services have.
+    /// Writes the JSON fields that are common to all service summaries.
     pub(crate) fn write_members(&self, json: &mut JsonWriter, kind: &str, datacenter: &str) {
         if !kind.is_empty() {
             json.key("Kind").string(kind);
@@ -392,7 +391,7 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
         if !pass.wants(index) {
             return ReadResult::unchanged(index);
         }
-        // `operator:read` shows the names in `default`.
+        // `operator:read` is sufficient for services in `default`. Other namespaces also require `service:read`.
         let is_counted = |name: ServiceName<'_>| {
             let token = call.guard.authorizer();
             call.lists(name)
@@ -480,7 +479,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thing_is_as_well_as_its_worst_check() {
+    fn count_worst_counts_each_item_under_worst_status() {
         let mut tally = CheckCounts::default();
         for statuses in [
             &[][..],

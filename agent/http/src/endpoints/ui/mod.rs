@@ -1,4 +1,4 @@
-//! Summaries and observations for the web UI and other dashboards.
+//! Endpoints that provide catalog summaries and live telemetry for the web UI and other dashboards.
 
 pub(crate) mod internal_ui;
 pub(crate) mod observation;

@@ -1,7 +1,6 @@
-//! Finds the reason why a token has a right or not.
+//! Determines why a token is allowed or denied a permission.
 //!
-//! Owns: the misunderstandings behind most refusals, each with its own text.
-//! Never: reads the request.
+//! Each common misconfiguration has a dedicated explanation. This module does not access the HTTP request.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use super::{AccessExplanation, AskedRight, DecisionFacts, TokenOrigin};
 /// Maximum number of other datacenters for which the decision is evaluated.
 const DATACENTERS_MAX: usize = 16;
 
-/// Explains that no token was found.
+/// Builds the explanation for a token that does not exist.
 pub(super) fn of_unknown_token(
     right: &AskedRight,
     origin: TokenOrigin,
@@ -110,7 +109,7 @@ fn allowed(facts: &DecisionFacts<'_>) -> AccessExplanation {
     }
 }
 
-/// The request had no token of its own.
+/// Explains a denial that occurred because the client sent no token. Returns `None` if a token was specified.
 fn not_the_callers_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let right = facts.right;
     let cause = match facts.origin {
@@ -127,7 +126,7 @@ fn not_the_callers_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
     Some(AccessExplanation { cause, fix })
 }
 
-/// A policy or identity would allow it, but is not valid in this datacenter.
+/// Explains a denial where a policy or identity would grant the permission, but is restricted to other datacenters.
 fn limited_to_other_datacenter(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let trace = ReadTrace::off();
     let reader = facts.state.read(&trace);
@@ -155,7 +154,7 @@ fn limited_to_other_datacenter(facts: &DecisionFacts<'_>) -> Option<AccessExplan
     })
 }
 
-/// Datacenters to which policies and identities of the token and its roles are limited.
+/// Returns all datacenters listed in the policies and identities of the token and its roles.
 fn datacenters(reader: StateReader<'_>, token: &v1::AclToken) -> BTreeSet<String> {
     let roles = token.role_ids.iter();
     let roles: Vec<_> = roles.filter_map(|id| reader.acl_role(id).rows).collect();
@@ -180,7 +179,7 @@ fn datacenters(reader: StateReader<'_>, token: &v1::AclToken) -> BTreeSet<String
     found
 }
 
-/// The token may change a service, but not its intentions.
+/// Explains a denial where the token has write access to a service but not to that service's intentions.
 fn intentions_need_their_own(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let right = facts.right;
     let changes_intentions =
@@ -197,7 +196,7 @@ fn intentions_need_their_own(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
     })
 }
 
-/// A rule covers the name, but denies the access or gives less.
+/// Explains a denial where a rule matches the name, but either denies access or grants a lower access level.
 fn overruled_or_too_weak(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let deciding = facts.path.deciding.as_ref()?;
     let denies = deciding.rule.access() == v1::AclRuleAccess::Deny;
@@ -232,7 +231,7 @@ fn overruled_or_too_weak(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
     })
 }
 
-/// No rule covers the name.
+/// Explains a denial where no rule matches the name.
 fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
     let right = facts.right;
     let mut cause = format!("No rule of the token covers {right}, and default_policy is \"deny\".");
@@ -272,12 +271,12 @@ fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
     }
 }
 
-/// Whether a rule is for the kind of resource that is asked about.
+/// Returns `true` if `rule` applies to the resource type of the requested permission.
 fn covers_resource(rule: &v1::AclRule, right: &AskedRight) -> bool {
     rule_resource(right.resource) == rule.resource()
 }
 
-/// Whether the access that a rule gives is enough, if it is the rule that decides.
+/// Returns `true` if the rule's access level is sufficient for the requested permission, ignoring rule precedence.
 fn is_enough(rule: &v1::AclRule, right: &AskedRight) -> bool {
     let given = if right.resource == AclResource::Intention {
         rule.intentions()
@@ -292,14 +291,14 @@ fn is_enough(rule: &v1::AclRule, right: &AskedRight) -> bool {
     }
 }
 
-/// Whether the token has another right on the same name.
+/// Returns `true` if the token has the given permission on the name that is being explained.
 fn may(facts: &DecisionFacts<'_>, resource: AclResource, access: AclAccess) -> bool {
     let name = facts.right.name.as_bytes();
     facts.authorizer.allows(resource, name, access).allowed
 }
 
 fn grant_to_token(facts: &DecisionFacts<'_>) -> String {
-    // A new rule for the service must not take away the access that the token has by a prefix.
+    // An exact-match service rule overrides prefix rules, so it must preserve the token's current access level.
     let service_access = if may(facts, AclResource::Service, AclAccess::Write) {
         v1::AclRuleAccess::Write
     } else {
@@ -309,7 +308,7 @@ fn grant_to_token(facts: &DecisionFacts<'_>) -> String {
     grant(facts.right, accessor, service_access, facts.datacenter)
 }
 
-/// A rule with its source, to begin a sentence: ``Policy "kv-ro" (`key "a" { policy = "read" }`)``.
+/// Formats a rule and its source for the start of a sentence, e.g. ``Policy "kv-ro" (`key "a" { policy = "read" }`)``.
 fn describe(rule: &MatchedRule) -> String {
     let role = if rule.role.is_empty() {
         String::new()

@@ -1,6 +1,6 @@
-//! The commands that change what a token may do, ready to be pasted into a shell.
+//! Builds suggested CLI commands that change a token's permissions.
 //!
-//! Never: runs one.
+//! The commands are quoted so that users can paste them into a shell. They are never executed here.
 
 use weft_base::ShellCommand;
 use weft_catalog::StateReader;
@@ -11,12 +11,12 @@ use weft_proto::v1::{self, AclRuleAccess, AclRuleResource};
 use super::AskedRight;
 use crate::endpoints::acl::names::{is_identity_name, is_service_identity_name};
 
-/// Makes the commands of this shell use a token.
+/// Shell command that sets the token for subsequent CLI commands.
 pub(super) const USE_A_TOKEN: &str = "export CONSUL_HTTP_TOKEN=SECRET_ID";
-/// Maximum length of the part of a suggested policy name that comes from the resource's name.
+/// Maximum number of characters of the resource name to include in a suggested policy name.
 const SLUG_CHARS_MAX: usize = 64;
 
-/// The flags that give one kind of grant to a new token, and to an existing token.
+/// CLI flags that add one kind of grant: `create` for a new token, and `append` for an existing token.
 struct GrantFlags {
     create: &'static str,
     append: &'static str,
@@ -35,8 +35,8 @@ const POLICY_FLAGS: GrantFlags = GrantFlags {
     append: "append-policy-name",
 };
 
-/// Gives a right to the token with this accessor id, or to a new token. `service_access`: what a rule for intentions
-/// gives on the service itself.
+/// Returns a command that grants a permission to the token `accessor`, or to a new token if `accessor` is `None`.
+/// `service_access` is the service access level to use in a rule that grants an intention permission.
 pub(super) fn grant(
     right: &AskedRight,
     accessor: Option<&str>,
@@ -60,7 +60,7 @@ pub(super) fn grant(
     }
 }
 
-/// Lets a token read all nodes.
+/// Returns a command that grants the token read access to all nodes.
 pub(super) fn grant_node_reads(accessor: &str) -> String {
     let rule = v1::AclRule {
         resource: AclRuleResource::Node.into(),
@@ -71,7 +71,7 @@ pub(super) fn grant_node_reads(accessor: &str) -> String {
     with_new_policy(Some(accessor), "node-read", rule)
 }
 
-/// Creates a policy with one rule, and links the token to it.
+/// Returns a command that creates a single-rule policy and attaches it to the token.
 fn with_new_policy(accessor: Option<&str>, policy: &str, rule: v1::AclRule) -> String {
     let rule = MatchedRule {
         source: String::new(),
@@ -85,7 +85,7 @@ fn with_new_policy(accessor: Option<&str>, policy: &str, rule: v1::AclRule) -> S
     format!("{create} && {link}")
 }
 
-/// Adds a grant to an existing token, or creates a token with it.
+/// Returns a command that adds a grant to an existing token, or creates a new token with that grant.
 fn token_command(accessor: Option<&str>, flags: GrantFlags, grant: &str) -> String {
     match accessor {
         Some(accessor) => ShellCommand::new("weft acl token update")
@@ -96,10 +96,10 @@ fn token_command(accessor: Option<&str>, flags: GrantFlags, grant: &str) -> Stri
     .into()
 }
 
-/// The rule that gives a right.
+/// Builds the rule that grants the requested permission.
 fn needed_rule(right: &AskedRight, service_access: AclRuleAccess) -> v1::AclRule {
     let resource = rule_resource(right.resource);
-    // The resources after `Session` have no label.
+    // `AclRuleResource` variants declared after `Session` have no label.
     let has_label = i32::from(resource) <= i32::from(AclRuleResource::Session);
     let access = match right.access {
         AclAccess::Read => AclRuleAccess::Read,
@@ -125,7 +125,7 @@ fn needed_rule(right: &AskedRight, service_access: AclRuleAccess) -> v1::AclRule
     })
 }
 
-/// The resource of rules that decide about `resource`.
+/// Returns the resource type of the rules that apply to `resource`.
 pub(super) const fn rule_resource(resource: AclResource) -> AclRuleResource {
     match resource {
         AclResource::Key | AclResource::KeyPrefix => AclRuleResource::Key,
@@ -144,14 +144,14 @@ pub(super) const fn rule_resource(resource: AclResource) -> AclRuleResource {
     }
 }
 
-/// Whether a new rule for the right has precedence over an existing one that denies it.
+/// Returns `true` if adding a rule for the requested permission would override the `existing` deny rule.
 pub(super) fn is_replaceable(existing: &v1::AclRule, right: &AskedRight) -> bool {
     let new = needed_rule(right, AclRuleAccess::Read);
     (new.prefix, &new.label, &new.namespace)
         != (existing.prefix, &existing.label, &existing.namespace)
 }
 
-/// `service-write-web`: a valid name for a policy that gives the right.
+/// Returns a valid name for a policy that grants the permission, e.g. `service-write-web`.
 fn policy_name(right: &AskedRight) -> String {
     let letters = right.name.chars().take(SLUG_CHARS_MAX);
     let slug = letters.map(|letter| match letter {
@@ -169,13 +169,13 @@ fn policy_name(right: &AskedRight) -> String {
     }
 }
 
-/// The policy that a source of rules names.
+/// Looks up the policy that a rule source string such as `policy "name"` refers to.
 fn policy_of<'a>(reader: StateReader<'a>, source: &str) -> Option<&'a v1::AclPolicy> {
     let name = source.strip_prefix("policy \"")?.strip_suffix('"')?;
     reader.acl_policy_by_name(name).rows.map(|policy| &**policy)
 }
 
-/// Removes a rule from its policy.
+/// Returns a command that removes a rule from its policy, or deletes the policy if it has no other rules.
 pub(super) fn remove_rule(reader: StateReader<'_>, found: &MatchedRule) -> Option<String> {
     let policy = policy_of(reader, &found.source)?;
     let others = policy.parsed.iter().filter(|rule| **rule != found.rule);
@@ -193,7 +193,7 @@ pub(super) fn remove_rule(reader: StateReader<'_>, found: &MatchedRule) -> Optio
     })
 }
 
-/// Makes the policy that `source` names valid in another datacenter too.
+/// Returns a command that adds `datacenter` to the valid datacenters of the policy that `source` refers to.
 pub(super) fn add_datacenter(
     reader: StateReader<'_>,
     source: &str,
@@ -212,7 +212,7 @@ pub(super) fn add_datacenter(
     Some(command.into())
 }
 
-/// Creates a token with the same grants as an existing one.
+/// Returns a command that creates a new token with the same grants as the token `accessor`.
 pub(super) fn create_again(reader: StateReader<'_>, accessor: &str) -> String {
     let command = ShellCommand::new("weft acl token create");
     let Some(token) = reader.acl_token(accessor).rows else {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_grants_a_right() {
+    fn grant_builds_shell_command_for_requested_permission() {
         for (kind, name, accessor, command) in [
             (
                 "service:write",
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_have_labels_only_where_the_resource_has_names() {
+    fn suggested_rule_has_label_only_for_named_resources() {
         let rule = needed_rule(&right("operator:read", "x"), AclRuleAccess::Read);
         assert_eq!((rule.label.as_str(), rule.prefix), ("", false));
         let rule = needed_rule(&right("key:write-prefix", "app/"), AclRuleAccess::Read);

@@ -1,4 +1,4 @@
-//! The recent changes of the catalog that an explanation needs.
+//! Collects the recent catalog changes that are relevant to an explanation.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use crate::request::namespace::may_see_namespace;
 /// Maximum number of changes for each service and kind.
 const CHANGES_MAX: usize = 64;
 
-/// The changes of these services, and the latest ones of all config entries and checks, that the caller may see. Newest first.
+/// Returns recent changes to `services` and to any config entry or check, newest first. Changes that the caller may not
+/// read are omitted.
 pub(super) fn visible_changes(call: &ApiCall, services: &[&str]) -> Vec<Arc<CatalogChange>> {
     let Some(observer) = &call.api.deps.observer else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Plans, compared with what the change then does.
+//! Tests that dry-run plans match the effect of actually applying the change.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -9,17 +9,17 @@ use weft_proto::ids::LogIndex;
 use super::*;
 
 const SERVICES: [&str; 4] = ["a", "b", "c", "d"];
-/// The services with those that each calls.
+/// The test services and their upstreams.
 const UPSTREAMS: [(&str, &[&str]); 4] = [("a", &["b", "c"]), ("b", &["c"]), ("c", &[]), ("d", &[])];
 
-/// A catalog to which commands are applied as on a server.
+/// Test catalog that applies commands in the same way as a server.
 struct PlannedCatalog {
     catalog: Catalog,
     log_index: u64,
 }
 
 impl PlannedCatalog {
-    /// Each service has an instance with a proxy.
+    /// Creates a catalog in which each service has one instance and a sidecar proxy.
     fn new() -> Self {
         let mut planned = Self {
             catalog: Catalog::new(),
@@ -87,12 +87,12 @@ fn service_or_any() -> impl Strategy<Value = &'static str> {
     prop::sample::select(&["a", "b", "c", "d", "*"][..])
 }
 
-/// A value of `weft-mode`. Only `audit` has an effect.
+/// Generates a `weft-mode` value. Only `audit` has an effect.
 fn mode() -> impl Strategy<Value = &'static str> {
     prop::sample::select(&["audit", "enforce"][..])
 }
 
-/// The JSON of an entry.
+/// Generates a random config entry as JSON.
 fn entry() -> impl Strategy<Value = Value> {
     let protocol = || prop::sample::select(&["http", "tcp"][..]);
     prop_oneof![
@@ -121,7 +121,7 @@ fn entry() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// A change by an entry, which deletes it if `deletes` is set.
+/// Builds a change that writes `entry`, or deletes it if `deletes` is true.
 fn planned(entry: &ParsedConfigEntry, deletes: bool) -> PlannedChange {
     PlannedChange {
         kind: entry.kind,
@@ -144,7 +144,7 @@ fn routes(state: &CatalogState, service: &str) -> Vec<ChainRoute> {
     summarize_chain(state.read(&trace), service, "dc1").routes
 }
 
-/// Whether a call passes. No intention has permissions here.
+/// Returns `"allow"` or `"deny"` for a call. The intentions in these tests have no L7 permissions.
 fn decision(state: &CatalogState, source: &str, destination: &str) -> &'static str {
     let trace = ReadTrace::off();
     let caller = CallingService::local(source);
@@ -163,13 +163,13 @@ fn decision(state: &CatalogState, source: &str, destination: &str) -> &'static s
 
 proptest! {
     #[test]
-    fn a_plan_shows_exactly_what_then_happens(
+    fn plan_matches_result_of_applying_change(
         changes in prop::collection::vec((entry(), prop::bool::weighted(0.2)), 1..20)
     ) {
         let mut world = PlannedCatalog::new();
         let rates = CallRates::from([(("D".to_owned(), "a".to_owned()), 7.0)]);
         for (json, deletes) in changes {
-            // A redirect of a service to itself is refused before there is anything to plan.
+            // Skip invalid entries, such as a service that redirects to itself. They are rejected before planning.
             let Ok(entry) = ParsedConfigEntry::parse(&json) else {
                 continue;
             };
@@ -216,7 +216,7 @@ proptest! {
 }
 
 #[test]
-fn the_end_of_audit_mode_denies_calls() {
+fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
     let mut world = PlannedCatalog::new();
     let write = |world: &mut PlannedCatalog, json: Value| {
         let entry = ParsedConfigEntry::parse(&json).unwrap();
@@ -253,7 +253,7 @@ fn the_end_of_audit_mode_denies_calls() {
 }
 
 #[test]
-fn callers_are_those_with_an_upstream_or_with_calls() {
+fn known_calls_include_upstreams_and_observed_traffic() {
     let world = PlannedCatalog::new();
     let trace = ReadTrace::off();
     let reader = world.catalog.state().read(&trace);

@@ -1,4 +1,4 @@
-//! Converts the bodies of intentions to sources of `service-intentions` entries.
+//! Converts intention request bodies to sources in `service-intentions` entries.
 
 use serde_json::{Map, Value, json};
 use weft_catalog::intention::ANY_SERVICE;
@@ -9,7 +9,7 @@ use super::service_name::checked_key;
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::{refuse_conflicting, refuse_field, refuse_partition};
 
-/// The member `name` of a body, in any case and with underscores.
+/// Looks up the field `name` in a JSON body, ignoring case and underscores.
 pub(super) fn field<'v>(body: &'v Value, name: &str) -> Option<&'v Value> {
     let same = |key: &str| key.replace('_', "").eq_ignore_ascii_case(name);
     body.as_object()?
@@ -18,7 +18,8 @@ pub(super) fn field<'v>(body: &'v Value, name: &str) -> Option<&'v Value> {
         .map(|(_, value)| value)
 }
 
-/// The `Source` or `Destination` in a body. What the body leaves out is taken from `known`.
+/// Returns the `Source` or `Destination` service from a body. A missing name or namespace defaults to the value in
+/// `known`.
 pub(super) fn named<'a>(body: &'a Value, side: &str, known: ServiceName<'a>) -> ServiceName<'a> {
     let text = |part: &str| {
         field(body, &format!("{side}{part}"))?
@@ -32,8 +33,8 @@ pub(super) fn named<'a>(body: &'a Value, side: &str, known: ServiceName<'a>) -> 
     }
 }
 
-/// Converts the body of an intention to a source of a `service-intentions` entry. Only writing the entry checks its
-/// rules.
+/// Converts an intention request body to a source in a `service-intentions` entry. The source is validated later, when
+/// the entry is written.
 pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> {
     if !body.is_object() {
         return Err(ApiError::bad_request(
@@ -57,7 +58,7 @@ pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> 
     Ok(source)
 }
 
-/// Refuses the fields that would narrow the intention, but are not taken over into the entry.
+/// Rejects fields that appear to restrict the intention but would not be copied into the config entry.
 fn refuse_ignored_fields(body: &JsonObject<'_>) -> Result<(), ApiError> {
     const PARTITIONS: &str = "only the default partition exists";
     const GROUPS: &str =
@@ -87,8 +88,10 @@ fn refuse_ignored_fields(body: &JsonObject<'_>) -> Result<(), ApiError> {
     refuse_conflicting(body, "Permissions")
 }
 
-/// Converts the body of an intention in the legacy API, which contains the names. Returns the source and the key of
-/// the destination. `known`: source and destination for what the body leaves out. The error texts are Consul's.
+/// Parses an intention body from the legacy API, where the body contains the service names. Returns the source and the
+/// destination's key.
+///
+/// `known` provides defaults for an omitted source or destination. The error messages match Consul's.
 pub(super) fn parse_legacy_intention(
     body: &Value,
     known: [ServiceName<'_>; 2],

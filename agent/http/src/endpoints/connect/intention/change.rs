@@ -13,16 +13,16 @@ use super::service_name::with_namespace;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
-/// Maximum number of tries of a change that conflicts with others.
+/// Maximum number of attempts when a write conflicts with concurrent writes.
 const TRIES_MAX: u32 = 8;
 
-/// A change of one source in a destination's entry.
+/// A change to a single source in a destination's `service-intentions` entry.
 pub(super) enum IntentionChange {
     Put(Map<String, Value>),
     Remove { source: String },
 }
 
-/// Changes one source of a destination's entry and keeps the others, even if these change at the same time.
+/// Updates a single source in a destination's entry without overwriting concurrent changes to other sources.
 pub(super) async fn write(
     call: &ApiCall,
     destination: &str,
@@ -69,7 +69,8 @@ fn single_change(destination: &str, change: &IntentionChange) -> Result<Command,
     }))
 }
 
-/// For clusters with servers that cannot change a single intention.
+/// Applies the change by rewriting the whole entry with check-and-set. This is the fallback for cluster versions that
+/// do not support single-intention commands.
 async fn write_whole_entry(
     call: &ApiCall,
     destination: &str,
@@ -161,7 +162,7 @@ fn apply_change(
     match (change, at) {
         (IntentionChange::Put(source), Some(at)) => {
             let mut source = source.clone();
-            // An intention that is replaced by its names keeps its id, which clients may have stored.
+            // Preserve the legacy ID when an intention is replaced by name, because clients may have stored the ID.
             for kept in ["LegacyID", "LegacyCreateTime", "LegacyUpdateTime"] {
                 if !source.contains_key(kept) && !sources[at][kept].is_null() {
                     source.insert(kept.to_owned(), sources[at][kept].clone());
@@ -176,7 +177,8 @@ fn apply_change(
     if sources.is_empty() && !has_jwt {
         return Ok(Some(None));
     }
-    // In a new entry, a source without a namespace would be in that of the destination.
+    // Qualify the source explicitly. In a new entry, an unqualified source would default to the destination's
+    // namespace.
     if let (None, Some(source)) = (before, sources.first_mut()) {
         source["Name"] = with_namespace(&name).into();
     }

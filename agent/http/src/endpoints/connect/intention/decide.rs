@@ -1,4 +1,4 @@
-//! Shows what the intentions decide about a connection.
+//! Endpoints that report whether intentions allow a connection.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
@@ -20,7 +20,7 @@ use crate::request::error::{ApiError, WEFT_INDEX, WEFT_REASON};
 use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::ApiReply;
 
-/// Policy that applies where no intention matches.
+/// Returns the policy that applies when no intention matches.
 fn default_policy(call: &ApiCall) -> DefaultPolicy {
     call.api.config.default_intention_policy
 }
@@ -35,7 +35,8 @@ pub(crate) async fn check(call: ApiCall) -> Result<ApiReply, ApiError> {
             format!("source-type {kind:?} is not \"consul\""),
         ));
     }
-    // As in Consul, the permission to discover the destination suffices: the response shows no intention.
+    // As in Consul, `service:read` on the destination is sufficient, because the response does not reveal any
+    // intention.
     call.guard.require(
         AclResource::Service,
         destination.as_bytes(),
@@ -95,7 +96,8 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let mut index = 0;
     let mut entries = [None, None, None];
     for (name, entry) in entry_names(&target).iter().zip(&mut entries) {
-        // The view of all entries silently lacks the namespaces that this agent may not read. That of one is refused then.
+        // Outside `default`, use a single-entry view. The view of all entries silently omits namespaces that this agent
+        // may not read, whereas a single-entry view fails with an error.
         let topic = if ServiceName::parse(name).is_in_default() {
             ViewTopic::config_kind(Kind::ServiceIntentions)
         } else {
@@ -145,7 +147,7 @@ fn authorized(allowed: bool, why: &str, reason: &'static str) -> ApiReply {
     reply.with(WEFT_REASON, http::HeaderValue::from_static(reason))
 }
 
-/// Reads this agent's own state: on a client agent a cached view, on a server the full state.
+/// Reads from this agent's local state, which is a cached view on a client agent and the full state on a server.
 async fn read_local_state<T>(
     call: &mut ApiCall,
     topic: ViewTopic,

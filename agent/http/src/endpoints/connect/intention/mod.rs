@@ -1,9 +1,11 @@
-//! `/v1/connect/intentions*` and `/v1/agent/connect/authorize`: which services may call which.
+//! Handlers for `/v1/connect/intentions*` and `/v1/agent/connect/authorize`. Intentions control which services may call
+//! each other.
 //!
-//! Owns: Consul's JSON of intentions, and the conversion of each change of one to a change of its destination's
-//! `service-intentions` entry.
-//! Never: decides ([`weft_catalog::intention`] does), or stores intentions outside of those entries.
-//! Source: Consul HTTP API, "Intentions - Connect".
+//! The handlers use Consul's JSON format. Intentions are only stored in `service-intentions` config entries, so each
+//! write is translated into a change to the destination's entry. Intentions are evaluated by
+//! [`weft_catalog::intention`].
+//!
+//! See the Consul HTTP API docs, "Intentions - Connect".
 
 mod body;
 mod change;

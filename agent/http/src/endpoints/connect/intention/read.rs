@@ -1,4 +1,4 @@
-//! Shows and lists intentions.
+//! Handlers that read and list intentions.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
             .find(|row| row.source().legacy_id == id);
         let reply = match found {
             Some(row) if !may_see_intention(&call, &row) => hidden_intention(),
-            // Consul's client agents do not recognize the server's error and report a failure.
+            // Return 500 for forwarded requests to match Consul, where client agents do not recognize the server's "not
+            // found" error.
             None if call.forwarding_node().is_some() => {
                 intention_reply(None).status(StatusCode::INTERNAL_SERVER_ERROR)
             }
@@ -81,7 +82,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// 403 as in Consul. Which services the intention is about stays unknown.
+/// Builds the 403 response for an intention that the caller may not read, as in Consul. The message does not reveal the
+/// source or destination.
 fn hidden_intention() -> ApiReply {
     let text = "Permission denied: the token lacks permission 'intention:read' on both services of this intention";
     ApiError::new(StatusCode::FORBIDDEN, "acl.denied", text).into_reply()
@@ -156,8 +158,10 @@ pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// The intentions of a destination that can decide about a caller in `default`. A proxy that asks without a
-/// namespace may ignore `SourceNS` and `DestinationNS`: it would take `staging/web` for `web`, and `*/*` for `*`.
+/// Filters a destination's intentions to the rows that can apply to a caller in the `default` namespace.
+///
+/// A proxy that sends no namespace may ignore `SourceNS` and `DestinationNS`. It would then mistake `staging/web` for
+/// `web`, and `*/*` for `*`.
 fn about_default<'r>(rows: &[&'r IntentionRow<'r>]) -> Vec<&'r IntentionRow<'r>> {
     let mut kept: Vec<&IntentionRow<'_>> = Vec::new();
     for row in rows {

@@ -1,6 +1,6 @@
-//! An intention as a row: its JSON, and the fields by which lists are filtered.
+//! JSON serialization and filter fields for a single intention.
 //!
-//! Never: reads the state; callers pass the entries.
+//! Callers pass in the config entries. This module does not read the catalog.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl IntentionRow<'_> {
         )
     }
 
-    /// The JSON of the intention, as in Consul.
+    /// Returns the intention in Consul's JSON format.
     pub(super) fn value(&self) -> Value {
         let source = self.source();
         let mut shown = Map::new();
@@ -68,7 +68,8 @@ impl IntentionRow<'_> {
                 whole["Sources"][self.at]["Permissions"].clone(),
             );
         }
-        // Not in Consul: a client that decides by this list must know that a JWT is required as well.
+        // `JWT` is a weft extension. Clients that enforce intentions from this list need it to detect that a JWT is
+        // also required.
         if intentions(self.entry).is_some_and(|body| body.jwt.is_some()) {
             let whole: Value = serde_json::from_str(self.entry.json()).unwrap_or_default();
             put("JWT", whole["JWT"].clone());
@@ -134,7 +135,7 @@ impl Selectable for IntentionRow<'_> {
     }
 }
 
-/// All intentions in these entries, the highest precedence first.
+/// Returns all intentions in `entries`, sorted by descending precedence.
 pub(super) fn rows<'a>(
     entries: impl IntoIterator<Item = &'a Arc<ParsedConfigEntry>>,
 ) -> Vec<IntentionRow<'a>> {
@@ -156,8 +157,8 @@ pub(super) fn write_rows<'r>(
     json.list(rows, |json, row| json.value(&row.value()));
 }
 
-/// An intention is visible to callers that may read the intentions of one of its two services. A wildcard as its source
-/// reveals no destination in another namespace.
+/// Returns `true` if the caller has `intention:read` on the intention's source or destination. Access to a wildcard
+/// source only counts if the destination is in the same namespace.
 pub(super) fn may_see_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool {
     let may_read = |name: &str| {
         call.guard
@@ -168,7 +169,7 @@ pub(super) fn may_see_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool 
     may_read(&row.entry.service_name().to_string()) || (counts && may_read(source))
 }
 
-/// Like [`may_see_intention`], for lists: counts the row as hidden if not.
+/// Like [`may_see_intention`], but also counts a denied intention as a hidden row.
 pub(super) fn may_list_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool {
     let is_visible = may_see_intention(call, row);
     if !is_visible {

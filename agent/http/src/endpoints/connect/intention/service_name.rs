@@ -1,4 +1,4 @@
-//! Names of services in parameters and bodies, as keys.
+//! Parses service names from query parameters and request bodies into catalog keys.
 
 use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 
@@ -6,7 +6,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::namespace::invalid;
 
-/// Parses the parameter `source` or `destination`. A missing one gets 500, as in Consul.
+/// Parses the `source` or `destination` parameter. A missing parameter results in a 500 error, as in Consul.
 pub(super) fn service_name(call: &ApiCall, parameter: &'static str) -> Result<String, ApiError> {
     let text = call.query.get(parameter).unwrap_or_default();
     if text.is_empty() {
@@ -16,7 +16,8 @@ pub(super) fn service_name(call: &ApiCall, parameter: &'static str) -> Result<St
     parse_service_name(call, parameter, text)
 }
 
-/// Parses `name`, `ns/name` or `partition/ns/name`, with the default partition only. `parameter` is for the error text.
+/// Parses `name`, `ns/name` or `partition/ns/name`. Only the default partition is accepted. `parameter` is used in
+/// error messages.
 pub(super) fn parse_service_name(
     call: &ApiCall,
     parameter: &str,
@@ -37,7 +38,8 @@ pub(super) fn parse_service_name(
     checked_key(parameter, name)
 }
 
-/// The key of a source or destination. Only a name that is a wildcard can be in all namespaces.
+/// Validates a source or destination and returns its key. The wildcard namespace is only allowed together with the
+/// wildcard name.
 pub(super) fn checked_key(place: &str, name: ServiceName<'_>) -> Result<String, ApiError> {
     let namespace = match (name.namespace(), name.name()) {
         (WILDCARD, WILDCARD) => WILDCARD.to_owned(),
@@ -51,7 +53,7 @@ pub(super) fn checked_key(place: &str, name: ServiceName<'_>) -> Result<String, 
     Ok(ServiceName::new(&namespace, name.name()).to_string())
 }
 
-/// A key as in Consul's messages, which spell out `default`.
+/// Formats a key as `namespace/name`, including the `default` namespace, as in Consul's messages.
 pub(super) fn with_namespace(key: &str) -> String {
     let name = ServiceName::parse(key);
     format!("{}/{}", name.namespace(), name.name())

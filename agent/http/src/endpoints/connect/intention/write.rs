@@ -1,4 +1,4 @@
-//! Creates, replaces and deletes intentions, by the names of their services or by id.
+//! Handlers that create, replace and delete intentions, either by source and destination name or by ID.
 
 use serde_json::json;
 use weft_catalog::ReadTrace;
@@ -57,7 +57,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let unnamed = ServiceName::new(call.namespace(), "");
     let (mut wanted, destination) = parse_legacy_intention(&body, [unnamed; 2])?;
     let name = wanted["Name"].as_str().unwrap_or_default().to_owned();
-    // Before the search, whose error would show an intention that the caller may not read.
+    // Authorize before checking for duplicates, because the duplicate error would reveal an intention that the caller
+    // may not read.
     call.guard.require(
         AclResource::Intention,
         destination.as_bytes(),
@@ -147,7 +148,7 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
         .await
 }
 
-/// The proxies that an intention concerns.
+/// Returns the proxies affected by a change to the intentions of `destination`.
 fn concerned(destination: &str) -> ConcernedProxies<'_> {
     ConcernedProxies::of_entry(Kind::ServiceIntentions, destination)
 }

@@ -1,4 +1,5 @@
-//! What the servers know of a machine before it is revoked, and what the operator has to do afterwards.
+//! Collects a machine's credentials before it is revoked, and lists the manual steps that remain for the operator
+//! afterwards.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +12,15 @@ use weft_proto::v1;
 pub(super) struct RevokedMachine<'a> {
     node: &'a str,
     datacenter: &'a str,
-    /// The state has a node, a machine record or a token with this name.
+    /// True if the catalog contains a node, machine record or token for this node name.
     pub(super) is_known: bool,
-    /// The tokens that are deleted.
+    /// Tokens that the revocation deletes.
     pub(super) tokens: Vec<&'a v1::AclToken>,
-    /// Global tokens for this node name that a machine of another datacenter may be using.
+    /// Global tokens for this node name that might belong to a machine with the same name in another datacenter.
     ambiguous_tokens: Vec<&'a v1::AclToken>,
     /// The services for which `tokens` may request leaf certificates.
     pub(super) services: Vec<String>,
-    /// The services of other datacenters for which the global tokens may request leaf certificates.
+    /// Services in other datacenters for which the machine's global tokens may request leaf certificates.
     pub(super) remote_services: Vec<v1::RemoteService>,
 }
 
@@ -30,7 +31,8 @@ impl<'a> RevokedMachine<'a> {
         datacenter: &'a str,
         other_datacenters: &BTreeSet<String>,
     ) -> Self {
-        // Unlike a node identity, a policy does not say in which datacenter its node is.
+        // Unlike a node identity, a node rule in a policy does not specify a datacenter, so a global token with such a
+        // rule may belong to another machine.
         let (tokens, ambiguous_tokens): (Vec<_>, Vec<_>) = state
             .agent_tokens(node, datacenter)
             .into_iter()
@@ -39,7 +41,8 @@ impl<'a> RevokedMachine<'a> {
                     || other_datacenters.is_empty()
                     || identity_node(token, datacenter).is_some()
             });
-        // A revocation alone leaves a record without identities.
+        // The record's existence is not sufficient, because a revocation also creates a machine record, without
+        // identities.
         let has_joined = state
             .machine(node)
             .is_some_and(|record| !record.identities.is_empty() || !record.owner_key.is_empty());
@@ -77,7 +80,8 @@ impl<'a> RevokedMachine<'a> {
         revoked.collect()
     }
 
-    /// A sentence for each credential that the revocation does not reach. `state`: before the revocation; `row`: its result.
+    /// Returns operator instructions for each credential that the revocation does not cover. `state` is the state
+    /// before the revocation, and `row` is the resulting revocation record.
     pub(super) fn remaining_steps(
         &self,
         state: &CatalogState,
@@ -103,7 +107,8 @@ impl<'a> RevokedMachine<'a> {
         let has_named_certificate = state
             .machine(self.node)
             .is_some_and(|record| !record.identities.is_empty());
-        // An earlier revocation has removed the identities, and lists the local token that came with the join token.
+        // An earlier revocation would have removed the identities. In that case, a revoked local token shows that the
+        // machine used a join token.
         let had_join_token =
             earlier.is_some_and(|earlier| earlier.tokens.iter().any(|token| token.local));
         if !has_named_certificate && !had_join_token {
@@ -131,7 +136,8 @@ impl<'a> RevokedMachine<'a> {
         steps
     }
 
-    /// Another datacenter accepts a global token, and signs certificates for it, until it has copied the deletion.
+    /// Returns the operator instruction for services in remote datacenters. A remote datacenter keeps accepting a
+    /// global token, and signing certificates for it, until the deletion has been replicated.
     fn remote_service_step(&self, state: &CatalogState) -> Option<String> {
         if self.remote_services.is_empty() {
             return None;
@@ -154,7 +160,8 @@ impl<'a> RevokedMachine<'a> {
         ))
     }
 
-    /// The servers do not know which join tokens are on the disk, but any token for the name may be.
+    /// Returns an operator instruction that lists the valid group join tokens matching this node name. The servers
+    /// cannot determine which of these tokens the machine has on disk.
     fn join_token_step(&self, state: &CatalogState) -> Option<String> {
         let trace = ReadTrace::off();
         let node = self.node.to_ascii_lowercase();
@@ -206,7 +213,7 @@ impl<'a> RevokedMachine<'a> {
     }
 }
 
-/// The services for which the global tokens in `tokens` may request leaf certificates in `datacenter`.
+/// Returns the services for which the global tokens in `tokens` may request leaf certificates in `datacenter`.
 fn remote_services(
     state: &CatalogState,
     tokens: &[&v1::AclToken],

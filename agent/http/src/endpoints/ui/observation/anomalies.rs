@@ -1,6 +1,7 @@
-//! `/v1/internal/ui/anomalies`: calls whose traffic differs from that of the minutes before.
+//! Handler for `/v1/internal/ui/anomalies`, which lists service pairs with traffic that deviates from the preceding
+//! minutes.
 //!
-//! Owns: the JSON, and what a caller may see. Never: compares; [`weft_explain::traffic_anomalies`] does.
+//! Anomalies are detected by [`weft_explain::traffic_anomalies`] and filtered by the caller's permissions.
 
 use weft_proto::v1;
 

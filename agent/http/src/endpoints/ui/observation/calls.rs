@@ -1,7 +1,7 @@
-//! `/v1/internal/ui/calls`: what services were called for, and whether intentions allow it. Intentions are suggested from
-//! it.
+//! Handler for `/v1/internal/ui/calls`, which reports the observed request paths between services and whether
+//! intentions allow them.
 //!
-//! Owns: the sums of all nodes. Never: suggests an intention.
+//! The data is aggregated across all nodes. Clients use it to suggest intentions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,17 +19,17 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of calls in a response: the most frequent ones.
+/// Maximum number of service pairs in a response. The pairs with the most requests are kept.
 const CALLS_MAX: usize = 5_000;
-/// Maximum number of paths of a call.
+/// Maximum number of paths per service pair.
 const PATHS_MAX: usize = 64;
 
-/// What one service was called for by another, on all nodes.
+/// Request counts from one service to another, by path, aggregated across all nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RequestedPaths {
     requests: u64,
     since_millis: u64,
-    /// Number of requests by method and the begin of the path.
+    /// Request counts keyed by HTTP method and path prefix.
     paths: BTreeMap<(String, String), u64>,
 }
 
@@ -46,7 +46,7 @@ impl RequestedPaths {
         }
     }
 
-    /// The paths with the most requests.
+    /// Returns the most frequently requested paths.
     fn frequent_paths(&self) -> Vec<(&(String, String), u64)> {
         let mut paths: Vec<_> = self.paths.iter().map(|(path, n)| (path, *n)).collect();
         paths.sort_by_key(|(_, requests)| Reverse(*requests));
@@ -73,7 +73,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             sum.or_default().add(calls);
         }
     }
-    // As for `/v1/connect/intentions/check`, the permission to discover the destination suffices.
+    // As with `/v1/connect/intentions/check`, `service:read` on the destination is sufficient.
     sums.retain(|(_, destination), _| {
         is_listed(&call, ServiceName::parse(destination))
             && call
@@ -122,8 +122,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(call.mark_filtered(reply))
 }
 
-/// The window from `since` to now, in which a call must have had traffic; `None` if `since` is missing, or earlier than
-/// all traffic that is kept.
+/// Returns the window from the `since` parameter until now. Only service pairs with traffic in this window are listed.
+/// Returns `None` if `since` is absent or older than the retention period.
 fn recent_window(call: &ApiCall) -> Result<Option<TrafficWindow>, ApiError> {
     let Some(since) = number(call, "since")? else {
         return Ok(None);
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_calls_of_all_nodes_are_added_up() {
+    fn requested_paths_are_aggregated_across_nodes() {
         let calls = |since_millis, paths: &[(&str, u64)]| v1::ObservedCalls {
             requests: paths.iter().map(|(_, requests)| requests).sum(),
             since_millis,

@@ -1,6 +1,6 @@
-//! `/v1/internal/ui/chain/:service`: where the requests for a service go.
+//! Handler for `/v1/internal/ui/chain/:service`, which shows how requests for a service are routed.
 //!
-//! Owns: the JSON. Never: resolves a chain; [`weft_mesh::summarize_chain`] does, as for the proxies.
+//! The chain is resolved by [`weft_mesh::summarize_chain`], using the same logic as the proxies.
 
 use weft_catalog::StateReader;
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -20,7 +20,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
     let datacenter = &call.api.deps.info.datacenter;
     read(&call, ReadFeatures::PLAIN, |pass| {
-        // A chain depends on many rows, and has no index of its own.
+        // Use the global catalog index, because a chain depends on many rows and has no dedicated index.
         let index = pass.state.index().get();
         if !is_known(pass.reader, &name) {
             let unknown = unknown_service(&call, pass.reader, &name);
@@ -46,7 +46,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// Whether a service has instances or a proxy, or a config entry or an intention names it.
+/// Returns `true` if the service has an instance or a proxy, or is referenced by a config entry or intention.
 fn is_known(reader: StateReader<'_>, service: &str) -> bool {
     reader.health_rows(service).next().is_some()
         || !reader.connect_instances(service).rows.is_empty()

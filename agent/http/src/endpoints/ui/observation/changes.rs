@@ -1,7 +1,7 @@
-//! `/v1/internal/ui/changes`: recent changes of the catalog, with their authors.
+//! Handler for `/v1/internal/ui/changes`, which lists recent catalog changes and their authors.
 //!
-//! Owns: the parameters, and which changes a caller may see.
-//! Never: compares records; the servers do while they apply the log.
+//! Servers record the changes while applying the Raft log. This module filters them by the request's parameters and the
+//! caller's permissions.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::request::error::ApiError;
 use crate::request::namespace::may_see_namespace;
 use crate::request::reply::ApiReply;
 
-/// Default and maximum of the parameter `limit`.
+/// Default value of the `limit` parameter. `CHANGES_MAX` is the upper bound.
 const CHANGES: u64 = 100;
 const CHANGES_MAX: u64 = 500;
 
@@ -34,7 +34,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         since: number(&call, "since")?.unwrap_or_default(),
         kind: kind(&call)?,
         name: selected_name(&call),
-        // Those that the caller may not see do not count.
+        // Apply the limit after ACL filtering, so that hidden changes do not count towards it.
         limit: usize::MAX,
     };
     let page = observer(&call)?.changes(&query);
@@ -67,7 +67,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(call.mark_filtered(reply))
 }
 
-/// The changes since a Unix time in milliseconds that the caller may see, newest first.
+/// Returns the changes since `millis` (Unix time) that the caller may read, newest first.
 pub(super) fn visible_since(
     call: &ApiCall,
     millis: u64,
@@ -97,7 +97,8 @@ fn may_see_change(call: &ApiCall, change: &CatalogChange) -> bool {
     )
 }
 
-/// The parameter `name`, with the request's namespace before the name of a service or after the kind of an entry.
+/// Returns the `name` parameter qualified with the request's namespace, as `namespace/service` or
+/// `kind/namespace/name`.
 fn selected_name(call: &ApiCall) -> String {
     let text = call.query.get("name").unwrap_or_default();
     if is_default(call.namespace()) || call.namespace() == WILDCARD {
@@ -111,7 +112,7 @@ fn selected_name(call: &ApiCall) -> String {
     }
 }
 
-/// The name of the record, with the key in place of the qualified name.
+/// Returns the display name of the changed record, with the qualified service name replaced by its catalog key.
 fn shown_name(change: &CatalogChange) -> String {
     match service_of(change) {
         Some(name) => change.name.replacen(&name.to_string(), &name.key(), 1),
@@ -158,7 +159,7 @@ fn write_change(
     });
 }
 
-/// Description of the token with which a record was changed, if the caller may read tokens.
+/// Returns the description of the token that made the change, or an empty string if the caller lacks `acl:read`.
 fn author<'s>(call: &ApiCall, reader: StateReader<'s>, change: &CatalogChange) -> &'s str {
     let may_read = call.guard.allows(AclResource::Acl, b"", AclAccess::Read);
     let token = if may_read && !change.accessor.is_empty() {

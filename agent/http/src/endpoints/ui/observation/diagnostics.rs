@@ -1,6 +1,7 @@
-//! `/v1/internal/ui/diagnostics`: one list of what the diagnostics have found, on all agents and in the cluster.
+//! Handler for `/v1/internal/ui/diagnostics`, which merges the diagnostic findings of all agents and of the cluster
+//! into one list.
 //!
-//! Owns: the order, the JSON, and what a token may see of it. Never: runs a check; the agents do.
+//! The checks are run by the agents. This module sorts the findings and filters them by the caller's permissions.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         of_cluster
     );
     let mut found = found?;
-    // Agents run their checks with all rights, so the details may name anything.
+    // Agents run diagnostics with full permissions, so the details may mention any resource. Only show them to callers
+    // with broad read access.
     let token = call.guard.authorizer();
     let reads_all = |resource| token.allows_all(resource, AclAccess::Read);
     let reads = |resource| token.allows(resource, b"", AclAccess::Read).allowed;
@@ -82,7 +84,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         .filter(|_| reads_cluster)
         .map(|finding| ("", finding));
     let mut rows: Vec<(&str, &v1::ObservedFinding)> = of_agents.chain(of_cluster).collect();
-    // `proxies.upstreams` has the same problems, and knows whether the called service is only being deployed.
+    // Drop `mesh.upstreams` findings when cluster findings are included. `proxies.upstreams` reports the same problems
+    // and also detects whether the upstream is still being deployed.
     rows.retain(|(_, finding)| {
         finding.id != "mesh.upstreams" || !reads_cluster || diagnostics.is_none()
     });
@@ -127,17 +130,18 @@ fn without_details(finding: &v1::ObservedFinding, how_to_see: &str) -> v1::Obser
     }
 }
 
-/// A finding in the response.
+/// A diagnostic finding in the response, with its relationship to other findings.
 struct ListedFinding {
-    /// Position among the unsorted findings.
+    /// Index of the finding in the unsorted list.
     finding: usize,
-    /// Position of its cause in the response.
+    /// Index in the response of the finding that caused this finding, if any.
     caused_by: Option<usize>,
-    /// It counts as a failure, because one of its consequences is.
+    /// True if the finding is reported as critical because it caused a critical finding.
     is_raised: bool,
 }
 
-/// Each cause before its consequences. `is_whole`: the list also has the findings of the cluster, so that statuses are final.
+/// Orders findings so that each cause precedes its consequences. `is_whole` is true if the list includes the
+/// cluster-wide findings, which is required for escalating a cause to critical.
 fn in_order(findings: &[&v1::ObservedFinding], is_whole: bool) -> Vec<ListedFinding> {
     let mut listed = Vec::new();
     for group in weft_explain::group_by_cause(findings) {

@@ -1,11 +1,11 @@
-//! `/v1/internal/ui/events`: a stream that reports which data have changed.
+//! Handler for `/v1/internal/ui/events`, a stream of change notifications for the web UI.
 //!
-//! A page then repeats its usual requests. One stream takes the place of a blocking query for each list, of which a
-//! browser could have only six at once.
+//! When notified, the UI refetches the affected data. A single stream replaces one blocking query per list, which
+//! matters because browsers allow only six concurrent connections per host.
 //!
-//! Owns: the topics and the form of the stream.
-//! Never: contains the data, so that it needs no permission to read them.
-//! Source: HTML standard, "Server-sent events".
+//! Events do not contain the data itself, so no permission to read the data is needed.
+//!
+//! See the HTML standard, "Server-sent events".
 
 use std::time::Duration;
 
@@ -25,20 +25,20 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Minimum time between two events of a topic.
+/// Tick interval of the stream, which is the minimum time between two events for the same topic.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Observations are new after this number of pauses, because agents report every 5 seconds.
+/// Number of ticks between events for observation topics. Matches the agents' 5 second reporting interval.
 const REPORTS: u64 = 5;
-/// After this number of pauses the stream has a comment, by which both sides notice a broken connection.
+/// Number of ticks between keep-alive comments, which let both sides detect a broken connection.
 const COMMENT: u64 = 15;
 
-/// The data that a topic is about.
+/// The data source behind an event topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EventSubject {
     Table(TableTopic),
-    /// Another server leads.
+    /// Leadership changes.
     Leader,
-    /// Reports of the agents.
+    /// Telemetry reports from agents.
     Observations,
 }
 
@@ -83,12 +83,12 @@ pub(crate) async fn stream(call: ApiCall) -> Result<ApiReply, ApiError> {
     let reply = call.stream("text/event-stream", receiver);
     tokio::spawn(run(call, feeds, sender, permit));
     let reply = reply.with(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Reverse proxies would wait for more data.
+    // Disable response buffering in reverse proxies, which would delay events.
     let unbuffered = HeaderName::from_static("x-accel-buffering");
     Ok(reply.with(unbuffered, HeaderValue::from_static("no")))
 }
 
-/// The requested topics, each once. Changes of tokens and policies are shown to those who may read them.
+/// Parses and deduplicates the requested topics. The `acl` topic requires `acl:read`.
 fn parse(call: &ApiCall) -> Result<Vec<(&'static str, EventSubject)>, ApiError> {
     let mut topics = Vec::new();
     for text in call.query.all("topic") {
@@ -109,16 +109,16 @@ fn parse(call: &ApiCall) -> Result<Vec<(&'static str, EventSubject)>, ApiError> 
     Ok(topics)
 }
 
-/// The data whose changes a stream reports.
+/// The data sources that an event stream watches.
 struct EventFeeds {
     tables: Vec<TableFeed>,
-    /// `None`: not requested.
+    /// Last seen leader term, or `None` if the client did not subscribe to the `leader` topic.
     leader_term: Option<u64>,
-    /// Topics of observations.
+    /// Subscribed topics that are based on agent reports.
     observed: Vec<&'static str>,
 }
 
-/// Notices changes of a table.
+/// Watches a catalog table for changes.
 struct TableFeed {
     topic: &'static str,
     watched: TopicSet,
@@ -136,12 +136,13 @@ impl TableFeed {
         }
     }
 
-    /// A catalog index that contains the latest change, if there was one since the last call.
+    /// If the table has changed since the last call, returns a catalog index that includes the change.
     fn next_index(&mut self, backend: &dyn Backend) -> Option<u64> {
         if !self.watch.is_woken() {
             return None;
         }
-        // First the watch, then the index: a change in between is reported again.
+        // Re-register the watch before reading the index, so that a concurrent change is reported twice rather than
+        // missed.
         self.watch = backend.hub().watch(&self.watched);
         Some(backend.state().index().get())
     }
@@ -152,7 +153,8 @@ fn leader_term(backend: &dyn Backend) -> u64 {
 }
 
 impl EventFeeds {
-    /// The topics with changes since the last call, and an index of each. `beat`: number of pauses so far.
+    /// Returns the topics that have changed since the last call, each with an index. `beat` is the number of ticks
+    /// since the stream started.
     async fn changes(&mut self, call: &ApiCall, beat: u64) -> Vec<(&'static str, u64)> {
         let api = &call.api;
         let backend = &*api.deps.backend;
@@ -171,7 +173,7 @@ impl EventFeeds {
             && beat.is_multiple_of(REPORTS)
             && let Ok(observer) = observer(call)
         {
-            // An empty request is enough for the agents to go on reporting.
+            // Send an empty request to keep the agents reporting.
             api.observed.note_request(api.deps.clock.monotonic());
             let found = observer.observe(v1::ObserveRequest::default()).await;
             let now = match found.reply.now_millis {
@@ -204,7 +206,7 @@ async fn run(
                 sender.send(Ok(std::mem::take(&mut text).into())).await
             }
         };
-        // A client that does not read must not delay the shutdown.
+        // Also watch for shutdown while sending, because the client may have stopped reading.
         let sent = tokio::select! {
             biased;
             () = stopping.cancelled() => break,
@@ -245,7 +247,7 @@ fn hello(call: &ApiCall) -> String {
     })
 }
 
-/// An event with a JSON object, which has no line breaks.
+/// Formats a server-sent event with a single-line JSON object as its data.
 fn event(name: &str, members: impl FnOnce(&mut JsonWriter)) -> String {
     let mut json = JsonWriter::with_capacity(64);
     json.object(members);

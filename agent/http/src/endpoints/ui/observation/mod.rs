@@ -1,12 +1,10 @@
-//! `/v1/internal/ui/*` about the whole cluster: traffic, proxies, failed requests, diagnostics, recorded requests,
-//! changes of the catalog, and discovery chains.
+//! Cluster-wide observability endpoints under `/v1/internal/ui/*`: traffic, proxies, failed requests, diagnostics,
+//! recorded requests, catalog changes and discovery chains.
 //!
-//! Agents report what they observe only while requests for it arrive ([`weft_cluster::ClusterObserver`]).
+//! Agents only send reports while clients are querying these endpoints ([`weft_cluster::ClusterObserver`]). The servers
+//! collect the reports, and this module does not store them.
 //!
-//! Owns: the parameters and the JSON, and what a caller may see of it: rows need `service:read` or `node:read`, and a
-//! name that the caller may not read is shown as `hidden`.
-//! Never: collects observations, which the servers do, or keeps them.
-//! See ADR 33.
+//! Rows require `service:read` or `node:read`. Names that the caller may not read are shown as `hidden`. See ADR 33.
 
 pub(crate) mod anomalies;
 pub(crate) mod calls;
@@ -35,17 +33,18 @@ pub(crate) use visibility::{
     HIDDEN, is_listed, may_read_service, may_see_call, node_name, service_name,
 };
 
-/// Refuses a parameter.
+/// Builds the 400 error for an invalid query parameter.
 fn invalid(text: impl Into<Cow<'static, str>>) -> ApiError {
     ApiError::bad_request("observation.parameter", text)
 }
 
-/// The key of the service that a parameter names; empty if it is missing.
+/// Returns the catalog key of the service in the query parameter `name`, or an empty string if the parameter is
+/// missing.
 fn service_parameter(call: &ApiCall, name: &str) -> String {
     call.service_key(call.query.get(name).unwrap_or_default())
 }
 
-/// A parameter with a whole number; `None` if it is missing or empty.
+/// Parses an unsigned integer query parameter. Returns `None` if it is missing or empty.
 fn number(call: &ApiCall, name: &'static str) -> Result<Option<u64>, ApiError> {
     let Some(text) = call.query.get(name).filter(|text| !text.is_empty()) else {
         return Ok(None);
@@ -56,7 +55,7 @@ fn number(call: &ApiCall, name: &'static str) -> Result<Option<u64>, ApiError> {
     }
 }
 
-/// A parameter that is true if it has no value.
+/// Parses a boolean query parameter. An empty value counts as true.
 fn flag(call: &ApiCall, name: &'static str) -> Result<bool, ApiError> {
     match call.query.get(name) {
         None => Ok(false),

@@ -1,6 +1,5 @@
-//! The member `Outside` of `/v1/internal/ui/calls`: connections to hosts outside the mesh.
-//!
-//! Owns: the sums of all nodes. Never: decides which of the hosts should be allowed.
+//! Builds the `Outside` field of `/v1/internal/ui/calls`: connections to hosts outside the mesh, aggregated across all
+//! nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,13 +11,13 @@ use weft_proto::v1;
 use super::may_read_service;
 use crate::request::call::ApiCall;
 
-/// Maximum number of hosts in a response: the most frequent ones.
+/// Maximum number of hosts in a response. The hosts with the most connections are kept.
 const HOSTS_MAX: usize = 5_000;
 
-/// A calling service, and the host and port that it has called.
+/// Aggregation key: source service, destination host and destination port.
 type OutsideCallKey<'a> = (&'a str, &'a str, u32);
 
-/// Writes the calls of the services that the caller may read.
+/// Writes the external connections of the services that the caller may read.
 pub(super) fn write(json: &mut JsonWriter, call: &ApiCall, reports: &[v1::NodeReport]) {
     let calls = reports.iter().flat_map(|report| &report.outside_calls);
     let calls = calls.filter(|one| {
@@ -69,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_connections_of_all_nodes_are_added_up() {
+    fn external_connections_are_aggregated_across_nodes() {
         let call = |host: &str, passed, denied, since_millis| v1::ObservedOutsideCall {
             source: "web".to_owned(),
             host: host.to_owned(),

@@ -1,7 +1,7 @@
-//! `/v1/internal/ui/proxies`: the proxies of all nodes, and how far each follows the catalog.
+//! Handler for `/v1/internal/ui/proxies`, which lists the proxies of all nodes and how far each proxy's configuration
+//! lags behind the catalog.
 //!
-//! Owns: their order, and the time by which a proxy is behind.
-//! Never: decides which configuration a proxy should have; its agent does.
+//! The desired configuration of a proxy is determined by its agent.
 
 use std::cmp::Reverse;
 
@@ -16,7 +16,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Time for which an agent counts as just started.
+/// Uptime below which an agent is considered recently started.
 const START_MILLIS: u64 = 60_000;
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -60,12 +60,12 @@ fn is_visible(call: &ApiCall, row: &ProxyRow<'_>) -> bool {
         && call.guard.may_read(AclResource::Node, node.as_bytes())
 }
 
-/// Catalog index and time of recent changes, oldest first.
+/// Catalog index and timestamp of each recent change, oldest first.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ChangeTimes(Vec<(u64, u64)>);
 
 impl ChangeTimes {
-    /// The changes after a catalog index that are still known.
+    /// Loads the retained changes that are newer than `index`.
     fn after(observer: &dyn ClusterObserver, index: u64) -> Self {
         let page = observer.changes(&ChangeQuery {
             since: index,
@@ -76,7 +76,8 @@ impl ChangeTimes {
         Self(changes.map(|one| (one.index, one.at_millis)).collect())
     }
 
-    /// Milliseconds from the first change after `settled` to `now`; 0 if there is none.
+    /// Returns the milliseconds between the first change after index `settled` and `now`, or 0 if there is no such
+    /// change.
     fn behind_millis(&self, settled: u64, now: u64) -> u64 {
         let next = self.0.partition_point(|(index, _)| *index <= settled);
         let next = self.0.get(next);
@@ -84,20 +85,24 @@ impl ChangeTimes {
     }
 }
 
-/// A proxy with the report that it is in.
+/// A proxy together with the node report that contains it.
 struct ProxyRow<'r> {
     report: &'r v1::NodeReport,
     proxy: &'r v1::ObservedProxy,
     behind_millis: u64,
 }
 
-/// The proxies of a node. Agents of older versions report only the index that all their proxies have reached: if some of
-/// them have not applied their configuration, the others are up to date; if all have, the agent itself is behind.
+/// Returns the proxies in a node report, each with its configuration lag.
+///
+/// Older agents report only one index for all of their proxies. If some proxies have a pending configuration, the lag
+/// is attributed to those proxies alone. If no proxy has a pending configuration, the agent itself is lagging, so the
+/// lag applies to every proxy.
 fn proxies_of<'r>(
     report: &'r v1::NodeReport,
     changes: &'r ChangeTimes,
 ) -> impl Iterator<Item = ProxyRow<'r>> + use<'r> {
-    // An agent that has just started does not know yet how far its proxies had got.
+    // Cap the lag at the uptime of a recently started agent, which has no record of its proxies' progress before the
+    // restart.
     let uptime = Some(
         report
             .server_time_millis
@@ -116,7 +121,7 @@ fn proxies_of<'r>(
         report,
         proxy,
         behind_millis: match proxy.settled_index {
-            // The proxy may be newer than the index that all others have reached.
+            // A newly registered proxy may report a lower index than its node, so use at least the node's index.
             Some(settled) => behind(settled.max(report.settled_index)),
             None if some_wait && !is_waiting(proxy) => 0,
             None => all_behind,
@@ -125,7 +130,8 @@ fn proxies_of<'r>(
 }
 
 impl ProxyRow<'_> {
-    /// Whether it does not do all that it should. Other programs do not report the certificates of their proxies.
+    /// Returns `true` if the proxy reports a problem or lacks a required certificate. Proxies run by external programs
+    /// do not report certificates, so they are exempt from that check.
     fn is_broken(&self) -> bool {
         let proxy = self.proxy;
         let needs_certificate = proxy.reports() && !proxy.is_passthrough;
@@ -171,7 +177,7 @@ impl ProxyRow<'_> {
     }
 }
 
-/// Writes an upstream. Of a service that the caller may not read, it shows neither name nor addresses.
+/// Writes an upstream as JSON. The name and addresses are hidden if the caller may not read the upstream service.
 fn write_upstream(json: &mut JsonWriter, call: &ApiCall, upstream: &v1::ObservedUpstream) {
     let name = service_name(call, &upstream.name);
     let endpoints = upstream.endpoints.iter().filter(|_| name != HIDDEN);
@@ -187,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_is_behind_since_the_first_change_that_it_lacks() {
+    fn proxy_lag_is_measured_from_first_unapplied_change() {
         let changes = ChangeTimes(vec![(7, 1_000), (9, 4_000)]);
         for (settled, behind) in [(5, 9_000), (7, 6_000), (8, 6_000), (9, 0), (20, 0)] {
             assert_eq!(changes.behind_millis(settled, 10_000), behind, "{settled}");

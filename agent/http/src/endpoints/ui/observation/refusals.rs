@@ -1,7 +1,6 @@
-//! `/v1/internal/ui/refusals`: the latest failed requests and connections of all proxies.
+//! Handler for `/v1/internal/ui/refusals`, which lists the most recent failed requests and connections of all proxies.
 //!
-//! Owns: the JSON of an observed request, which [`super::tap`] uses, too.
-//! Never: decides why a request failed; the proxies do.
+//! The failure reasons are recorded by the proxies. The JSON format of a request is shared with [`super::tap`].
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -21,7 +20,7 @@ use crate::request::reply::ApiReply;
 /// Maximum number of requests in a response.
 const REQUESTS_MAX: usize = 500;
 
-/// A request, and the node whose proxy has seen it.
+/// An observed request, paired with the name of the node that reported it.
 pub(super) type RequestOfNode<'r> = (&'r str, &'r v1::ObservedRequest);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -55,8 +54,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(call.mark_filtered(reply))
 }
 
-/// The requests that the caller may see, newest first. If both proxies have seen a request, only the called side's view
-/// of it is left, because it knows the reason; with `shows_both_sides`, each has a row.
+/// Returns the requests that the caller may see, newest first.
+///
+/// If both the outbound and the inbound proxy reported a request, only the inbound record is kept, because it contains
+/// the failure reason. Set `shows_both_sides` to keep both records.
 pub(super) fn visible_requests<'r>(
     call: &ApiCall,
     mut rows: Vec<RequestOfNode<'r>>,
@@ -77,7 +78,8 @@ pub(super) fn visible_requests<'r>(
     rows
 }
 
-/// Writes a request. If the caller may not read both services, it omits the texts that could name them.
+/// Writes an observed request as JSON. Unless the caller may read both services, free-form fields that could reveal
+/// their names are blanked.
 pub(super) fn write_request(
     json: &mut JsonWriter,
     call: &ApiCall,
@@ -124,7 +126,7 @@ pub(super) fn write_request(
     });
 }
 
-/// The text, or none if it could contain a name that the caller may not read.
+/// Returns `text` if `may_read` is true, and an empty string otherwise.
 fn shown(text: &str, may_read: bool) -> &str {
     if may_read { text } else { "" }
 }

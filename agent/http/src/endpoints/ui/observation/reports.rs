@@ -1,7 +1,7 @@
-//! Requests the reports of all agents, and notes which are missing.
+//! Collects the reports of all agents and tracks which reports are missing.
 //!
-//! Owns: the wait for the first reports, and the parts `Nodes` and `Unreachable` of each response.
-//! Never: interprets a report.
+//! Waits briefly for the first reports, and writes the `Nodes` and `Unreachable` fields of each response. The content
+//! of the reports is interpreted by the individual handlers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,32 +19,32 @@ use super::{HIDDEN, node_name};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
-/// Pause before the servers are queried again.
+/// Interval between polls of the servers.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The nodes whose reports make a response complete.
+/// Selects the nodes that must report for a response to be complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExpectedNodes {
-    /// Those whose agent runs a registered sidecar.
+    /// Nodes with an agent that runs a registered sidecar.
     WithProxies,
-    /// Those with an agent that is alive.
+    /// All nodes with a live agent.
     WithAgents,
 }
 
-/// Observations for one response.
+/// Agent reports collected for a single API response.
 #[derive(Debug)]
 pub(crate) struct ApiObservations {
     pub(crate) reply: v1::ObserveReply,
-    /// Names of the expected nodes, and whether they have reported. Without those that the caller may not read.
+    /// Name of each expected node, and whether the node has reported. Excludes nodes that the caller may not read.
     nodes: Vec<(String, bool)>,
     unreachable: Vec<(String, String)>,
-    /// Nodes whose checks have not ended yet.
+    /// Nodes that are still running their diagnostics.
     pub(crate) pending: Vec<String>,
 }
 
-/// Access to the observations of all agents.
+/// Returns the cluster observer, which provides the reports of all agents.
 ///
-/// Errors: this agent is not a server.
+/// Returns an error if this agent is not a server.
 pub(crate) fn observer(call: &ApiCall) -> Result<&dyn ClusterObserver, ApiError> {
     call.api.deps.observer.as_deref().ok_or_else(|| {
         let text = "this agent is not a server, and cannot collect observations from other agents";
@@ -53,9 +53,9 @@ pub(crate) fn observer(call: &ApiCall) -> Result<&dyn ClusterObserver, ApiError>
     })
 }
 
-/// Collects observations. While agents begin to report, it waits for them for a short time.
+/// Collects agent reports. If the agents have only just started reporting, waits briefly for the missing reports.
 ///
-/// Errors: this agent is not a server.
+/// Returns an error if this agent is not a server.
 pub(crate) async fn observe(
     call: &ApiCall,
     request: v1::ObserveRequest,
@@ -96,7 +96,7 @@ pub(crate) async fn observe(
     }
 }
 
-/// Names of the expected nodes, by their names in lower case.
+/// Returns the names of the expected nodes, keyed by lowercased name.
 fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, String> {
     let deps = &call.api.deps;
     let by_name = |name: &str| (name.to_ascii_lowercase(), name.to_owned());
@@ -123,7 +123,7 @@ fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, S
 }
 
 impl ApiObservations {
-    /// Writes the members `Nodes` and `Unreachable`: how complete the response is.
+    /// Writes the `Nodes` and `Unreachable` fields, which indicate how complete the response is.
     pub(crate) fn write_coverage(&self, json: &mut JsonWriter, call: &ApiCall) {
         let reported = self.nodes.iter().filter(|(_, reported)| *reported).count();
         let missing = self.nodes.iter().filter(|(_, reported)| !reported);
@@ -140,7 +140,7 @@ impl ApiObservations {
                 let name = node_name(call, server);
                 json.object(|json| {
                     json.key("Server").string(name);
-                    // The text may contain its name and address.
+                    // Hide the error message too, because it may contain the server's name and address.
                     let error = if name == HIDDEN { "" } else { error };
                     json.key("Error").string(error);
                 });

@@ -1,7 +1,7 @@
-//! `/v1/internal/ui/tap`: records selected requests while it is called, and returns them.
+//! Handler for `/v1/internal/ui/tap`. Proxies record matching requests for as long as a client polls this endpoint, and
+//! the endpoint returns the recorded requests.
 //!
-//! Owns: the selection, and the permission to see paths of requests.
-//! Never: records; the proxies do.
+//! This module parses the request filter and checks that the caller may see request paths.
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_proto::v1;
@@ -12,10 +12,10 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Requests that one proxy records per second, unless the client sets another number.
+/// Default maximum number of requests that each proxy records per second.
 const PER_SECOND: u64 = 10;
 const PER_SECOND_MAX: u64 = 1_000;
-/// Maximum length of a method and of the begin of a path.
+/// Maximum length of the `method` filter. `PATH_BYTES_MAX` limits the `path-prefix` filter.
 const METHOD_BYTES_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 1_024;
 
@@ -23,7 +23,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let tap = parse(&call)?;
     let after = number(&call, "after")?.unwrap_or_default();
     authorize(&call, &tap)?;
-    // A marked request is followed through both proxies.
+    // For marked requests, show the records of both the outbound and the inbound proxy.
     let id = tap.id.clone();
     let is_marked = tap.only_marked;
     let request = v1::ObserveRequest {
@@ -36,7 +36,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         let node = report.node_name.as_str();
         report.tapped.iter().map(move |request| (node, request))
     });
-    // Other clients may have taps of their own.
+    // Filter by tap ID, because other clients may be running taps at the same time.
     let tapped: Vec<RequestOfNode<'_>> = tapped.filter(|(_, request)| request.tap == id).collect();
     let rows = visible_requests(&call, tapped, is_marked);
     let now = match found.reply.now_millis {
@@ -94,8 +94,8 @@ fn parse(call: &ApiCall) -> Result<v1::RequestTap, ApiError> {
     })
 }
 
-/// Requires write access to one of the services, because paths may contain secrets. Recording the requests of all
-/// services needs `operator:write`.
+/// Requires write access to the source or destination service, because request paths may contain secrets. Tapping all
+/// services requires `operator:write`.
 fn authorize(call: &ApiCall, tap: &v1::RequestTap) -> Result<(), ApiError> {
     let guard = &call.guard;
     let service = AclResource::Service;

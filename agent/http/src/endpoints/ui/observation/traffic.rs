@@ -1,4 +1,4 @@
-//! `/v1/internal/ui/traffic`: calls between services, by time.
+//! Handler for `/v1/internal/ui/traffic`, which returns time series of the traffic between services.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-/// Maximum number of calls in a response. One more row has the sum of the others.
+/// Maximum number of service pairs in a response. The remaining pairs are summed into one extra row.
 const CALLS_MAX: usize = 5_000;
-/// Steps in a window of one minute, the default.
+/// Default window length in steps (one minute).
 const STEPS: u64 = 4;
 
-/// Source, destination and figures.
+/// A (source, destination) pair and its traffic metrics.
 type CallRow = ((String, String), CallTraffic);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -76,7 +76,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(call.mark_filtered(reply))
 }
 
-/// Requests per minute by source and destination, in up to 15 minutes. Empty if this agent cannot observe the others.
+/// Returns the average requests per minute for each (source, destination) pair over the last 15 minutes at most. The
+/// result is empty if this agent cannot collect reports from other agents.
 pub(crate) async fn requests_per_minute(call: &ApiCall) -> BTreeMap<(String, String), f64> {
     let now = call.api.deps.clock.wall().get();
     let window = TrafficWindow::before(now, STEPS_MAX);
@@ -115,12 +116,13 @@ fn window(call: &ApiCall) -> Result<TrafficWindow, ApiError> {
     }
     let now = call.api.deps.clock.wall().get();
     let until = number(call, "until")?.filter(|until| *until > 0);
-    // The client's clock may be ahead.
+    // Clamp `until` to the current time, because the client's clock may be ahead.
     let until = until.map_or(now, |until| until.min(now));
     Ok(TrafficWindow::before(until, steps))
 }
 
-/// The calls that the caller may see, with the names that it may read: first those with failures, then by requests.
+/// Returns the service pairs that the caller may see, with unreadable names masked. Pairs with failures come first, and
+/// each group is sorted by request count.
 fn rows(call: &ApiCall, calls: BTreeMap<(String, String), CallTraffic>) -> Vec<CallRow> {
     let mut visible: BTreeMap<(String, String), CallTraffic> = BTreeMap::new();
     for ((source, destination), traffic) in calls {
@@ -133,7 +135,7 @@ fn rows(call: &ApiCall, calls: BTreeMap<(String, String), CallTraffic>) -> Vec<C
     let mut rows: Vec<CallRow> = visible.into_iter().collect();
     rows.sort_by_cached_key(|(names, traffic)| {
         let [requests, failures, refusals] = traffic.total.sum();
-        // The calls without names are a sum.
+        // The row without names aggregates other pairs, so sort it last.
         let is_sum = names.0.is_empty() && names.1.is_empty();
         (is_sum, failures + refusals == 0, Reverse(requests))
     });
@@ -181,7 +183,7 @@ fn write_call(
         });
         json.key("SinceMillis").number(total.fails_since(window));
         write_series(json, total);
-        // One subset has the same figures as the call.
+        // Omit the per-subset breakdown if there is only one subset, because it would repeat the totals.
         let subsets = traffic.subsets.iter().filter(|_| traffic.subsets.len() > 1);
         json.key("Subsets")
             .list(subsets, |json, (subset, figures)| {

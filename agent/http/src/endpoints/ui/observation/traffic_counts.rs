@@ -1,7 +1,7 @@
-//! Adds up the traffic of calls between services.
+//! Aggregates traffic metrics between services over a time window.
 //!
-//! Owns: the window and its steps; [`CallFigures`], the sum of several counts; and whose counts of a call are shown.
-//! Never: knows the caller of the API.
+//! A window is divided into fixed-length steps, and [`CallFigures`] holds the aggregated counters. This module also
+//! selects whether client-side or server-side counters are reported. It performs no authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,26 +10,26 @@ use weft_proto::v1;
 use weft_proxy::config::AUDITED;
 use weft_proxy::observe::telemetry::{REQUEST_BOUNDS_MICROS, RequestMetrics};
 
-/// Length of the steps in which agents count.
+/// Length of one step (time bucket) of the agents' traffic counters.
 pub(super) const STEP_SECONDS: u64 = 15;
 const STEP_MILLIS: u64 = STEP_SECONDS * 1_000;
-/// Agents keep this many steps: 15 minutes.
+/// Number of steps that agents retain (15 minutes).
 pub(super) const STEPS_MAX: u64 = 60;
-/// Reasons of refusals by intentions begin with this.
+/// Prefix of the reason codes for requests that were denied by intentions.
 const INTENTION: &str = "intention.";
 
-/// The time that a response is about, in whole steps.
+/// The time range of a traffic query, aligned to whole steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TrafficWindow {
-    /// Number of the first step.
+    /// Index of the first step, counted from the Unix epoch.
     pub(super) first: u64,
     pub(super) steps: u64,
-    /// Unix time in milliseconds.
+    /// End of the window in Unix milliseconds.
     pub(super) until_millis: u64,
 }
 
 impl TrafficWindow {
-    /// The last `steps` steps before `until_millis`. The last one may have begun only now.
+    /// Returns the window of `steps` steps that ends at `until_millis`. The last step may be incomplete.
     pub(super) fn before(until_millis: u64, steps: u64) -> Self {
         let last = until_millis.saturating_sub(1) / STEP_MILLIS;
         Self {
@@ -39,7 +39,7 @@ impl TrafficWindow {
         }
     }
 
-    /// Begin of a step, counted from the first one of the window.
+    /// Returns the start time of the step at offset `at` in the window, in Unix milliseconds.
     pub(super) fn begin_millis(&self, at: usize) -> u64 {
         (self.first + at as u64) * STEP_MILLIS
     }
@@ -52,7 +52,7 @@ impl TrafficWindow {
         }
     }
 
-    /// The part of the window for which these agents have counted, in seconds; at least one.
+    /// Returns the number of seconds of the window for which the reporting agents have data. The result is at least 1.
     pub(super) fn covered_seconds(&self, reports: &[v1::NodeReport]) -> f64 {
         let begins = reports.iter().map(|report| report.traffic_since_millis);
         let ends = reports.iter().map(|report| report.server_time_millis);
@@ -62,34 +62,34 @@ impl TrafficWindow {
         end.saturating_sub(begin).max(1_000) as f64 / 1_000.0
     }
 
-    /// Position of a step in the window.
+    /// Returns the offset of step `number` in the window, or `None` if the step is outside the window.
     fn position(&self, number: u64) -> Option<usize> {
         let at = number.checked_sub(self.first)?;
         usize::try_from(at).ok().filter(|_| at < self.steps)
     }
 }
 
-/// Requests, failures and refusals of one step.
+/// Request, failure and denial counts for one step.
 pub(super) type StepFigures = [u64; 3];
 
-/// Counts of calls in a window.
+/// Traffic metrics aggregated over a window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CallFigures {
-    /// All steps of the window, oldest first.
+    /// Counts for each step of the window, oldest first.
     pub(super) series: Vec<StepFigures>,
-    /// Requests by duration, see [`REQUEST_BOUNDS_MICROS`].
+    /// Histogram of request durations. See [`REQUEST_BOUNDS_MICROS`] for the bucket bounds.
     durations: [u64; REQUEST_BOUNDS_MICROS.len() + 1],
     duration_sum_micros: u64,
-    /// End of the last request with a status below 400, in Unix milliseconds; 0: none is known.
+    /// Completion time of the last request with a status below 400, in Unix milliseconds, or 0 if unknown.
     pub(super) last_success_millis: u64,
     pub(super) retries: u64,
-    /// Responses with a status from 400 to 499, without refusals by intentions.
+    /// Number of 4xx responses, excluding requests denied by intentions.
     pub(super) client_errors: u64,
     pub(super) statuses: BTreeMap<u32, u64>,
-    /// Connections to a gateway that have failed before their first request.
+    /// Number of connections to a gateway that failed before their first request.
     pub(super) failed_connections: u64,
     pub(super) bytes: u64,
-    /// By reason id.
+    /// Failure and denial counts, keyed by reason code.
     pub(super) reasons: BTreeMap<String, u64>,
 }
 
@@ -125,7 +125,7 @@ impl CallFigures {
         }
     }
 
-    /// Whether it counts requests, not connections.
+    /// Returns `true` if these metrics count HTTP requests rather than TCP connections.
     pub(super) fn uses_http(&self) -> bool {
         self.durations.iter().any(|count| *count > 0)
     }
@@ -136,7 +136,7 @@ impl CallFigures {
         }
     }
 
-    /// Adds the counts of other calls in the same window.
+    /// Merges in `other`, which must cover the same window.
     pub(super) fn add(&mut self, other: &Self) {
         let steps = self.series.len().max(other.series.len());
         self.series.resize(steps, StepFigures::default());
@@ -154,16 +154,19 @@ impl CallFigures {
         self.add_reasons(&other.reasons);
     }
 
-    /// Takes over the refusals that the called side has counted. A caller may see only that its connection ended, and
-    /// has another reason for the same refusal. Of the caller's counts, only those remain that exceed the called side's,
-    /// because not all called proxies have reported.
+    /// Merges in the intention denials that the destination's proxies (`called`) have counted.
+    ///
+    /// The source's proxy may only see a closed connection and record a different reason for the same denial. The
+    /// destination's reasons therefore take precedence. Source-side denials are only kept to the extent that they
+    /// exceed the destination's count, which happens when some destination proxies have not reported.
     fn adopt_refusals(&mut self, called: &Self) {
-        // Both sides may count the same refusal in different steps, so the whole window decides.
+        // Compare totals over the whole window, because the two sides may count the same denial in different steps.
         let are_all_refused = (1..=self.sum()[2]).contains(&self.sum()[0]);
         if called.sum()[2] > self.sum()[2] {
             for (ours, theirs) in self.series.iter_mut().zip(&called.series) {
                 ours[2] = theirs[2];
-                // The share stays at 100 %, although the two sides report at different times.
+                // Also adjust the request count, so that the denial rate remains 100% even though the two sides report
+                // at different times.
                 if are_all_refused {
                     ours[0] = theirs[2];
                 }
@@ -183,7 +186,7 @@ impl CallFigures {
         self.add_reasons(refusals.filter(|(reason, _)| is_refusal(reason)));
     }
 
-    /// Number of refusals by reason. Those of audit mode are none.
+    /// Returns the number of intention denials according to `reasons`, excluding requests that audit mode allowed.
     fn refusals(&self) -> u64 {
         let reasons = self.reasons.iter();
         let refusals =
@@ -191,7 +194,7 @@ impl CallFigures {
         refusals.map(|(_, count)| count).sum()
     }
 
-    /// Requests, failures and refusals in the whole window.
+    /// Returns the total request, failure and denial counts over the whole window.
     pub(super) fn sum(&self) -> StepFigures {
         let mut sum = StepFigures::default();
         for step in &self.series {
@@ -200,7 +203,7 @@ impl CallFigures {
         sum
     }
 
-    /// Milliseconds within which this share of the requests was answered; 0: no durations are known.
+    /// Returns the latency in milliseconds at the quantile `share`, or 0 if no durations were recorded.
     pub(super) fn millis_within(&self, share: f64) -> f64 {
         let requests = RequestMetrics {
             durations: self.durations,
@@ -211,7 +214,8 @@ impl CallFigures {
         within.map_or(0.0, |time| time.as_secs_f64() * 1_000.0)
     }
 
-    /// Begin of the first step with failures or refusals, after which no step had requests without them; 0: none.
+    /// Returns the start time of the current streak of steps with failures or denials, or 0 if there is no such streak.
+    /// Steps without requests do not interrupt a streak.
     pub(super) fn fails_since(&self, window: &TrafficWindow) -> u64 {
         let mut since = 0;
         for (at, [requests, failures, refusals]) in self.series.iter().enumerate().rev() {
@@ -231,18 +235,18 @@ fn add_all(ours: &mut [u64], theirs: &[u64]) {
     }
 }
 
-/// Counts of the calls of one service to another.
+/// Traffic metrics from one service to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CallTraffic {
-    /// As the callers have seen it: retries hide failures of instances. As the called side has, if no caller's proxy has
-    /// counted anything.
+    /// Metrics as measured by the source's proxies, so failures that succeeded on retry are not included. Falls back to
+    /// the destination's metrics if no source proxy counted anything.
     pub(super) total: CallFigures,
-    /// As the called instances have seen it, by subset.
+    /// Metrics as measured by the destination's proxies, keyed by subset.
     pub(super) subsets: BTreeMap<String, CallFigures>,
 }
 
 impl CallTraffic {
-    /// Adds the counts of other calls in the same window.
+    /// Merges in `other`, which must cover the same window.
     pub(super) fn add(&mut self, other: &Self) {
         self.total.add(&other.total);
         for (subset, counts) in &other.subsets {
@@ -252,10 +256,10 @@ impl CallTraffic {
     }
 }
 
-/// By source and destination.
+/// Traffic metrics keyed by (source, destination).
 pub(super) type CallsByName = BTreeMap<(String, String), CallTraffic>;
 
-/// Adds up the series of each call.
+/// Aggregates time series into metrics for each (source, destination) pair.
 pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsByName {
     let mut calls: BTreeMap<_, CallTraffic> = BTreeMap::new();
     for one in series {
@@ -288,7 +292,8 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
     calls
 }
 
-/// The traffic between each gateway and its clients: all its calls, and the failed connections, which are taken out of `calls`.
+/// Returns the traffic between each gateway and its external clients. This is the sum of the gateway's upstream
+/// requests and its failed client connections. The failed connections are removed from `calls`.
 pub(super) fn take_clients(calls: &mut CallsByName, gateways: &BTreeSet<&str>) -> CallsByName {
     let mut clients: CallsByName = calls
         .extract_if(.., |(source, _), _| source == CLIENTS)
@@ -309,14 +314,15 @@ pub(super) fn take_clients(calls: &mut CallsByName, gateways: &BTreeSet<&str>) -
     clients
 }
 
-/// What a service or gateway has received in each step of the window.
+/// Returns the inbound traffic of a service or gateway for each step of the window.
 pub(super) fn received(
     window: &TrafficWindow,
     series: &[v1::CallSeries],
     service: &str,
     gateways: &BTreeSet<&str>,
 ) -> Vec<CallFigures> {
-    // Both sides may count a request in different steps, so one side counts for the whole window.
+    // Use only one side's counters for the whole window, because source and destination may count the same request in
+    // different steps.
     let callers: BTreeSet<_> = series
         .iter()
         .filter(|one| one.outbound)
@@ -359,7 +365,8 @@ mod tests {
         until_millis: 1_560_000,
     };
 
-    /// A series with one step for each triple of requests, failures and refusals.
+    /// Builds a `web` to `db` series from `(step number, [requests, failures, refusals])` pairs. The series is inbound
+    /// if `subset` is set, and outbound otherwise.
     fn series(subset: Option<&str>, steps: &[(u64, StepFigures)]) -> v1::CallSeries {
         let steps = steps
             .iter()
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_end_with_the_current_step() {
+    fn traffic_window_ends_with_current_step() {
         assert_eq!(TrafficWindow::before(1_560_000, 4), WINDOW);
         assert_eq!(TrafficWindow::before(1_545_001, 4).first, 100);
         assert_eq!(TrafficWindow::before(1_545_000, 4).first, 99);
@@ -406,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_of_the_callers_hide_failures_of_instances() {
+    fn retried_failures_appear_in_subsets_but_not_in_total() {
         let caller = series(
             None,
             &[(100, [10, 0, 0]), (99, [9, 9, 9]), (104, [9, 9, 9])],
@@ -422,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clients_of_a_gateway_have_its_calls_and_its_failed_connections() {
+    fn gateway_client_traffic_includes_requests_and_failed_connections() {
         let failed = v1::CallSeries {
             source: CLIENTS.to_owned(),
             destination: "web".to_owned(),
@@ -454,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_has_one_reason() {
+    fn denial_reported_by_both_sides_is_counted_once() {
         let with_reasons = |subset, refusals, reasons: &[(&str, u64)]| {
             let mut series = series(subset, &[(100, [refusals, 0, refusals])]);
             let reasons = reasons
@@ -469,7 +476,7 @@ mod tests {
             ("intention.default_deny", 1),
             ("intention.deny", 2),
         ];
-        // Refusals that the caller's proxy has counted, and those of them that the called side has not reported.
+        // Each case is (denials counted by the source's proxy, how many of these the destination did not report).
         for (ours, unreported) in [(1, 0), (3, 0), (5, 2)] {
             let caller = [("intention.denied", ours), ("proxy.connect", 7)];
             let mut called_side = with_reasons(Some("v1"), 3, &called);
@@ -486,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_lasts_until_a_step_without_one() {
+    fn failure_streak_is_reset_by_successful_step() {
         let since = |steps: &[(u64, StepFigures)]| {
             let call = one(&[series(None, steps)]);
             call.total.fails_since(&WINDOW)
@@ -497,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_those_of_the_time_that_was_counted() {
+    fn covered_seconds_only_includes_reported_time() {
         let report = |since, until| v1::NodeReport {
             traffic_since_millis: since,
             server_time_millis: until,
