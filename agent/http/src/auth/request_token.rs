@@ -25,7 +25,7 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 pub(crate) const DEFAULT_TOKEN_ADDED: HeaderName = HeaderName::from_static("x-weft-default-token");
 /// Placeholder for a token that is not valid UTF-8. It matches no real token, so the request is rejected instead of
 /// being treated as anonymous.
-const UNREADABLE: &str = "\u{fffd}";
+const INVALID_UTF8_TOKEN: &str = "\u{fffd}";
 
 /// The resolved identity and permissions of a request's caller.
 pub(crate) struct RequestCaller {
@@ -43,7 +43,7 @@ pub(crate) struct RequestCaller {
 pub(crate) fn sent_token<'r>(query: &'r QueryString, headers: &'r HeaderMap) -> &'r str {
     let text = |name: HeaderName| {
         let value = headers.get(name)?;
-        Some(std::str::from_utf8(value.as_bytes()).unwrap_or(UNREADABLE))
+        Some(std::str::from_utf8(value.as_bytes()).unwrap_or(INVALID_UTF8_TOKEN))
     };
     let given = |token: &&str| !token.is_empty();
     let parameter = query.get("token").filter(given);
@@ -222,6 +222,9 @@ mod tests {
         let mut headers = HeaderMap::new();
         let value = http::HeaderValue::from_bytes(b"\xff\xfe").unwrap();
         headers.insert(TOKEN, value);
-        assert_eq!(sent_token(&QueryString::default(), &headers), UNREADABLE);
+        assert_eq!(
+            sent_token(&QueryString::default(), &headers),
+            INVALID_UTF8_TOKEN
+        );
     }
 }

@@ -56,7 +56,7 @@ fn named_resource(path: &str) -> Option<AclResource> {
 impl ApiCall {
     /// Returns the caller's read access to the rows selected by the name in the path, as `(resource, can_read_some,
     /// can_read_all)`.
-    fn named_rights(&self) -> Option<(AclResource, bool, bool)> {
+    fn named_resource_access(&self) -> Option<(AclResource, bool, bool)> {
         let resource = named_resource(self.route.path).filter(|_| self.peer().is_none())?;
         let name = self.path_name_bytes().ok()?;
         let authorizer = self.guard.authorizer();
@@ -76,7 +76,10 @@ impl ApiCall {
     /// Returns `true` if the caller may not read any row selected by the name in the path. Such a request is served
     /// from an empty catalog, so that the index does not reveal whether the name exists.
     pub(crate) fn names_only_hidden_rows(&self) -> bool {
-        self.guard.is_enforced() && self.named_rights().is_some_and(|(_, some, _)| !some)
+        self.guard.is_enforced()
+            && self
+                .named_resource_access()
+                .is_some_and(|(_, some, _)| !some)
     }
 
     /// Adds the response headers that report ACL filtering.
@@ -127,7 +130,7 @@ impl ApiCall {
         else {
             return false;
         };
-        let named = self.named_rights();
+        let named = self.named_resource_access();
         let authorizer = self.guard.authorizer();
         let mut read = declared
             .iter()

@@ -51,7 +51,9 @@ impl HttpApi {
             return Ok(());
         }
         match host.map(without_port) {
-            Some(host) if !host.is_empty() && !self.is_own_name(host) => Err(unknown_host(host)),
+            Some(host) if !host.is_empty() && !self.is_trusted_host(host) => {
+                Err(unknown_host(host))
+            }
             _ => Ok(()),
         }
     }
@@ -66,12 +68,12 @@ impl HttpApi {
                 && (value == b"*" || origin.is_some_and(|origin| value == origin.as_bytes()))
         });
         let host = origin.and_then(|origin| Some(without_port(origin.split_once("://")?.1)));
-        allowed || host.is_some_and(|host| self.is_published_name(host))
+        allowed || host.is_some_and(|host| self.is_allowed_host(host))
     }
 
     /// Returns `true` if `host` is an IP address or a trusted name for this machine, which a remote page cannot use for
     /// DNS rebinding.
-    fn is_own_name(&self, host: &str) -> bool {
+    fn is_trusted_host(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
         let is = |name: &str| host.eq_ignore_ascii_case(name);
         is("localhost")
@@ -80,7 +82,7 @@ impl HttpApi {
             || ends_with_label(host, "localhost")
             || self.is_node_name(host)
             || CONTAINER_HOST_NAMES.iter().any(|name| is(name))
-            || self.is_published_name(host)
+            || self.is_allowed_host(host)
     }
 
     /// Returns `true` if `host` is this agent's node name, either bare (`web1`) or as a DNS name
@@ -103,7 +105,7 @@ impl HttpApi {
     }
 
     /// Returns `true` if `host` is listed in `http_config.allowed_hosts`.
-    fn is_published_name(&self, host: &str) -> bool {
+    fn is_allowed_host(&self, host: &str) -> bool {
         let mut names = self.config.allowed_hosts.iter();
         names.any(|name| name.eq_ignore_ascii_case(host))
     }
@@ -150,7 +152,7 @@ fn is_from_other_origin(head: &Parts, host: Option<&str>) -> bool {
     match text(head, FETCH_SITE) {
         // The value `none` indicates that the user typed the URL.
         Some("same-origin" | "none") => false,
-        Some(_) => !is_followed_link(head),
+        Some(_) => !is_top_level_navigation(head),
         // Fall back to `Origin`, because browsers only send `Sec-Fetch-Site` to HTTPS and loopback addresses.
         None => head.headers.get(ORIGIN).is_some_and(|origin| {
             let origin = origin.to_str().unwrap_or_default();
@@ -165,7 +167,7 @@ fn is_from_other_origin(head: &Parts, host: Option<&str>) -> bool {
 
 /// Returns `true` if the request is a top-level navigation, e.g. from a clicked link. The linking page cannot read the
 /// response.
-fn is_followed_link(head: &Parts) -> bool {
+fn is_top_level_navigation(head: &Parts) -> bool {
     head.method == Method::GET
         && text(head, FETCH_MODE) == Some("navigate")
         && text(head, FETCH_DESTINATION) == Some("document")

@@ -35,10 +35,11 @@ use crate::request::rows::RowSelection;
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let api = Arc::clone(&call.api);
-    let (body, _turn) = match body_in_turn(&api, &mut call, &schemas::catalog::REGISTER).await? {
-        ControlFlow::Continue(here) => here,
-        ControlFlow::Break(forwarded) => return Ok(forwarded),
-    };
+    let (body, _turn) =
+        match read_body_in_write_queue(&api, &mut call, &schemas::catalog::REGISTER).await? {
+            ControlFlow::Continue(here) => here,
+            ControlFlow::Break(forwarded) => return Ok(forwarded),
+        };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let mut register = input::register(&object, call.namespace())?;
@@ -93,10 +94,11 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let api = Arc::clone(&call.api);
-    let (body, _turn) = match body_in_turn(&api, &mut call, &schemas::catalog::DEREGISTER).await? {
-        ControlFlow::Continue(here) => here,
-        ControlFlow::Break(forwarded) => return Ok(forwarded),
-    };
+    let (body, _turn) =
+        match read_body_in_write_queue(&api, &mut call, &schemas::catalog::DEREGISTER).await? {
+            ControlFlow::Continue(here) => here,
+            ControlFlow::Break(forwarded) => return Ok(forwarded),
+        };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let deregister = input::deregister(&object, call.namespace())?;
@@ -117,7 +119,7 @@ pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
 
 /// Reads the body of a catalog write, waits for a slot in the write queue, and then parses the body. If the body
 /// targets another datacenter, forwards the request and returns the response as `Break`.
-async fn body_in_turn<'a>(
+async fn read_body_in_write_queue<'a>(
     api: &'a HttpApi,
     call: &mut ApiCall,
     schema: &BodySchema,
@@ -250,16 +252,16 @@ pub(crate) async fn connect(call: ApiCall) -> Result<ApiReply, ApiError> {
     instances(call, InstanceScope::Mesh).await
 }
 
-async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiError> {
+async fn instances(call: ApiCall, scope: InstanceScope) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Missing service name")?;
     let selection = RowSelection::parse::<ServiceInstance<'_>>(&call)?;
     let merging = merge_central_config::is_requested(&call)?;
     let peer = call.peer().unwrap_or_default();
     let content = call.cache_key(&name);
     read(&call, ReadFeatures::CACHED, |pass| {
-        let mut index = whose.index(&pass.reader, &name);
+        let mut index = scope.index(&pass.reader, &name);
         let central = merging.then(|| {
-            let rows = whose.rows_without_checks(&pass.reader, &name);
+            let rows = scope.rows_without_checks(&pass.reader, &name);
             merge_central_config::read(pass, rows.iter().map(|row| &**row.service))
         });
         if let Some(central) = &central {
@@ -269,8 +271,8 @@ async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiE
             return ReadResult::unchanged(index);
         }
         let body = call.cached_body(&content, version(&call, pass, index), || {
-            let mut rows = whose.rows_without_checks(&pass.reader, &name);
-            if !whose.may_see(&call, &name) {
+            let mut rows = scope.rows_without_checks(&pass.reader, &name);
+            if !scope.may_see(&call, &name) {
                 rows.clear();
             }
             let shown = rows.iter().filter(|row| {

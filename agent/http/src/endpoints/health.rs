@@ -99,7 +99,7 @@ pub(crate) async fn ingress(call: ApiCall) -> Result<ApiReply, ApiError> {
     instances(call, InstanceScope::Ingress).await
 }
 
-async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiError> {
+async fn instances(call: ApiCall, scope: InstanceScope) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Missing service name")?;
     let only_passing = match call.query.get("passing") {
         None => false,
@@ -112,9 +112,9 @@ async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiE
     let peer = call.peer().unwrap_or_default();
     let content = call.cache_key(&name);
     read(&call, ReadFeatures::CACHED, |pass| {
-        let mut index = whose.index(&pass.reader, &name);
+        let mut index = scope.index(&pass.reader, &name);
         let central = merging.then(|| {
-            let rows = whose.rows(&pass.reader, &name).rows;
+            let rows = scope.rows(&pass.reader, &name).rows;
             merge_central_config::read(pass, rows.iter().map(|row| &**row.service))
         });
         if let Some(central) = &central {
@@ -125,8 +125,8 @@ async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiE
         }
         let version = version(&call, pass, index);
         let body = call.cached_body(&content, version, || {
-            let mut rows = whose.rows(&pass.reader, &name).rows;
-            if !whose.may_see(&call, &name) {
+            let mut rows = scope.rows(&pass.reader, &name).rows;
+            if !scope.may_see(&call, &name) {
                 rows.clear();
             }
             let shown = rows.iter().filter(|row| {

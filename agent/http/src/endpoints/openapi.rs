@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::table;
 
-    fn made() -> serde_json::Value {
+    fn spec() -> serde_json::Value {
         let mut json = JsonWriter::with_capacity(1 << 16);
         write(&mut json, &table::routes().collect::<Vec<_>>());
         serde_json::from_slice(&json.into_bytes()).unwrap()
@@ -155,8 +155,8 @@ mod tests {
 
     #[test]
     fn document_has_one_operation_per_route() {
-        let made = made();
-        let paths = made["paths"].as_object().unwrap();
+        let spec = spec();
+        let paths = spec["paths"].as_object().unwrap();
         let operations: Vec<_> = paths
             .values()
             .flat_map(|path| path.as_object().unwrap().values())
@@ -171,8 +171,8 @@ mod tests {
 
     #[test]
     fn operation_lists_parameters_and_security() {
-        let made = made();
-        let read = &made["paths"]["/v1/kv/{name}"]["get"];
+        let spec = spec();
+        let read = &spec["paths"]["/v1/kv/{name}"]["get"];
         let parameters = read["parameters"].as_array().unwrap();
         let has = |name: &str, place: &str| {
             parameters
@@ -181,7 +181,7 @@ mod tests {
         };
         assert!(has("name", "path") && has("recurse", "query") && has("dc", "query"));
         assert!(read["security"].is_array());
-        let leader = &made["paths"]["/v1/status/leader"]["get"];
+        let leader = &spec["paths"]["/v1/status/leader"]["get"];
         assert!(leader["security"].is_null(), "it needs no token");
     }
 }

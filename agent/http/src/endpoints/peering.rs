@@ -32,7 +32,7 @@ use crate::request::options::refuse_enterprise_scope;
 use crate::request::reply::{ApiReply, BodyKind, ReplyContent};
 
 /// Time without a heartbeat after which an active peering is reported as failing.
-const HEARTBEAT_SILENCE_MAX: Duration = Duration::from_secs(120);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Path suffix that requests a peering diagnosis.
 const DIAGNOSIS: &str = "/diagnosis";
 
@@ -269,7 +269,7 @@ fn state_name(record: &Peering, stream: Option<&PeeringStreamStatus>) -> &'stati
         PeeringStage::Unspecified => "UNDEFINED",
         PeeringStage::Pending => "PENDING",
         PeeringStage::Establishing => "ESTABLISHING",
-        PeeringStage::Active if is_silent(stream) => "FAILING",
+        PeeringStage::Active if is_heartbeat_overdue(stream) => "FAILING",
         PeeringStage::Active => "ACTIVE",
         PeeringStage::Deleting => "DELETING",
         PeeringStage::Terminated => "TERMINATED",
@@ -278,9 +278,9 @@ fn state_name(record: &Peering, stream: Option<&PeeringStreamStatus>) -> &'stati
 
 /// Returns `true` if the peer's last heartbeat is too old. If no heartbeat has been received yet (e.g. after a
 /// restart), returns `true` unless the stream is connected.
-fn is_silent(stream: Option<&PeeringStreamStatus>) -> bool {
+fn is_heartbeat_overdue(stream: Option<&PeeringStreamStatus>) -> bool {
     stream.is_none_or(|stream| match stream.last_heartbeat {
-        Some(age) => age > HEARTBEAT_SILENCE_MAX,
+        Some(age) => age > HEARTBEAT_TIMEOUT,
         None => !stream.is_connected,
     })
 }

@@ -104,12 +104,14 @@ async fn change(call: &ApiCall, verb: Verb, query: PreparedQuery) -> Result<ApiR
     let mut tries = RENAMES_MAX;
     loop {
         call.barrier(ReadConsistency::Default).await?;
-        let judged = current(call, &query.id);
-        if let Some(judged) = &judged {
-            may_write(call, judged)?;
+        let authorized = current(call, &query.id);
+        if let Some(authorized) = &authorized {
+            may_write(call, authorized)?;
         }
-        let judged = judged.map(|judged| judged.name.clone()).unwrap_or_default();
-        let written = write(call, verb, query.clone(), Some(judged)).await;
+        let authorized = authorized
+            .map(|authorized| authorized.name.clone())
+            .unwrap_or_default();
+        let written = write(call, verb, query.clone(), Some(authorized)).await;
         match written {
             Err(failure) if failure.reason == QUERY_RENAMED_REASON && tries > 0 => tries -= 1,
             written => return written.map(|()| ApiReply::empty()),
@@ -314,10 +316,10 @@ impl QueryToken {
     }
 }
 
-/// Runs `look` as a catalog read. The closure returns a response, an error, or `None` if the query does not exist.
+/// Runs `lookup` as a catalog read. The closure returns a response, an error, or `None` if the query does not exist.
 async fn read_query(
     call: &ApiCall,
-    look: impl for<'a> Fn(&StateReader<'a>, &CatalogState) -> Option<Result<ApiReply, ApiError>>
+    lookup: impl for<'a> Fn(&StateReader<'a>, &CatalogState) -> Option<Result<ApiReply, ApiError>>
     + Send
     + Sync,
 ) -> Result<ApiReply, ApiError> {
@@ -325,7 +327,7 @@ async fn read_query(
     let failure = parking_lot::Mutex::new(None);
     let reply = read(call, ReadFeatures::PLAIN, |pass| {
         let unknown = || Err(ApiError::not_found("query.unknown", "Query not found"));
-        let reply = look(&pass.reader, pass.state).unwrap_or_else(unknown);
+        let reply = lookup(&pass.reader, pass.state).unwrap_or_else(unknown);
         let reply = reply.unwrap_or_else(|error| {
             *failure.lock() = Some(error);
             ApiReply::empty()

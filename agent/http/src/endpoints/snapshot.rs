@@ -22,7 +22,7 @@ use crate::request::reply::ApiReply;
 use crate::transport::body_timeout::PacedBody;
 
 /// Maximum number of upload chunks to buffer until the server consumes them.
-const PIECES_WAITING_MAX: usize = 8;
+const BUFFERED_CHUNKS_MAX: usize = 8;
 
 pub(crate) async fn save(call: ApiCall) -> Result<ApiReply, ApiError> {
     let stale = call.query.has("stale");
@@ -86,7 +86,7 @@ pub(crate) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             "The request has no body",
         ));
     };
-    let (sender, source): (_, SnapshotSource) = mpsc::channel(PIECES_WAITING_MAX);
+    let (sender, source): (_, SnapshotSource) = mpsc::channel(BUFFERED_CHUNKS_MAX);
     let stalled = Arc::new(OnceLock::new());
     let feeding = tokio::spawn(feed(body, sender, Arc::clone(&stalled)));
     let without_keys = call.query.has("without-keys");

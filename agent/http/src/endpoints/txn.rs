@@ -204,10 +204,12 @@ async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>
     for (op_index, op) in (0_u32..).zip(ops) {
         let checked = match &op.op {
             Some(Op::Kv(op)) => require_key(call, op),
-            _ => rights(&reader, op).iter().try_for_each(|(resource, name)| {
-                let name = name.as_bytes();
-                call.guard.require(*resource, name, AclAccess::Write)
-            }),
+            _ => required_resources(&reader, op)
+                .iter()
+                .try_for_each(|(resource, name)| {
+                    let name = name.as_bytes();
+                    call.guard.require(*resource, name, AclAccess::Write)
+                }),
         };
         if let Err(failure) = checked {
             let what = failure.text.into_owned();
@@ -282,7 +284,7 @@ fn may_read(call: &ApiCall, row: &v1::TxnResult) -> bool {
 /// Requires the permission for an operation on a key.
 fn require_key(call: &ApiCall, op: &v1::KvCommand) -> Result<(), ApiError> {
     let key: &[u8] = op.entry.as_ref().map_or(&[][..], |entry| &entry.key);
-    match key_right(op.verb()) {
+    match kv_permission(op.verb()) {
         None => Ok(()),
         Some((resource, access)) => call.guard.require(resource, key, access),
     }
@@ -295,7 +297,7 @@ fn require_key(call: &ApiCall, op: &v1::KvCommand) -> Result<(), ApiError> {
 /// no permission, because their results are filtered.
 ///
 /// The check is not atomic with the transaction: a concurrent write may change a row after it was authorized.
-fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)> {
+fn required_resources(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)> {
     let write = |resource, names: Vec<String>| {
         let names = names.into_iter();
         names.map(|name| (resource, name)).collect()
@@ -303,27 +305,27 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
     match &op.op {
         Some(Op::Node(op)) => {
             let wanted = op.node.clone().unwrap_or_default();
-            let there = reader.txn_node(&wanted).map(|row| row.name.clone());
-            write(AclResource::Node, changed(op.verb, there, wanted.name))
+            let stored = reader.txn_node(&wanted).map(|row| row.name.clone());
+            write(AclResource::Node, changed(op.verb, stored, wanted.name))
         }
         Some(Op::Service(op)) => {
             let wanted = op.service.clone().unwrap_or_default();
-            let there = reader.txn_service(&op.node, &wanted);
-            let needs_mesh =
-                makes(op.verb) && mesh::needs_mesh_write(&wanted, there.map(|row| &**row));
-            let there = there.map(|row| row.qualified_name().into_owned());
-            let mut names = changed(op.verb, there, wanted.qualified_name().into_owned());
+            let stored = reader.txn_service(&op.node, &wanted);
+            let needs_mesh = creates_or_replaces(op.verb)
+                && mesh::needs_mesh_write(&wanted, stored.map(|row| &**row));
+            let stored = stored.map(|row| row.qualified_name().into_owned());
+            let mut names = changed(op.verb, stored, wanted.qualified_name().into_owned());
             // A proxy receives the traffic for its destination service, so also require write access to the
             // destination.
-            names.extend(mesh::destination(&wanted).filter(|_| makes(op.verb)));
-            let mut rights: Vec<_> = write(AclResource::Service, names);
-            rights.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
-            rights
+            names.extend(mesh::destination(&wanted).filter(|_| creates_or_replaces(op.verb)));
+            let mut required_resources: Vec<_> = write(AclResource::Service, names);
+            required_resources.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
+            required_resources
         }
         Some(Op::Check(op)) => {
             let wanted = op.check.clone().unwrap_or_default();
-            let there = reader.txn_check(&wanted).map(|row| check_owner(row));
-            changed(op.verb, there, new_check_owner(reader, &wanted))
+            let stored = reader.txn_check(&wanted).map(|row| check_owner(row));
+            changed(op.verb, stored, new_check_owner(reader, &wanted))
         }
         Some(Op::Session(op)) => {
             let id = op.session.as_ref().map_or("", |session| &session.id);
@@ -339,19 +341,23 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
 
 /// Returns the names to check for write access: the stored name if the row exists, and the requested name if the row is
 /// new or the verb renames it. Returns nothing for reads.
-fn changed<N: PartialEq>(verb: i32, there: Option<N>, claimed: N) -> Vec<N> {
+fn changed<N: PartialEq>(verb: i32, stored: Option<N>, claimed: N) -> Vec<N> {
     if verb == i32::from(v1::CatalogVerb::Get) {
         return Vec::new();
     }
-    let claims = there.is_none() || (makes(verb) && there.as_ref() != Some(&claimed));
-    there.into_iter().chain(claims.then_some(claimed)).collect()
+    let claims =
+        stored.is_none() || (creates_or_replaces(verb) && stored.as_ref() != Some(&claimed));
+    stored
+        .into_iter()
+        .chain(claims.then_some(claimed))
+        .collect()
 }
 
 /// Returns `true` if the verb creates or replaces a row.
-fn makes(verb: i32) -> bool {
+fn creates_or_replaces(verb: i32) -> bool {
     [v1::CatalogVerb::Set, v1::CatalogVerb::Cas]
         .iter()
-        .any(|makes| verb == i32::from(*makes))
+        .any(|creates_or_replaces| verb == i32::from(*creates_or_replaces))
 }
 
 /// Returns the ACL resource and name that control access to a check: the check's service, or its node for a node check.
@@ -384,7 +390,7 @@ fn new_check_owner(reader: &StateReader<'_>, wanted: &v1::Check) -> (AclResource
 }
 
 /// Returns the permission that a KV verb requires, or `None` for reads, which are filtered instead.
-fn key_right(verb: KvVerb) -> Option<(AclResource, AclAccess)> {
+fn kv_permission(verb: KvVerb) -> Option<(AclResource, AclAccess)> {
     match verb {
         KvVerb::Get | KvVerb::GetOrEmpty | KvVerb::GetTree => None,
         KvVerb::CheckIndex | KvVerb::CheckSession => Some((AclResource::Key, AclAccess::Read)),

@@ -17,8 +17,8 @@ use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
 use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::{
-    current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
-    show_records, write,
+    current_state, decode_body, deleted_after_write, require_enabled, require_writable,
+    show_record, show_records, write,
 };
 use super::expiry::{TOKEN_TTL_MAX, TOKEN_TTL_MIN};
 use super::json::write_auth_method;
@@ -152,7 +152,7 @@ async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     method.config_json = call.api.deps.login.check_method(&method)?;
     let name = method.name.clone();
     let state = write(&call, Op::AuthMethodSet(method), known.is_some()).await?;
-    let written = find(&state, &name).ok_or_else(|| lost_after_write("auth method"))?;
+    let written = find(&state, &name).ok_or_else(|| deleted_after_write("auth method"))?;
     Ok(ApiReply::json_from(|json| {
         write_auth_method(json, &written, Some(&parse_config(&written)));
     }))

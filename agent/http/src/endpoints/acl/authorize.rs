@@ -9,7 +9,7 @@ use weft_proto::json::decode;
 use weft_proto::service_name::ServiceName;
 
 use super::endpoint::{decode_failed, require_enabled};
-use super::right::parse_right;
+use super::right::parse_permission;
 use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -17,11 +17,11 @@ use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::ApiReply;
 
 /// Maximum number of permissions per request, as in Consul.
-const RIGHTS_MAX: usize = 64;
+const PERMISSIONS_MAX: usize = 64;
 const DECODE_FAILED: &str = "Failed to decode request body";
 
 /// A requested permission and its authorization result.
-struct DecidedRight {
+struct PermissionResult {
     resource: String,
     segment: String,
     access: String,
@@ -32,8 +32,9 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let body = call.json(&schemas::acl::PERMISSION).await?;
     let rows = decode::rows(&body).map_err(|error| decode_failed(DECODE_FAILED, &error))?;
-    if rows.len() > RIGHTS_MAX {
-        let text = format!("Refusing to process more than {RIGHTS_MAX} authorizations at once");
+    if rows.len() > PERMISSIONS_MAX {
+        let text =
+            format!("Refusing to process more than {PERMISSIONS_MAX} authorizations at once");
         return Err(ApiError::bad_request("acl.authorize.too_many", text));
     }
     let authorizer = call.guard.authorizer();
@@ -46,7 +47,7 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let resource = text("Resource")?;
         let access = text("Access")?;
         let segment = text("Segment")?;
-        let (kind, level) = parse_right(&resource, &access)
+        let (kind, level) = parse_permission(&resource, &access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
         refuse_partition(row)?;
         let namespace = Some(text("Namespace")?).filter(|written| !written.is_empty());
@@ -70,7 +71,7 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
                 .allows(kind, segment.as_bytes(), level)
                 .allowed;
         }
-        decided.push(DecidedRight {
+        decided.push(PermissionResult {
             resource,
             segment,
             access,

@@ -15,8 +15,8 @@ use weft_proto::v1::{self, acl_command::Op};
 use super::auth_method;
 use super::endpoint::is_import;
 use super::endpoint::{
-    current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
-    show_records, write,
+    current_state, decode_body, deleted_after_write, require_enabled, require_writable,
+    show_record, show_records, write,
 };
 use super::json::{BIND_VARIABLE, write_binding_rule};
 use super::names::is_uuid;
@@ -79,7 +79,7 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     };
     let id = rule.id.clone();
     let state = write(&call, Op::BindingRuleSet(rule), is_update).await?;
-    let written = find(&state, &id).ok_or_else(|| lost_after_write("binding rule"))?;
+    let written = find(&state, &id).ok_or_else(|| deleted_after_write("binding rule"))?;
     Ok(ApiReply::json_from(|json| {
         write_binding_rule(json, &written);
     }))

@@ -14,9 +14,9 @@ use weft_identity::Secret;
 use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::{
-    current_state, decode_value, lost_after_write, require_writable, write_with_secret,
+    current_state, decode_value, deleted_after_write, require_writable, write_with_secret,
 };
-use super::json::token_members;
+use super::json::write_token_fields;
 use super::names::is_uuid;
 use super::request_body::AclRequestBody;
 use super::token_change::NewToken;
@@ -54,12 +54,12 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let token = reader.acl_token(&accessor).rows;
-    let token = token.ok_or_else(|| lost_after_write("token"))?;
+    let token = token.ok_or_else(|| deleted_after_write("token"))?;
     let secret = new.secret.reveal();
     Ok(ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("ID").string(secret);
-            token_members(json, reader, token, secret);
+            write_token_fields(json, reader, token, secret);
         });
     }))
 }

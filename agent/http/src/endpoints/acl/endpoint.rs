@@ -172,7 +172,7 @@ pub(super) fn is_import(call: &ApiCall, exists: bool) -> bool {
 }
 
 /// Builds the error for a record that was deleted immediately after it was written.
-pub(super) fn lost_after_write(record: &str) -> ApiError {
+pub(super) fn deleted_after_write(record: &str) -> ApiError {
     let text = format!("Failed to retrieve the {record} after insertion");
     ApiError::internal("acl.deleted_meanwhile", text)
 }

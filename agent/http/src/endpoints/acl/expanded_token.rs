@@ -13,7 +13,7 @@ use weft_catalog::acl::secret_hash;
 use weft_proto::json::JsonWriter;
 use weft_proto::v1;
 
-use super::json::{token_members, write_policy, write_role};
+use super::json::{write_policy, write_role, write_token_fields};
 use crate::request::call::ApiCall;
 
 /// Consul's default of `acl.down_policy`.
@@ -83,7 +83,7 @@ pub(super) fn write_expanded_token(
         );
     }
     json.object(|json| {
-        token_members(json, reader, token, secret);
+        write_token_fields(json, reader, token, secret);
         json.key("ExpandedPolicies");
         list_or_null(json, policies.0.values(), write_policy);
         json.key("ExpandedRoles");

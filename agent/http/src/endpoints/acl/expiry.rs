@@ -82,7 +82,7 @@ impl RequestedExpiry {
     }
 
     /// Returns `true` if the requested expiry is absent or equal to the expiry of `token`.
-    pub(super) fn is_that_of(&self, token: &v1::AclToken) -> bool {
+    pub(super) fn matches_token(&self, token: &v1::AclToken) -> bool {
         self.ttl_nanos == 0
             && self
                 .time
@@ -190,7 +190,7 @@ mod tests {
             (json!({"ExpirationTime": "2026-11-23T09:31:54Z"}), false),
             (json!({"ExpirationTTL": "1h"}), false),
         ] {
-            assert_eq!(parse(&body).unwrap().is_that_of(&token), same, "{body}");
+            assert_eq!(parse(&body).unwrap().matches_token(&token), same, "{body}");
         }
         assert!(is_expired(&token, NOW));
         assert!(!is_expired(&v1::AclToken::default(), NOW));

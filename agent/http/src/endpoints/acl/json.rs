@@ -33,11 +33,11 @@ pub(super) fn write_token(
     token: &v1::AclToken,
     secret: &str,
 ) {
-    json.object(|json| token_members(json, reader, token, secret));
+    json.object(|json| write_token_fields(json, reader, token, secret));
 }
 
 /// Writes a token's fields without the enclosing object, so that the caller can add more fields.
-pub(super) fn token_members(
+pub(super) fn write_token_fields(
     json: &mut JsonWriter,
     reader: StateReader<'_>,
     token: &v1::AclToken,

@@ -13,8 +13,8 @@ use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::is_import;
 use super::endpoint::{
-    current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
-    show_records, write,
+    current_state, decode_body, deleted_after_write, require_enabled, require_writable,
+    show_record, show_records, write,
 };
 use super::json::{write_policy, write_policy_stub};
 use super::names::{is_policy_name, is_uuid};
@@ -85,7 +85,7 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
     let state = write(call, Op::PolicySet(policy), is_update).await?;
     let trace = ReadTrace::off();
     let written = state.read(&trace).acl_policy(&id).rows;
-    let written = written.ok_or_else(|| lost_after_write("policy"))?;
+    let written = written.ok_or_else(|| deleted_after_write("policy"))?;
     Ok(ApiReply::json_from(|json| write_policy(json, written)))
 }
 

@@ -25,7 +25,7 @@ const RESOURCES: [(&str, AclResource); 14] = [
 ];
 
 /// Parses a resource type and an access level. The error messages match Consul's.
-pub(super) fn parse_right(
+pub(super) fn parse_permission(
     resource: &str,
     access: &str,
 ) -> Result<(AclResource, AclAccess), String> {
@@ -69,7 +69,7 @@ mod tests {
         ] {
             let expected = expected.map_err(str::to_owned);
             assert_eq!(
-                parse_right(resource, access),
+                parse_permission(resource, access),
                 expected,
                 "{resource}:{access}"
             );

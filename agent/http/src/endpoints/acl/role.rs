@@ -9,8 +9,8 @@ use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::is_import;
 use super::endpoint::{
-    current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
-    show_records, write,
+    current_state, decode_body, deleted_after_write, require_enabled, require_writable,
+    show_record, show_records, write,
 };
 use super::grants::{GrantOwner, RequestedGrants};
 use super::json::write_role;
@@ -75,7 +75,7 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let written = reader.acl_role(&id).rows;
-    let written = written.ok_or_else(|| lost_after_write("role"))?;
+    let written = written.ok_or_else(|| deleted_after_write("role"))?;
     Ok(ApiReply::json_from(|json| {
         write_role(json, reader, written);
     }))

@@ -16,8 +16,8 @@ use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::write_with_secret;
 use super::endpoint::{
-    current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
-    show_records, write,
+    current_state, decode_body, deleted_after_write, require_enabled, require_writable,
+    show_record, show_records, write,
 };
 use super::expanded_token::{ResolverFacts, write_expanded_token};
 use super::expiry::is_expired;
@@ -97,7 +97,7 @@ fn written_token(state: &CatalogState, accessor: &str, secret: &str) -> Result<A
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let token = reader.acl_token(accessor).rows;
-    let token = token.ok_or_else(|| lost_after_write("token"))?;
+    let token = token.ok_or_else(|| deleted_after_write("token"))?;
     Ok(ApiReply::json_from(|json| {
         write_token(json, reader, token, secret);
     }))

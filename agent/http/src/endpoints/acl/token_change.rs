@@ -135,7 +135,7 @@ impl NewToken {
             check_lifetime(now, original.expires_millis)?;
         }
         let description = request.description.clone();
-        check_same_rights(state, original, request)?;
+        check_same_permissions(state, original, request)?;
         let Self { token: ids, secret } = Self::random(now);
         let mut token = v1::AclToken {
             accessor_id: ids.accessor_id,
@@ -194,7 +194,7 @@ fn grant(token: &mut v1::AclToken, grants: ResolvedGrants) {
 
 /// Rejects a clone request that specifies different permissions or a different expiry than the original token, because
 /// those fields would be ignored.
-fn check_same_rights(
+fn check_same_permissions(
     state: &CatalogState,
     original: &v1::AclToken,
     request: RequestedToken,
@@ -211,7 +211,10 @@ fn check_same_rights(
     let identities = &grants.identities;
     let fields = [
         ("Local", request.local && !original.local),
-        (request.expiry.field(), !request.expiry.is_that_of(original)),
+        (
+            request.expiry.field(),
+            !request.expiry.matches_token(original),
+        ),
         (
             "Policies",
             differs(&grants.policy_ids, &original.policy_ids),
@@ -248,7 +251,7 @@ fn check_unchanged(request: &RequestedToken, known: &v1::AclToken) -> Result<(),
         format!("Cannot toggle local mode of {id}")
     } else if !request.auth_method.is_empty() && request.auth_method != known.auth_method {
         format!("Cannot change AuthMethod of {id}")
-    } else if !request.expiry.is_that_of(known) {
+    } else if !request.expiry.matches_token(known) {
         format!("Cannot change expiration time of {id}")
     } else {
         return Ok(());

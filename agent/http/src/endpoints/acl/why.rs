@@ -23,21 +23,21 @@ use weft_proto::v1;
 
 use super::endpoint::{current_state, require_enabled};
 use super::expanded_token::default_policy;
-use super::right::parse_right;
+use super::right::parse_permission;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
 
 /// The permission to explain.
-struct AskedRight {
+struct RequestedPermission {
     resource: AclResource,
     access: AclAccess,
     /// Name of the resource (service, key, node, etc.). Empty for resource types without names.
     name: String,
 }
 
-impl AskedRight {
+impl RequestedPermission {
     fn parse(query: &QueryString) -> Result<Self, ApiError> {
         let text = query.get("resource").unwrap_or_default();
         let (resource, access) = text.split_once(':').ok_or_else(|| {
@@ -45,7 +45,7 @@ impl AskedRight {
                 "Missing resource: set it to a resource and an access level, such as service:write";
             ApiError::bad_request("acl.right.invalid", text)
         })?;
-        let (resource, access) = parse_right(resource, access)
+        let (resource, access) = parse_permission(resource, access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
         let name = query.get("name").unwrap_or_default().to_owned();
         Ok(Self {
@@ -61,7 +61,7 @@ impl AskedRight {
 }
 
 /// Formats the permission as, for example, `service:write on "web"`.
-impl std::fmt::Display for AskedRight {
+impl std::fmt::Display for RequestedPermission {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.resource.as_str(), self.access.as_str())?;
         if self.name.is_empty() {
@@ -88,7 +88,7 @@ enum TokenOrigin {
 /// Inputs for explaining an authorization decision.
 struct DecisionFacts<'a> {
     state: &'a CatalogState,
-    right: &'a AskedRight,
+    right: &'a RequestedPermission,
     token: Arc<v1::AclResolvedToken>,
     origin: TokenOrigin,
     authorizer: TokenAuthorizer,
@@ -112,7 +112,7 @@ struct AccessExplanation {
 
 pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
-    let mut right = AskedRight::parse(&call.query)?;
+    let mut right = RequestedPermission::parse(&call.query)?;
     if right.resource.has_namespaces() && !is_default(call.namespace()) {
         right.name = ServiceName::parse_in(call.namespace(), &right.name).to_string();
     }
@@ -196,7 +196,7 @@ fn require_acl_read(call: &ApiCall) -> Result<(), ApiError> {
 
 fn answer(
     call: &ApiCall,
-    right: &AskedRight,
+    right: &RequestedPermission,
     facts: Option<&DecisionFacts<'_>>,
     explanation: &AccessExplanation,
 ) -> ApiReply {

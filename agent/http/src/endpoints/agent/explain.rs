@@ -36,7 +36,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum number of nodes that run a probe for one service-to-service call.
 const PROBING_NODES_MAX: usize = 4;
 /// Interval between polls for agent reports.
-const REPORT_PAUSE: Duration = Duration::from_millis(150);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Length of one traffic metrics bucket in milliseconds. `STEPS` is the number of buckets to read.
 const STEP_MILLIS: u64 = 15_000;
 const STEPS: u64 = 5;
@@ -578,7 +578,7 @@ async fn observe_until(
         if is_complete(&seen) || deps.clock.monotonic() >= until {
             return seen;
         }
-        tokio::time::sleep(REPORT_PAUSE).await;
+        tokio::time::sleep(REPORT_POLL_INTERVAL).await;
     }
 }
 

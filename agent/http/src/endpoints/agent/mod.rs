@@ -273,7 +273,7 @@ pub(crate) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let deps = &call.api.deps;
     // Only servers are in the WAN pool. On client agents the WAN member list is empty, as in Consul.
-    let pool = if wide(&call) {
+    let pool = if is_wan_requested(&call) {
         deps.wan.as_ref()
     } else {
         Some(&deps.membership)
@@ -342,7 +342,7 @@ impl Selectable for MemberRow<'_> {
     }
 }
 
-fn wide(call: &ApiCall) -> bool {
+fn is_wan_requested(call: &ApiCall) -> bool {
     call.query
         .get("wan")
         .is_some_and(|value| !value.is_empty() && value != "0")
@@ -351,7 +351,7 @@ fn wide(call: &ApiCall) -> bool {
 pub(crate) async fn join(call: ApiCall) -> Result<ApiReply, ApiError> {
     let address = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing address")?;
     let deps = &call.api.deps;
-    let pool = if wide(&call) {
+    let pool = if is_wan_requested(&call) {
         deps.wan.as_ref().ok_or_else(no_wan_pool)?
     } else {
         &deps.membership
@@ -382,9 +382,9 @@ pub(crate) async fn force_leave(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let wan = deps.wan.as_deref();
     // A name of the form `<node>.<datacenter>` selects the WAN pool even without `?wan`.
-    let is_wide =
+    let is_wan_member =
         wan.is_some_and(|wan| is_member(wan, &node) && !is_member(deps.membership.as_ref(), &node));
-    if call.query.has("wan") || is_wide {
+    if call.query.has("wan") || is_wan_member {
         let left = wan.ok_or_else(no_wan_pool)?.force_leave(&node, prune);
         left.await.map_err(failed)?;
         return Ok(ApiReply::empty());

@@ -48,14 +48,14 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
         let body = text_for_prometheus(&call.api, open_metrics).await?;
         return Ok(ApiReply::bytes(kind, body.into()));
     }
-    let figures = fresh_snapshot(&call.api).await?;
-    let points = figures.points(&call.api);
+    let snapshot = fresh_snapshot(&call.api).await?;
+    let points = snapshot.points(&call.api);
     let clock = &call.api.deps.clock;
     let uptime = clock.monotonic().saturating_sub(call.api.started_at);
     Ok(ApiReply::json_from(|json| {
         write_json(
             json,
-            &figures.samples(),
+            &snapshot.samples(),
             &points,
             clock.wall().get(),
             uptime,
@@ -90,15 +90,15 @@ async fn text_for_prometheus(api: &HttpApi, open_metrics: bool) -> Result<String
     if let Some(diagnostics) = api.diagnostics() {
         diagnostics.passive_findings().await;
     }
-    let figures = fresh_snapshot(api).await?;
+    let snapshot = fresh_snapshot(api).await?;
     let (mut body, form) = if open_metrics {
-        let body = figures.text.trim_end_matches(END).to_owned();
+        let body = snapshot.text.trim_end_matches(END).to_owned();
         (body, TextForm::OpenMetrics)
     } else {
-        (to_prometheus_text(&figures.text), TextForm::Prometheus)
+        (to_prometheus_text(&snapshot.text), TextForm::Prometheus)
     };
     // Include the Consul-compatible metrics in both text formats, because Prometheus prefers OpenMetrics.
-    let points = figures.points(api);
+    let points = snapshot.points(api);
     let mut before = None;
     for point in &points {
         point.print(&mut body, before, form);
@@ -124,7 +124,7 @@ async fn fresh_snapshot(api: &HttpApi) -> Result<MetricsSnapshot, ApiError> {
 /// Returns the current values of all Consul-compatible metrics.
 pub(crate) async fn points(api: &HttpApi) -> Vec<ConsulMetric> {
     match MetricsSnapshot::read(api).await {
-        Ok(figures) => figures.points(api),
+        Ok(snapshot) => snapshot.points(api),
         // Writing to a String cannot fail.
         Err(_) => Vec::new(),
     }

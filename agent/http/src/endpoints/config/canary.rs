@@ -156,7 +156,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         });
         let reply = ApiReply::json_from(|json| {
             json.list(canaries, |json, (name, canary)| {
-                json.object(|json| write_members(json, name, canary, None));
+                json.object(|json| write_canary_fields(json, name, canary, None));
             });
         });
         ReadResult::coarse(answer.index.get(), reply)
@@ -204,7 +204,7 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     Ok(ApiReply::json_from(|json| {
         json.object(|json| {
-            write_members(json, &entry.name, canary, Some(&progress));
+            write_canary_fields(json, &entry.name, canary, Some(&progress));
             if let Some(found) = &coverage {
                 found.write_coverage(json, &call);
             }
@@ -272,11 +272,11 @@ async fn write(
 
 fn shown(service: &str, canary: &CanaryEntry) -> ApiReply {
     ApiReply::json_from(|json| {
-        json.object(|json| write_members(json, service, canary, None));
+        json.object(|json| write_canary_fields(json, service, canary, None));
     })
 }
 
-fn write_members(
+fn write_canary_fields(
     json: &mut JsonWriter,
     service: &str,
     canary: &CanaryEntry,
@@ -324,16 +324,16 @@ fn write_members(
 }
 
 fn write_counts(json: &mut JsonWriter, counts: &CanaryCounts) {
-    write_figures(json.key("New"), &counts.target);
-    write_figures(json.key("Present"), &counts.baseline);
+    write_canary_metrics(json.key("New"), &counts.target);
+    write_canary_metrics(json.key("Present"), &counts.baseline);
 }
 
-fn write_figures(json: &mut JsonWriter, figures: &CanaryFigures) {
+fn write_canary_metrics(json: &mut JsonWriter, metrics: &CanaryFigures) {
     let number = |count: i64| u64::try_from(count).unwrap_or_default();
     json.object(|json| {
-        json.key("Requests").number(number(figures.requests));
-        json.key("Errors").number(number(figures.errors));
-        let latency = p99(figures).unwrap_or_default();
+        json.key("Requests").number(number(metrics.requests));
+        json.key("Errors").number(number(metrics.errors));
+        let latency = p99(metrics).unwrap_or_default();
         write_decimal(json.key("P99Millis"), latency.as_secs_f64() * 1_000.0);
     });
 }

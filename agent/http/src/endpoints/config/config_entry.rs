@@ -41,7 +41,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (entry, expired) = authorized_entry(&call, &value, AclAccess::Write)?;
     let expected = cas(&call)?;
     if is_dry_run {
-        let mut warnings = without_effect(&entry);
+        let mut warnings = ignored_setting_warnings(&entry);
         warnings.extend(expired);
         warnings.extend(chain_warnings(&call, &entry));
         let change = PlannedChange {
@@ -68,7 +68,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         return wait.finish(&call, reply, ConcernedProxies::Nothing).await;
     }
     tracing::info!(config.kind = %entry.kind, config.name = %entry.name, "config entry written");
-    let mut warnings = without_effect(&entry);
+    let mut warnings = ignored_setting_warnings(&entry);
     warnings.extend(expired);
     warnings.extend(chain_warnings(&call, &entry));
     let reply = with_warnings(ApiReply::json_bool(true), warnings);
@@ -103,7 +103,7 @@ pub(super) fn require_access(
 ) -> Result<(), ApiError> {
     call.guard
         .require(kind.resource(), name.as_bytes(), access)?;
-    if needs_namespace_right(kind.resource(), name) {
+    if needs_service_permission(kind.resource(), name) {
         call.guard
             .require(AclResource::Service, name.as_bytes(), access)?;
     }
@@ -112,7 +112,7 @@ pub(super) fn require_access(
 
 /// Returns `true` if an entry also requires a permission on the service of the same name. This applies outside the
 /// `default` namespace, because ACL rules such as `mesh` are not namespaced.
-fn needs_namespace_right(resource: AclResource, name: &str) -> bool {
+fn needs_service_permission(resource: AclResource, name: &str) -> bool {
     !resource.has_namespaces() && !ServiceName::parse(name).is_in_default()
 }
 
@@ -159,7 +159,7 @@ fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(
 }
 
 /// Returns a warning for each setting in the entry that has no effect.
-pub(super) fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
+pub(super) fn ignored_setting_warnings(entry: &ParsedConfigEntry) -> Vec<String> {
     if entry.notices().is_empty() {
         return Vec::new();
     }
@@ -299,7 +299,7 @@ async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiErro
             let reply = ApiReply::json_from(|json| {
                 gateway::write_entry(json, entry, status.rows.as_deref());
             });
-            let reply = with_warnings(reply, without_effect(entry));
+            let reply = with_warnings(reply, ignored_setting_warnings(entry));
             // A gateway's status depends on all routes, including the routes of other gateways.
             return ReadResult::coarse(index.max(status.index.get()), reply);
         }
@@ -307,7 +307,7 @@ async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiErro
             return ReadResult::unchanged(index);
         }
         let reply = ApiReply::json_from(|json| entry.write(json));
-        ReadResult::exact(index, with_warnings(reply, without_effect(entry)))
+        ReadResult::exact(index, with_warnings(reply, ignored_setting_warnings(entry)))
     })
     .await
 }
@@ -387,7 +387,9 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
                     && may_see(call, entry)
             })
             .collect();
-        let warnings = shown.iter().flat_map(|entry| without_effect(entry));
+        let warnings = shown
+            .iter()
+            .flat_map(|entry| ignored_setting_warnings(entry));
         let warnings = warnings.collect();
         let mut json = JsonWriter::with_capacity(shown.len() * ROW_BYTES + 2);
         let policy = intention_policy(call);
@@ -429,7 +431,7 @@ fn read_resources(call: &ApiCall, kind: Kind, name: &str) -> impl Iterator<Item 
     let own = kind
         .read_resource()
         .filter(|_| !is_read_by_services(call, kind, name));
-    let service = own.filter(|own| needs_namespace_right(*own, name));
+    let service = own.filter(|own| needs_service_permission(*own, name));
     own.into_iter().chain(service.map(|_| AclResource::Service))
 }
 

@@ -16,8 +16,8 @@ use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_entry::{
-    authorized_entry, chain_warnings_in, check_cluster_version, entry_key, intention_policy,
-    require_access, without_effect, written_json,
+    authorized_entry, chain_warnings_in, check_cluster_version, entry_key,
+    ignored_setting_warnings, intention_policy, require_access, written_json,
 };
 use super::config_plan;
 use super::gateway_problems::GatewayCheck;
@@ -75,7 +75,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .iter()
         .filter_map(|operation| operation.entry.as_ref())
     {
-        warnings.extend(without_effect(entry));
+        warnings.extend(ignored_setting_warnings(entry));
         warnings.extend(chain_warnings_in(&after, &call, entry));
     }
     let write_changes = |json: &mut JsonWriter| {

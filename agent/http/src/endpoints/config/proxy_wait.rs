@@ -229,7 +229,7 @@ impl ProxySelection {
                 continue;
             }
             progress.concerned += 1;
-            if let Some((why, may_improve)) = why_behind(report, observed, index) {
+            if let Some((why, may_improve)) = lag_reason(report, observed, index) {
                 progress.behind.push(LaggingProxy {
                     proxy: proxy.clone(),
                     why,
@@ -273,7 +273,7 @@ fn proxies_and_gateways(reader: StateReader<'_>) -> Vec<LinkedProxy> {
 
 /// Returns the reason why a proxy has not applied all changes up to `index`, and whether further waiting may help.
 /// Returns `None` if the proxy is up to date.
-fn why_behind(
+fn lag_reason(
     report: Option<&v1::NodeReport>,
     observed: Option<&v1::ObservedProxy>,
     index: u64,
@@ -479,7 +479,7 @@ mod tests {
             problems: problems.into(),
             ..v1::ObservedProxy::default()
         };
-        let (why, _) = why_behind(reports(&[8]).first(), Some(&gateway), 9).unwrap();
+        let (why, _) = lag_reason(reports(&[8]).first(), Some(&gateway), 9).unwrap();
         assert!(why.starts_with(GATEWAY_LISTEN), "{why}");
     }
 

@@ -34,9 +34,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         let rows = status.iter();
         let rows = rows.filter(|row| call.lists_unless_other(&row.service));
         json.list(rows, |json, row| {
-            let turned_away = deps.mesh.refused_handshakes(&row.service);
+            let rejected_handshakes = deps.mesh.refused_handshakes(&row.service);
             let process = process.as_deref().filter(|_| row.run_by.is_empty());
-            proxy(json, row, process, now, &turned_away);
+            proxy(json, row, process, now, &rejected_handshakes);
         });
     }))
 }
@@ -109,7 +109,7 @@ pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 /// Default TTL of a proxy claim.
-const HOLD_TTL: Duration = Duration::from_secs(15);
+const DEFAULT_CLAIM_TTL: Duration = Duration::from_secs(15);
 
 /// Handles `PUT /v1/agent/connect/proxies/hold/:id`, which claims a proxy for an external program. The program must
 /// renew the claim before its TTL expires.
@@ -123,7 +123,7 @@ pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         name => name,
     };
     let ttl = match body.text("TTL")?.as_str() {
-        "" => HOLD_TTL,
+        "" => DEFAULT_CLAIM_TTL,
         text => weft_proto::duration::parse(text).map_err(|why| {
             ApiError::bad_request("proxy.hold.ttl", format!("TTL {text:?}: {why}"))
         })?,
@@ -181,7 +181,7 @@ fn proxy(
     row: &ProxyStatus,
     process: Option<&ProxyProcess>,
     now: i64,
-    turned_away: &[(&'static str, u64)],
+    rejected_handshakes: &[(&'static str, u64)],
 ) {
     json.object(|json| {
         json.key("ID").string(&row.id);
@@ -219,7 +219,7 @@ fn proxy(
         write_certificates(json, &row.certificates);
         json.key("Upstreams").list(&row.upstreams, upstream);
         json.key("TurnedAway")
-            .list(turned_away, |json, (reason, count)| {
+            .list(rejected_handshakes, |json, (reason, count)| {
                 json.object(|json| {
                     json.key("Reason").string(reason);
                     json.key("Count").number(*count);

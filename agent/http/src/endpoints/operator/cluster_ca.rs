@@ -66,11 +66,11 @@ async fn answer(call: &ApiCall, change: Option<ClusterCaChange>) -> Result<ApiRe
     let mut members = deps.membership.members();
     members.extend(of_others.filter(|member| member.tags.get("dc") != Some(&deps.info.datacenter)));
     // Keep client agents that have left, because they leave on every shutdown and may rejoin.
-    let is_gone = |member: &PoolMember| {
+    let is_removed = |member: &PoolMember| {
         (member.status == SerfMemberStatus::Left && is_server(member))
             || deps.backend.state().is_revoked(&member.name, None)
     };
-    members.retain(|member| !is_gone(member));
+    members.retain(|member| !is_removed(member));
     for member in members
         .iter_mut()
         .filter(|member| !may_read_node(call, &member.name))

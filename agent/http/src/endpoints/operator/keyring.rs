@@ -18,7 +18,7 @@ const RELAY_FACTOR_MAX: i64 = 5;
 const WAN: &str = "WAN";
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let reports = act(&call, KeyringAction::List, "").await?;
+    let reports = run_keyring_action(&call, KeyringAction::List, "").await?;
     let datacenter = call.api.deps.info.datacenter.clone();
     Ok(ApiReply::json_from(move |json| {
         json.list(reports, |json, (pool, report)| {
@@ -69,12 +69,12 @@ async fn change(mut call: ApiCall, action: KeyringAction) -> Result<ApiReply, Ap
     if action != KeyringAction::Install && !call.ignores_consul()? {
         consul_hosts::check_gossip_key_change(&call.api.deps.backend.state())?;
     }
-    act(&call, action, &key).await?;
+    run_keyring_action(&call, action, &key).await?;
     Ok(ApiReply::empty())
 }
 
 /// Performs a keyring action in the LAN pool, and also in the WAN pool if this server is a member.
-async fn act(
+async fn run_keyring_action(
     call: &ApiCall,
     action: KeyringAction,
     key: &str,

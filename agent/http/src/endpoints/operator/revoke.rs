@@ -61,7 +61,7 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
 
     let mut failures = Vec::new();
-    if has_mesh && let Err(failure) = cut_off_here(&call, &node, records_credentials).await {
+    if has_mesh && let Err(failure) = cut_off_locally(&call, &node, records_credentials).await {
         failures.push(format!(
             "its leaf certificates may still be accepted: {}",
             failure.text
@@ -234,7 +234,7 @@ async fn revoke_in_steps(
 }
 
 /// Revokes the machine's leaf certificates in the local datacenter.
-async fn cut_off_here(
+async fn cut_off_locally(
     call: &ApiCall,
     node: &str,
     records_credentials: bool,

@@ -13,17 +13,17 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
 use super::command::{
-    USE_A_TOKEN, add_datacenter, create_again, grant, grant_node_reads, is_replaceable,
-    remove_rule, rule_resource,
+    EXPORT_TOKEN_COMMAND, add_datacenter, grant, grant_node_reads, is_replaceable,
+    recreate_token_command, remove_rule, rule_resource,
 };
-use super::{AccessExplanation, AskedRight, DecisionFacts, TokenOrigin};
+use super::{AccessExplanation, DecisionFacts, RequestedPermission, TokenOrigin};
 
 /// Maximum number of other datacenters for which the decision is evaluated.
 const DATACENTERS_MAX: usize = 16;
 
 /// Builds the explanation for a token that does not exist.
 pub(super) fn of_unknown_token(
-    right: &AskedRight,
+    right: &RequestedPermission,
     origin: TokenOrigin,
     datacenter: &str,
 ) -> AccessExplanation {
@@ -48,13 +48,13 @@ pub(super) fn explain(facts: &DecisionFacts<'_>) -> AccessExplanation {
     if facts.path.allowed {
         return allowed(facts);
     }
-    if let Some(explanation) = not_the_callers_token(facts) {
+    if let Some(explanation) = explain_missing_token(facts) {
         return explanation;
     }
     let mut explanation = limited_to_other_datacenter(facts)
-        .or_else(|| intentions_need_their_own(facts))
-        .or_else(|| overruled_or_too_weak(facts))
-        .unwrap_or_else(|| not_covered(facts));
+        .or_else(|| explain_missing_intention_rule(facts))
+        .or_else(|| explain_insufficient_rule(facts))
+        .unwrap_or_else(|| explain_no_matching_rule(facts));
     if facts.is_forwarded && facts.origin == TokenOrigin::Request {
         let agent = facts.agent;
         explanation.cause += &format!(
@@ -69,7 +69,7 @@ fn expired(facts: &DecisionFacts<'_>) -> AccessExplanation {
     let trace = ReadTrace::off();
     let reader = facts.state.read(&trace);
     let fix = match facts.token.auth_method.as_str() {
-        "" => create_again(reader, &facts.token.accessor_id),
+        "" => recreate_token_command(reader, &facts.token.accessor_id),
         method => ShellCommand::new("weft login")
             .flag("method", method)
             .into(),
@@ -110,7 +110,7 @@ fn allowed(facts: &DecisionFacts<'_>) -> AccessExplanation {
 }
 
 /// Explains a denial that occurred because the client sent no token. Returns `None` if a token was specified.
-fn not_the_callers_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
+fn explain_missing_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let right = facts.right;
     let cause = match facts.origin {
         TokenOrigin::Accessor | TokenOrigin::Request => return None,
@@ -122,7 +122,7 @@ fn not_the_callers_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
             facts.agent
         ),
     };
-    let fix = USE_A_TOKEN.to_owned();
+    let fix = EXPORT_TOKEN_COMMAND.to_owned();
     Some(AccessExplanation { cause, fix })
 }
 
@@ -180,11 +180,11 @@ fn datacenters(reader: StateReader<'_>, token: &v1::AclToken) -> BTreeSet<String
 }
 
 /// Explains a denial where the token has write access to a service but not to that service's intentions.
-fn intentions_need_their_own(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
+fn explain_missing_intention_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let right = facts.right;
     let changes_intentions =
         right.resource == AclResource::Intention && right.access == AclAccess::Write;
-    if !changes_intentions || !may(facts, AclResource::Service, AclAccess::Write) {
+    if !changes_intentions || !token_allows(facts, AclResource::Service, AclAccess::Write) {
         return None;
     }
     Some(AccessExplanation {
@@ -197,7 +197,7 @@ fn intentions_need_their_own(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
 }
 
 /// Explains a denial where a rule matches the name, but either denies access or grants a lower access level.
-fn overruled_or_too_weak(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
+fn explain_insufficient_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let deciding = facts.path.deciding.as_ref()?;
     let denies = deciding.rule.access() == v1::AclRuleAccess::Deny;
     let mut cause = describe(deciding);
@@ -207,7 +207,7 @@ fn overruled_or_too_weak(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
         cause += &format!(" does not give {} access.", facts.right.access.as_str());
     }
     let mut others = facts.path.others.iter();
-    if let Some(loser) = others.find(|other| is_enough(&other.rule, facts.right)) {
+    if let Some(loser) = others.find(|other| grants_sufficient_access(&other.rule, facts.right)) {
         let same_label =
             loser.rule.label == deciding.rule.label && loser.rule.prefix == deciding.rule.prefix;
         let precedence = if same_label {
@@ -232,7 +232,7 @@ fn overruled_or_too_weak(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
 }
 
 /// Explains a denial where no rule matches the name.
-fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
+fn explain_no_matching_rule(facts: &DecisionFacts<'_>) -> AccessExplanation {
     let right = facts.right;
     let mut cause = format!("No rule of the token covers {right}, and default_policy is \"deny\".");
     let sources = &facts.token.sources;
@@ -244,7 +244,7 @@ fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
         !rule.prefix && !label.is_empty() && right.name.starts_with(label.as_str())
     };
     let exact = rules.find(|(_, rule)| {
-        is_beginning(rule) && covers_resource(rule, right) && is_enough(rule, right)
+        is_beginning(rule) && covers_resource(rule, right) && grants_sufficient_access(rule, right)
     });
     let has_identity = sources
         .iter()
@@ -272,12 +272,12 @@ fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
 }
 
 /// Returns `true` if `rule` applies to the resource type of the requested permission.
-fn covers_resource(rule: &v1::AclRule, right: &AskedRight) -> bool {
+fn covers_resource(rule: &v1::AclRule, right: &RequestedPermission) -> bool {
     rule_resource(right.resource) == rule.resource()
 }
 
 /// Returns `true` if the rule's access level is sufficient for the requested permission, ignoring rule precedence.
-fn is_enough(rule: &v1::AclRule, right: &AskedRight) -> bool {
+fn grants_sufficient_access(rule: &v1::AclRule, right: &RequestedPermission) -> bool {
     let given = if right.resource == AclResource::Intention {
         rule.intentions()
     } else {
@@ -292,14 +292,14 @@ fn is_enough(rule: &v1::AclRule, right: &AskedRight) -> bool {
 }
 
 /// Returns `true` if the token has the given permission on the name that is being explained.
-fn may(facts: &DecisionFacts<'_>, resource: AclResource, access: AclAccess) -> bool {
+fn token_allows(facts: &DecisionFacts<'_>, resource: AclResource, access: AclAccess) -> bool {
     let name = facts.right.name.as_bytes();
     facts.authorizer.allows(resource, name, access).allowed
 }
 
 fn grant_to_token(facts: &DecisionFacts<'_>) -> String {
     // An exact-match service rule overrides prefix rules, so it must preserve the token's current access level.
-    let service_access = if may(facts, AclResource::Service, AclAccess::Write) {
+    let service_access = if token_allows(facts, AclResource::Service, AclAccess::Write) {
         v1::AclRuleAccess::Write
     } else {
         v1::AclRuleAccess::Read

@@ -8,11 +8,11 @@ use weft_catalog::acl::identity::rules_text;
 use weft_catalog::acl::{AclAccess, AclResource, MatchedRule, identity};
 use weft_proto::v1::{self, AclRuleAccess, AclRuleResource};
 
-use super::AskedRight;
+use super::RequestedPermission;
 use crate::endpoints::acl::names::{is_identity_name, is_service_identity_name};
 
 /// Shell command that sets the token for subsequent CLI commands.
-pub(super) const USE_A_TOKEN: &str = "export CONSUL_HTTP_TOKEN=SECRET_ID";
+pub(super) const EXPORT_TOKEN_COMMAND: &str = "export CONSUL_HTTP_TOKEN=SECRET_ID";
 /// Maximum number of characters of the resource name to include in a suggested policy name.
 const SLUG_CHARS_MAX: usize = 64;
 
@@ -38,7 +38,7 @@ const POLICY_FLAGS: GrantFlags = GrantFlags {
 /// Returns a command that grants a permission to the token `accessor`, or to a new token if `accessor` is `None`.
 /// `service_access` is the service access level to use in a rule that grants an intention permission.
 pub(super) fn grant(
-    right: &AskedRight,
+    right: &RequestedPermission,
     accessor: Option<&str>,
     service_access: AclRuleAccess,
     datacenter: &str,
@@ -97,7 +97,7 @@ fn token_command(accessor: Option<&str>, flags: GrantFlags, grant: &str) -> Stri
 }
 
 /// Builds the rule that grants the requested permission.
-fn needed_rule(right: &AskedRight, service_access: AclRuleAccess) -> v1::AclRule {
+fn needed_rule(right: &RequestedPermission, service_access: AclRuleAccess) -> v1::AclRule {
     let resource = rule_resource(right.resource);
     // `AclRuleResource` variants declared after `Session` have no label.
     let has_label = i32::from(resource) <= i32::from(AclRuleResource::Session);
@@ -145,14 +145,14 @@ pub(super) const fn rule_resource(resource: AclResource) -> AclRuleResource {
 }
 
 /// Returns `true` if adding a rule for the requested permission would override the `existing` deny rule.
-pub(super) fn is_replaceable(existing: &v1::AclRule, right: &AskedRight) -> bool {
+pub(super) fn is_replaceable(existing: &v1::AclRule, right: &RequestedPermission) -> bool {
     let new = needed_rule(right, AclRuleAccess::Read);
     (new.prefix, &new.label, &new.namespace)
         != (existing.prefix, &existing.label, &existing.namespace)
 }
 
 /// Returns a valid name for a policy that grants the permission, e.g. `service-write-web`.
-fn policy_name(right: &AskedRight) -> String {
+fn policy_name(right: &RequestedPermission) -> String {
     let letters = right.name.chars().take(SLUG_CHARS_MAX);
     let slug = letters.map(|letter| match letter {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => letter,
@@ -213,7 +213,7 @@ pub(super) fn add_datacenter(
 }
 
 /// Returns a command that creates a new token with the same grants as the token `accessor`.
-pub(super) fn create_again(reader: StateReader<'_>, accessor: &str) -> String {
+pub(super) fn recreate_token_command(reader: StateReader<'_>, accessor: &str) -> String {
     let command = ShellCommand::new("weft acl token create");
     let Some(token) = reader.acl_token(accessor).rows else {
         return command.into();
@@ -256,12 +256,12 @@ pub(super) fn create_again(reader: StateReader<'_>, accessor: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::acl::right::parse_right;
+    use crate::endpoints::acl::right::parse_permission;
 
-    fn right(text: &str, name: &str) -> AskedRight {
+    fn right(text: &str, name: &str) -> RequestedPermission {
         let (resource, access) = text.split_once(':').unwrap();
-        let (resource, access) = parse_right(resource, access).unwrap();
-        AskedRight {
+        let (resource, access) = parse_permission(resource, access).unwrap();
+        RequestedPermission {
             resource,
             access,
             name: name.to_owned(),

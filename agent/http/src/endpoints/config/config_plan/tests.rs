@@ -166,7 +166,7 @@ proptest! {
     fn plan_matches_result_of_applying_change(
         changes in prop::collection::vec((entry(), prop::bool::weighted(0.2)), 1..20)
     ) {
-        let mut world = PlannedCatalog::new();
+        let mut fixture = PlannedCatalog::new();
         let rates = CallRates::from([(("D".to_owned(), "a".to_owned()), 7.0)]);
         for (json, deletes) in changes {
             // Skip invalid entries, such as a service that redirects to itself. They are rejected before planning.
@@ -175,9 +175,9 @@ proptest! {
             };
             let change = planned(&entry, deletes);
             let command = Command::ConfigEntry(change.command());
-            let before = world.catalog.state().clone();
+            let before = fixture.catalog.state().clone();
             let preview = before.preview(command.clone());
-            let outcome = world.apply(command);
+            let outcome = fixture.apply(command);
             let after = match preview {
                 Ok(after) => after,
                 Err(refusal) => {
@@ -188,7 +188,7 @@ proptest! {
             };
             let plan = compare((&before, &after), &[(change.kind, change.name.clone())], &rates, &context());
             prop_assert_eq!(plan.omitted, 0);
-            let now = world.catalog.state();
+            let now = fixture.catalog.state();
             for service in SERVICES {
                 let (old, new) = (routes(&before, service), routes(now, service));
                 match plan.routes.iter().find(|change| change.service == service) {
@@ -217,12 +217,12 @@ proptest! {
 
 #[test]
 fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
-    let mut world = PlannedCatalog::new();
-    let write = |world: &mut PlannedCatalog, json: Value| {
+    let mut fixture = PlannedCatalog::new();
+    let write = |fixture: &mut PlannedCatalog, json: Value| {
         let entry = ParsedConfigEntry::parse(&json).unwrap();
-        let before = world.catalog.state().clone();
-        world.apply(Command::ConfigEntry(planned(&entry, false).command()));
-        let states = (&before, world.catalog.state());
+        let before = fixture.catalog.state().clone();
+        fixture.apply(Command::ConfigEntry(planned(&entry, false).command()));
+        let states = (&before, fixture.catalog.state());
         let rates = CallRates::default();
         compare(
             states,
@@ -232,16 +232,16 @@ fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
         )
     };
     let mesh = json!({"Kind": "mesh", "Meta": {"weft-mode": "audit"}});
-    assert_eq!(write(&mut world, mesh), ConfigPlan::default());
+    assert_eq!(write(&mut fixture, mesh), ConfigPlan::default());
     let deny = json!({"Kind": "service-intentions", "Name": "c", "Sources": [{"Name": "*", "Action": "deny"}]});
     let only_recorded = ConfigPlan {
         is_audited: true,
         ..ConfigPlan::default()
     };
-    assert_eq!(write(&mut world, deny), only_recorded);
+    assert_eq!(write(&mut fixture, deny), only_recorded);
     let mesh = ParsedConfigEntry::parse(&json!({"Kind": "mesh"})).unwrap();
     let deletion = planned(&mesh, true);
-    let before = world.catalog.state();
+    let before = fixture.catalog.state();
     let after = before.preview(Command::ConfigEntry(deletion.command()));
     let rates = CallRates::default();
     let of_mesh = &[(deletion.kind, deletion.name)];
@@ -254,9 +254,9 @@ fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
 
 #[test]
 fn known_calls_include_upstreams_and_observed_traffic() {
-    let world = PlannedCatalog::new();
+    let fixture = PlannedCatalog::new();
     let trace = ReadTrace::off();
-    let reader = world.catalog.state().read(&trace);
+    let reader = fixture.catalog.state().read(&trace);
     let rates = CallRates::from([
         (("D".to_owned(), "a".to_owned()), 7.0),
         (("a".to_owned(), "b".to_owned()), 2.0),

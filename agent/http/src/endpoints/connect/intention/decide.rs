@@ -151,7 +151,7 @@ fn authorized(allowed: bool, why: &str, reason: &'static str) -> ApiReply {
 async fn read_local_state<T>(
     call: &mut ApiCall,
     topic: ViewTopic,
-    look: impl FnOnce(StateReader<'_>) -> T,
+    read_state: impl FnOnce(StateReader<'_>) -> T,
 ) -> Result<T, ApiError> {
     let trace = ReadTrace::off();
     let state = match call.api.local_view(topic).await? {
@@ -165,5 +165,5 @@ async fn read_local_state<T>(
             call.api.deps.backend.state()
         }
     };
-    Ok(look(state.read(&trace)))
+    Ok(read_state(state.read(&trace)))
 }

@@ -147,7 +147,7 @@ pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
                     };
                     let mut found: Vec<_> = rows.iter().filter(matches).collect();
                     if by == "destination" && !has_namespace && !name.contains('/') {
-                        found = about_default(&found);
+                        found = applicable_to_default_namespace(&found);
                     }
                     write_rows(json.dynamic_key(name), found);
                 }
@@ -162,7 +162,7 @@ pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
 ///
 /// A proxy that sends no namespace may ignore `SourceNS` and `DestinationNS`. It would then mistake `staging/web` for
 /// `web`, and `*/*` for `*`.
-fn about_default<'r>(rows: &[&'r IntentionRow<'r>]) -> Vec<&'r IntentionRow<'r>> {
+fn applicable_to_default_namespace<'r>(rows: &[&'r IntentionRow<'r>]) -> Vec<&'r IntentionRow<'r>> {
     let mut kept: Vec<&IntentionRow<'_>> = Vec::new();
     for row in rows {
         let source = row.source_name();

@@ -26,11 +26,11 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
 /// Tick interval of the stream, which is the minimum time between two events for the same topic.
-const PAUSE: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of ticks between events for observation topics. Matches the agents' 5 second reporting interval.
-const REPORTS: u64 = 5;
+const TICKS_PER_REPORT: u64 = 5;
 /// Number of ticks between keep-alive comments, which let both sides detect a broken connection.
-const COMMENT: u64 = 15;
+const TICKS_PER_KEEPALIVE: u64 = 15;
 
 /// The data source behind an event topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,9 +153,9 @@ fn leader_term(backend: &dyn Backend) -> u64 {
 }
 
 impl EventFeeds {
-    /// Returns the topics that have changed since the last call, each with an index. `beat` is the number of ticks
+    /// Returns the topics that have changed since the last call, each with an index. `tick_count` is the number of ticks
     /// since the stream started.
-    async fn changes(&mut self, call: &ApiCall, beat: u64) -> Vec<(&'static str, u64)> {
+    async fn changes(&mut self, call: &ApiCall, tick_count: u64) -> Vec<(&'static str, u64)> {
         let api = &call.api;
         let backend = &*api.deps.backend;
         let tables = self.tables.iter_mut();
@@ -170,7 +170,7 @@ impl EventFeeds {
             }
         }
         if !self.observed.is_empty()
-            && beat.is_multiple_of(REPORTS)
+            && tick_count.is_multiple_of(TICKS_PER_REPORT)
             && let Ok(observer) = observer(call)
         {
             // Send an empty request to keep the agents reporting.
@@ -194,10 +194,10 @@ async fn run(
     permit: BlockingQueryPermit,
 ) {
     let stopping = call.api.stopping.clone();
-    let mut pauses = tokio::time::interval(PAUSE);
-    pauses.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(TICK_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut text = hello(&call);
-    let mut beat = 0;
+    let mut tick_count = 0;
     loop {
         let sending = async {
             if text.is_empty() {
@@ -219,16 +219,16 @@ async fn run(
             biased;
             () = stopping.cancelled() => break,
             () = sender.closed() => break,
-            _ = pauses.tick() => {}
+            _ = ticker.tick() => {}
         }
-        for (topic, index) in feeds.changes(&call, beat).await {
+        for (topic, index) in feeds.changes(&call, tick_count).await {
             text.push_str(&event("change", |json| {
                 json.key("Topic").string(topic);
                 json.key("Index").number(index);
             }));
         }
-        beat += 1;
-        if beat.is_multiple_of(COMMENT) {
+        tick_count += 1;
+        if tick_count.is_multiple_of(TICKS_PER_KEEPALIVE) {
             text.push_str(":\n\n");
         }
         if !text.is_empty() && call.renew_permissions().await.is_err() {

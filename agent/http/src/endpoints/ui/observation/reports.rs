@@ -20,7 +20,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
 /// Interval between polls of the servers.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Selects the nodes that must report for a response to be complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ pub(crate) async fn observe(
                 pending: Vec::new(),
             });
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

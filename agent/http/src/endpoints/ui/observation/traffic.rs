@@ -186,48 +186,48 @@ fn write_call(
         // Omit the per-subset breakdown if there is only one subset, because it would repeat the totals.
         let subsets = traffic.subsets.iter().filter(|_| traffic.subsets.len() > 1);
         json.key("Subsets")
-            .list(subsets, |json, (subset, figures)| {
-                let [requests, failures, _] = figures.sum();
+            .list(subsets, |json, (subset, metrics)| {
+                let [requests, failures, _] = metrics.sum();
                 json.object(|json| {
                     json.key("Subset").string(subset);
                     json.key("Requests").number(requests);
                     json.key("Failures").number(failures);
-                    write_decimal(json.key("P50Millis"), figures.millis_within(0.5));
-                    write_decimal(json.key("P95Millis"), figures.millis_within(0.95));
-                    write_statuses(json, figures);
-                    write_series(json, figures);
+                    write_decimal(json.key("P50Millis"), metrics.millis_within(0.5));
+                    write_decimal(json.key("P95Millis"), metrics.millis_within(0.95));
+                    write_statuses(json, metrics);
+                    write_series(json, metrics);
                 });
             });
     });
 }
 
-fn write_series(json: &mut JsonWriter, figures: &CallFigures) {
-    json.key("Series").list(&figures.series, |json, step| {
+fn write_series(json: &mut JsonWriter, metrics: &CallFigures) {
+    json.key("Series").list(&metrics.series, |json, step| {
         json.list(step, |json, count| json.number(*count));
     });
 }
 
-fn write_statuses(json: &mut JsonWriter, figures: &CallFigures) {
-    json.key("ClientErrors").number(figures.client_errors);
+fn write_statuses(json: &mut JsonWriter, metrics: &CallFigures) {
+    json.key("ClientErrors").number(metrics.client_errors);
     json.key("Statuses").object(|json| {
-        for (status, count) in &figures.statuses {
+        for (status, count) in &metrics.statuses {
             json.dynamic_key(&status.to_string()).number(*count);
         }
     });
 }
 
-fn write_step(json: &mut JsonWriter, figures: &CallFigures) {
-    let [requests, failures, refusals] = figures.sum();
+fn write_step(json: &mut JsonWriter, metrics: &CallFigures) {
+    let [requests, failures, refusals] = metrics.sum();
     json.object(|json| {
         json.key("Requests").number(requests);
         json.key("Failures").number(failures);
         json.key("Refusals").number(refusals);
-        json.key("ClientErrors").number(figures.client_errors);
+        json.key("ClientErrors").number(metrics.client_errors);
         json.key("FailedConnections")
-            .number(figures.failed_connections);
+            .number(metrics.failed_connections);
         for (name, share) in [("P50Millis", 0.5), ("P95Millis", 0.95), ("P99Millis", 0.99)] {
-            if figures.uses_http() {
-                write_decimal(json.key(name), figures.millis_within(share))
+            if metrics.uses_http() {
+                write_decimal(json.key(name), metrics.millis_within(share))
             } else {
                 json.key(name).null()
             }

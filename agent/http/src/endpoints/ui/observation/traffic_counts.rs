@@ -70,13 +70,13 @@ impl TrafficWindow {
 }
 
 /// Request, failure and denial counts for one step.
-pub(super) type StepFigures = [u64; 3];
+pub(super) type StepTotals = [u64; 3];
 
 /// Traffic metrics aggregated over a window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CallFigures {
     /// Counts for each step of the window, oldest first.
-    pub(super) series: Vec<StepFigures>,
+    pub(super) series: Vec<StepTotals>,
     /// Histogram of request durations. See [`REQUEST_BOUNDS_MICROS`] for the bucket bounds.
     durations: [u64; REQUEST_BOUNDS_MICROS.len() + 1],
     duration_sum_micros: u64,
@@ -96,7 +96,7 @@ pub(super) struct CallFigures {
 impl CallFigures {
     fn empty(window: &TrafficWindow) -> Self {
         Self {
-            series: vec![StepFigures::default(); usize::try_from(window.steps).unwrap_or_default()],
+            series: vec![StepTotals::default(); usize::try_from(window.steps).unwrap_or_default()],
             ..Self::default()
         }
     }
@@ -139,7 +139,7 @@ impl CallFigures {
     /// Merges in `other`, which must cover the same window.
     pub(super) fn add(&mut self, other: &Self) {
         let steps = self.series.len().max(other.series.len());
-        self.series.resize(steps, StepFigures::default());
+        self.series.resize(steps, StepTotals::default());
         for (ours, theirs) in self.series.iter_mut().zip(&other.series) {
             add_all(ours, theirs);
         }
@@ -195,8 +195,8 @@ impl CallFigures {
     }
 
     /// Returns the total request, failure and denial counts over the whole window.
-    pub(super) fn sum(&self) -> StepFigures {
-        let mut sum = StepFigures::default();
+    pub(super) fn sum(&self) -> StepTotals {
+        let mut sum = StepTotals::default();
         for step in &self.series {
             add_all(&mut sum, step);
         }
@@ -278,7 +278,7 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
     for call in calls.values_mut() {
         let mut called = CallFigures::empty(window);
         call.subsets.values().for_each(|counts| called.add(counts));
-        if call.total.sum() == StepFigures::default()
+        if call.total.sum() == StepTotals::default()
             && (call.total.bytes == 0 || called.sum()[0] > 0)
         {
             call.total = called;
@@ -286,9 +286,9 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
             call.total.adopt_refusals(&called);
         }
         call.subsets
-            .retain(|_, counts| counts.sum() != StepFigures::default());
+            .retain(|_, counts| counts.sum() != StepTotals::default());
     }
-    calls.retain(|_, call| call.total.sum() != StepFigures::default() || call.total.bytes > 0);
+    calls.retain(|_, call| call.total.sum() != StepTotals::default() || call.total.bytes > 0);
     calls
 }
 
@@ -329,9 +329,9 @@ pub(super) fn received(
         .map(|one| (&one.source, &one.destination))
         .collect();
     let is_received = |one: &&v1::CallSeries| {
-        let is_meant = one.destination.eq_ignore_ascii_case(service)
+        let matches_service = one.destination.eq_ignore_ascii_case(service)
             || (one.source.eq_ignore_ascii_case(service) && gateways.contains(&*one.source));
-        is_meant && one.outbound == callers.contains(&(&one.source, &one.destination))
+        matches_service && one.outbound == callers.contains(&(&one.source, &one.destination))
     };
     let series: Vec<_> = series.iter().filter(is_received).collect();
     let steps = (window.first..window.first + window.steps).map(|first| {
@@ -340,17 +340,17 @@ pub(super) fn received(
             steps: 1,
             ..*window
         };
-        let mut figures = CallFigures::empty(&step);
+        let mut metrics = CallFigures::empty(&step);
         series
             .iter()
             .filter(|one| one.source == CLIENTS)
-            .for_each(|one| figures.add_steps(&step, &one.steps));
-        figures.failed_connections = figures.sum()[0];
+            .for_each(|one| metrics.add_steps(&step, &one.steps));
+        metrics.failed_connections = metrics.sum()[0];
         series
             .iter()
             .filter(|one| one.source != CLIENTS)
-            .for_each(|one| figures.add_steps(&step, &one.steps));
-        figures
+            .for_each(|one| metrics.add_steps(&step, &one.steps));
+        metrics
     });
     steps.collect()
 }
@@ -367,7 +367,7 @@ mod tests {
 
     /// Builds a `web` to `db` series from `(step number, [requests, failures, refusals])` pairs. The series is inbound
     /// if `subset` is set, and outbound otherwise.
-    fn series(subset: Option<&str>, steps: &[(u64, StepFigures)]) -> v1::CallSeries {
+    fn series(subset: Option<&str>, steps: &[(u64, StepTotals)]) -> v1::CallSeries {
         let steps = steps
             .iter()
             .map(|(number, [requests, failures, refusals])| {
@@ -494,7 +494,7 @@ mod tests {
 
     #[test]
     fn failure_streak_is_reset_by_successful_step() {
-        let since = |steps: &[(u64, StepFigures)]| {
+        let since = |steps: &[(u64, StepTotals)]| {
             let call = one(&[series(None, steps)]);
             call.total.fails_since(&WINDOW)
         };
