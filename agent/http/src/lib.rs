@@ -1,26 +1,27 @@
 //! The HTTP API, version 1.
 //!
-//! Requests arrive in `transport/`. `router.rs` makes axum's router of `table.rs` and leads each request to its handler
-//! (ADR 30). On a client agent it forwards requests to a server, unless the path begins with `/v1/agent/` or
-//! `/v1/event/`; explanations (`/v1/agent/explain/`) are forwarded, too. Paths below the content path of the web UI get
-//! its files (`web_ui.rs`).
+//! This crate contains the listeners, the route table with the permissions that each route requires, and the handlers.
+//! Paths, parameters, headers, status codes, error messages and JSON follow the Consul HTTP API. The crate also serves
+//! the files of the web UI.
+//!
+//! The API holds no state except for a cache of rendered bodies. It reads published snapshots through
+//! [`weft_cluster::Backend`] and this agent's registrations through [`weft_local::LocalState`].
+//!
+//! Requests arrive in `transport/`. `router.rs` builds the axum router from `table.rs` and dispatches each request to
+//! its handler (ADR 30). A client agent forwards requests to a server unless the path begins with `/v1/agent/` or
+//! `/v1/event/`. Requests under `/v1/agent/explain/` are always forwarded. Paths under the web UI's content path are
+//! served by `web_ui.rs`.
 //!
 //! To add an endpoint:
 //!
-//! 1. Write its handler in the module of its paths, below `endpoints/`. If it needs permissions on names from the body or the state, the
-//!    handler checks them (`ApiCall::guard`). List the fields of a JSON body in `request/body/schemas/`, and add a sample to
-//!    `tests/e2e/agent/body_mutations/samples.rs`.
-//! 2. Add it to `table.rs`, with the required permission, its parameters and a summary.
-//! 3. Add cases to `tests/`, which call the API over real HTTP.
-//! 4. If Consul has no such endpoint, add it to `tests/python/docs/consul-endpoints.txt` as `own`. Run
-//!    `python3 -m tests.python.docs.generate`, which writes the reference from the table. Describe new reason ids in the reference's
-//!    page of errors.
-//!
-//! Owns: the listeners, the table of routes with the permissions that each requires, and the responses: Consul's paths,
-//! parameters, headers, statuses, texts and JSON. It also serves the files of the web UI.
-//! Never: keeps state, except a cache of rendered bodies. It reads published snapshots through
-//! [`weft_cluster::Backend`] and this agent's registrations through [`weft_local::LocalState`].
-//! Source: Consul HTTP API.
+//! 1. Write the handler in the matching module under `endpoints/`. If the required permissions depend on names in the
+//!    body or the state, check them in the handler (`ApiCall::guard`). List the fields of a JSON body in
+//!    `request/body/schemas/`, and add a sample to `tests/e2e/agent/body_mutations/samples.rs`.
+//! 2. Add the route to `table.rs`, with the required permission, the query parameters and a summary.
+//! 3. Add test cases to `tests/`. These tests call the API over real HTTP.
+//! 4. If Consul has no such endpoint, add the endpoint to `tests/python/docs/consul-endpoints.txt` as `own`. Run
+//!    `python3 -m tests.python.docs.generate` to regenerate the API reference from the table. Describe new reason ids
+//!    on the errors page of the reference.
 
 mod api;
 mod auth;
@@ -57,7 +58,7 @@ pub use request::query::percent_encode;
 pub use route::{ApiRoute, RequiredPermission};
 pub use transport::serve::{HttpServer, HttpStartError, InProcessApi};
 
-/// All routes, for the reference documentation.
+/// Returns all routes, for generating the reference documentation.
 pub fn routes() -> impl Iterator<Item = &'static ApiRoute> {
     table::routes()
 }

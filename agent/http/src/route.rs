@@ -1,7 +1,6 @@
-//! What the API declares about each route.
+//! Defines [`ApiRoute`], the description of a route and its required permissions.
 //!
-//! Owns: [`ApiRoute`], which must declare the permissions it requires.
-//! Never: knows handlers. [`super::table`] lists all routes, and [`super::router`] finds the one of a request.
+//! [`super::table`] lists all routes with their handlers, and [`super::router`] matches requests to routes.
 
 use http::Method;
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -9,7 +8,7 @@ use weft_catalog::acl::{AclAccess, AclResource};
 /// Permissions that a route requires. There is no default: every route must declare them.
 #[derive(Clone, Copy, Debug)]
 pub enum RequiredPermission {
-    /// None, for the given reason. The token does not matter, even if it does not exist.
+    /// No permission is required, for the given reason. The token is ignored, even if it is invalid.
     Public(&'static str),
     /// A permission on a resource without a name, checked before the handler runs.
     Fixed(AclResource, AclAccess),
@@ -17,10 +16,10 @@ pub enum RequiredPermission {
     PathName(AclResource, AclAccess),
     /// A permission on the name of this agent's node, checked before the handler runs.
     ThisNode(AclResource, AclAccess),
-    /// Permissions on names from the body or the state. The handler checks them, and may check no others. An empty list
-    /// requires only that the request's token exists.
+    /// Permissions on names from the body or the state, checked by the handler. The handler may check only the listed
+    /// permissions. An empty list requires only that the request's token exists.
     Named(&'static [(AclResource, AclAccess)]),
-    /// Permissions to see rows. The handler filters the rows of the response by them.
+    /// Permissions that the handler uses to filter the rows of the response.
     Rows(&'static [(AclResource, AclAccess)]),
 }
 
@@ -28,7 +27,7 @@ pub enum RequiredPermission {
 #[derive(Clone, Copy)]
 pub struct ApiRoute {
     pub method: &'static Method,
-    /// With a trailing `/`, the rest of a request's path is a name.
+    /// The route's path. If it ends in `/`, the remainder of the request path is treated as a name.
     pub path: &'static str,
     pub permission: RequiredPermission,
     /// Accepted query parameters, besides `dc`, `token`, `pretty`, `ns` and `partition`, which all routes accept.
@@ -40,7 +39,7 @@ pub struct ApiRoute {
 }
 
 impl ApiRoute {
-    /// The name at the end of a request's path, still escaped; empty if the route has none.
+    /// Returns the percent-encoded name at the end of a request path, or an empty string if the route takes no name.
     pub(super) fn raw_name<'a>(&self, path: &'a str) -> &'a str {
         &path[self.path.len()..]
     }
@@ -52,10 +51,11 @@ impl std::fmt::Debug for ApiRoute {
     }
 }
 
-/// Explanations need the whole catalog and the reports of other agents, which only servers have.
+/// Path prefix of the explain endpoints. These endpoints need the full catalog and the reports of other agents, which
+/// only servers have.
 const EXPLANATIONS: &str = "/v1/agent/explain/";
 
-/// Whether every agent answers the path itself, from its own data.
+/// Returns `true` if every agent serves this path from local data instead of forwarding the request.
 pub(super) fn is_local(path: &str) -> bool {
     let is_about_agent = path.starts_with("/v1/agent/") && !path.starts_with(EXPLANATIONS);
     is_about_agent || path.starts_with("/v1/event/") || path == "/v1/openapi.json"

@@ -1,4 +1,4 @@
-//! A route of the API with the function that answers its requests.
+//! Pairs an API route with its handler function.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ pub(super) struct RoutedHandler {
     pub(super) handler: RouteHandler,
 }
 
-/// A route of the table.
+/// Builds an entry of the route table.
 pub(super) const fn route(
     method: &'static Method,
     path: &'static str,

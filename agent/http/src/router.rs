@@ -1,8 +1,7 @@
-//! Leads each request to its handler.
+//! Dispatches each request to its handler.
 //!
-//! Owns: [`ApiRouter`], axum's router made of the table of routes, and the steps of each request: check, parse,
-//! authorize, run the handler, format the response, count, record.
-//! Never: accepts a connection, or contains the logic of an endpoint.
+//! [`ApiRouter`] wraps an axum router built from the route table. Each request is validated, parsed, authorized and
+//! passed to its handler. The response is then encoded, counted in the metrics and recorded in the audit log.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -55,7 +54,7 @@ const UNKNOWN: &str =
 pub(super) struct ApiRouter {
     api: Arc<HttpApi>,
     router: Router,
-    /// Routes of the last request that another agent has forwarded.
+    /// Cached routes that matched the most recent request forwarded by another agent.
     forwarded_routes: LastRoutes,
 }
 
@@ -67,7 +66,7 @@ impl ApiRouter {
             service_fn(move |request: Request<Body>| {
                 let api = Arc::clone(&api);
                 let routes = routes.clone();
-                // Boxed here, because axum moves the future several times, and it is large.
+                // Box the future here, because it is large and axum moves it several times.
                 Box::pin(async move {
                     let (head, source) = split_request(request);
                     source.last_routes.lock().clone_from(&routes);
@@ -82,7 +81,7 @@ impl ApiRouter {
         }
     }
 
-    /// Handles the requests of a new connection.
+    /// Creates the router for a new connection.
     pub(super) fn for_connection(&self, source: ConnectionSource) -> ConnectionRouter {
         ConnectionRouter {
             router: self.clone(),
@@ -128,7 +127,7 @@ impl ApiRouter {
     }
 }
 
-/// A response that is being made.
+/// Future that resolves to a response.
 pub(super) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
@@ -152,37 +151,39 @@ impl ConnectionRouter {
     }
 }
 
-/// The routes of the last request of a connection, or of all agents. Most clients repeat requests to one endpoint, and
-/// asking axum for its routes again would take a tenth of the time of a simple read.
+/// Caches the routes that matched the previous request, either per connection or for all forwarded requests. Most
+/// clients call the same endpoint repeatedly, and routing through axum accounts for a tenth of the cost of a simple
+/// read.
 type LastRoutes = Arc<Mutex<Option<Arc<PathRoutes>>>>;
 
-/// Where a connection comes from.
+/// Origin of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionSource {
-    /// Address of the client; `None` for unix sockets and connections within the process.
+    /// Client address, or `None` for Unix sockets and in-process connections.
     pub(super) client: Option<IpAddr>,
-    /// The listener has a loopback address: only programs on this machine can connect.
+    /// True if the listener is bound to a loopback address, so that only local processes can connect.
     pub(super) is_loopback: bool,
 }
 
-/// Where a request comes from, and its body.
+/// Origin and body of a request.
 struct RequestSource {
     connection: ConnectionSource,
     /// Node of the agent that forwarded the request, if any.
     forwarded_by: Option<String>,
-    /// It is whole in requests that another agent forwards together with others.
+    /// The request body. Already fully buffered if another agent forwarded the request as part of a batch.
     body: RelayBody,
     last_routes: LastRoutes,
 }
 
-/// How a [`RequestSource`] passes through the router: as an extension of the request, which has to be `Clone`. The body
-/// is in it because axum boxes the bodies of requests, but forwarding one to a server needs hyper's type.
+/// Request extension that carries a [`RequestSource`] through the axum router. Extensions must be `Clone`, hence the
+/// `Arc`. The body is passed this way because axum boxes request bodies, while forwarding to a server needs hyper's
+/// body type.
 type SourceExtension = Arc<Mutex<Option<RequestSource>>>;
 
-/// Takes what [`ApiRouter::route`] has added to a request.
+/// Extracts the request head and the `RequestSource` that [`ApiRouter::route`] attached to the request.
 fn split_request(request: Request<Body>) -> (Parts, RequestSource) {
     let (mut head, _) = request.into_parts();
-    // The router's extensions are dropped here: a blocking query would keep them for as long as it waits.
+    // Drop the router's extensions here, so that a blocking query does not hold on to them while it waits.
     let source = std::mem::take(&mut head.extensions).remove::<SourceExtension>();
     let source = source.and_then(|source| source.lock().take());
     let source = source.expect("ApiRouter::route adds it to every request");
@@ -192,9 +193,9 @@ fn split_request(request: Request<Body>) -> (Parts, RequestSource) {
 /// The routes of one path.
 struct PathRoutes {
     path: &'static str,
-    /// Whether the table has longer paths that begin with this one.
+    /// Whether `path` is a prefix of a longer path in the route table.
     has_longer: bool,
-    /// With their indexes in the table.
+    /// The routes for this path, each with its index in the route table.
     routes: Vec<(usize, &'static RoutedHandler)>,
     /// Value of the `Allow` header.
     allow: String,
@@ -216,7 +217,7 @@ impl PathRoutes {
         }
     }
 
-    /// Whether the router would certainly choose these routes for a request's path.
+    /// Returns `true` if the router is guaranteed to select these routes for `path`.
     fn serve(&self, path: &str) -> bool {
         let is_prefix = self.path.ends_with('/') && !self.has_longer;
         path == self.path || (is_prefix && path.starts_with(self.path))
@@ -227,7 +228,7 @@ impl PathRoutes {
         routes.find(|(_, routed)| routed.route.method == method)
     }
 
-    /// Answers a request whose method has no route.
+    /// Responds to a request with a method that this path has no route for.
     fn other_method(&self, method: &Method) -> Result<ApiReply, ApiError> {
         if method != Method::OPTIONS {
             return Err(ApiError::method(method, &self.allow));
@@ -238,11 +239,11 @@ impl PathRoutes {
     }
 }
 
-/// Builds the router from the table, which is the only source of routes. `service` makes the service of a path, or that
-/// of all unknown paths.
+/// Builds the router from the route table, which is the only source of routes. `service` creates the service for a
+/// path, or the fallback service when called with `None`.
 ///
-/// A path has one service for all methods: axum's own method routing would answer HEAD with the handler of GET, and
-/// change the `Allow` header.
+/// Each path has a single service for all methods, because axum's method routing would send HEAD requests to the GET
+/// handler and change the `Allow` header.
 fn build<S>(service: impl Fn(Option<PathRoutes>) -> S) -> Router
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
@@ -261,8 +262,8 @@ where
     for (path, routes) in paths {
         let service = service(Some(PathRoutes::new(path, routes)));
         if path.ends_with('/') {
-            // `{*name}` matches slashes too, but not an empty name, for which the path itself is added. Handlers read
-            // the name from the raw path: axum's extractors decode it, and refuse keys that are not UTF-8.
+            // `{*name}` matches slashes but not an empty name, so the bare path is registered as well. Handlers read
+            // the name from the raw path, because axum's extractors decode the name and reject keys that are not UTF-8.
             router = router.route_service(&format!("{path}{{*name}}"), service.clone());
         }
         router = router.route_service(path, service);
@@ -270,21 +271,22 @@ where
     router.fallback_service(service(None))
 }
 
-/// Facts about a request that are known only while it is handled, for its response, logs and metrics.
+/// Information collected while handling a request, for use in the response, logs and metrics.
 struct RequestFacts {
     pretty: bool,
-    /// Index into the table.
+    /// Index of the matched route in the route table.
     route: Option<usize>,
-    /// The request was forwarded to a server, which records it.
+    /// True if the request was forwarded to a server, which then writes the audit log entry.
     is_relayed: bool,
-    /// Facts for the audit log, if there is one.
+    /// Data for the audit log entry. `None` if audit logging is disabled.
     trail: Option<Arc<AuditTrail>>,
     /// Set once the handler has parsed the body.
     body_warnings: Option<SharedBodyWarnings>,
 }
 
 impl RequestFacts {
-    /// Gives the audit log the name in the path. This precedes the checks, whose refusals are recorded with that name.
+    /// Records the name from the path for the audit log. Must be called before the request checks, so that rejected
+    /// requests are logged with the name.
     fn note_path_name(&self, route: &ApiRoute, path: &str, namespace: Option<&RequestedNamespace>) {
         if let Some(trail) = &self.trail {
             let unnamed = RequestedNamespace::default();
@@ -293,7 +295,7 @@ impl RequestFacts {
     }
 }
 
-/// Responds to a request. `routes`: those of its path; `None` if the path is unknown.
+/// Responds to a request. `routes` contains the routes for the request's path, or is `None` if the path is unknown.
 async fn respond(
     api: &Arc<HttpApi>,
     routes: Option<&PathRoutes>,
@@ -358,9 +360,9 @@ async fn respond(
     response
 }
 
-/// Checks a request, and calls its handler or forwards it to a server.
+/// Validates a request, then calls its handler or forwards it to a server.
 ///
-/// All checks are here and not in layers around the router, each of which would take up to a microsecond of CPU time.
+/// The checks run inline instead of in tower layers, because each layer would cost up to a microsecond of CPU time.
 async fn dispatch(
     api: &Arc<HttpApi>,
     routes: Option<&PathRoutes>,
@@ -370,10 +372,10 @@ async fn dispatch(
 ) -> Result<ApiReply, ApiError> {
     let path = head.uri.path();
     let summary = api.check_head_size(&head)?;
-    // Addresses within the web UI contain keys, which may have doubled slashes.
+    // Serve the web UI before normalizing the path, because UI URLs contain KV keys, which may have repeated slashes.
     if routes.is_none()
         && source.forwarded_by.is_none()
-        // Boxed, because it is large, and most requests do not need it.
+        // Box the future, because it is large and most requests do not need it.
         && let Some(reply) = Box::pin(api.web_ui(&head, summary, source.connection)).await?
     {
         return Ok(reply);
@@ -405,7 +407,7 @@ async fn dispatch(
         let request = (head, source.body);
         let origin = (client, source.forwarded_by.as_deref());
         let answer = api.forward_to_datacenter(datacenter, request, &query, origin);
-        // Boxed, because it is large, and other requests do not need it.
+        // Box the future, because it is large and only cross-datacenter requests need it.
         let answer = Box::pin(answer).await;
         facts.is_relayed = answer.is_ok();
         return answer;
@@ -419,7 +421,7 @@ async fn dispatch(
                 let request = (head, source.body);
                 facts.is_relayed = true;
                 let origin = (client, None);
-                // Boxed, because its size would double that of the futures of all requests.
+                // Box the future, because inlining it would double the size of every request's future.
                 return Box::pin(api.forward_to_server(relay, request, &query, origin)).await;
             }
         }
@@ -436,7 +438,7 @@ async fn dispatch(
             client,
             forwarded_by: source.forwarded_by.as_deref(),
         };
-        // Boxed, because it is large, and other requests do not need it.
+        // Box the future, because it is large and only needed during a migration.
         match Box::pin(forward_to_consul(request, body, facts)).await? {
             ForwardOutcome::Answered(reply) => return Ok(reply),
             ForwardOutcome::BelongsHere(kept) => body = kept,
@@ -449,7 +451,7 @@ async fn dispatch(
     let origin = (client, is_forwarded);
     if let (Some(primary), false) = (api.deps.primary.as_deref(), head.method == Method::GET) {
         let change = api.forward_to_primary(primary, route, &head, body, &query, origin);
-        // Boxed, because it is large, and other requests do not need it.
+        // Box the future, because it is large and only writes in a secondary datacenter need it.
         match Box::pin(change).await? {
             ForwardOutcome::Answered(reply) => {
                 facts.is_relayed = true;
@@ -484,20 +486,20 @@ async fn dispatch(
     or_redirect(result, other_key)
 }
 
-/// The checks that need the caller's permissions, before the handler runs.
+/// Runs the permission checks that precede the handler.
 async fn check_call(call: &ApiCall) -> Result<(), ApiError> {
     let node = &call.api.deps.info.node_name;
     call.guard.check_route(&call.path_name_bytes()?, node)?;
     namespace::require_for_read(call).await
 }
 
-/// The redirect to the normalized form of a key's path, if that form differs.
+/// Returns a redirect to the normalized KV path, or `None` if the path is already normalized.
 fn redirect_to_clean_key(head: &Parts) -> Option<ApiReply> {
     let path = clean_path::clean_key_path(&head.method, head.uri.path())?;
     clean_path::redirect_to(&head.method, &path, head.uri.query())
 }
 
-/// Replaces a response with the status 404 by `redirect`, if there is one.
+/// Replaces a 404 response with `redirect`, if `redirect` is set.
 fn or_redirect(
     result: Result<ApiReply, ApiError>,
     redirect: Option<ApiReply>,
@@ -510,7 +512,8 @@ fn or_redirect(
         .map_or(result, Ok)
 }
 
-/// Consul has no audit log, so this server records what it forwards.
+/// Forwards a request to Consul during a migration. Consul has no audit log, so this server audits the forwarded
+/// request.
 async fn forward_to_consul(
     request: MigrationRequest<'_>,
     body: RelayBody,
@@ -542,8 +545,8 @@ async fn forward_to_consul(
     request.forward(body).await
 }
 
-/// Whether a server must catch up before it resolves the token, because the request acts without a write to the log or a
-/// read that would notice newer tables ([`ApiCall::write`], [`ApiCall::barrier`]).
+/// Returns `true` if a server must catch up with the leader before resolving the token. This applies to requests that
+/// have side effects but call neither [`ApiCall::write`] nor [`ApiCall::barrier`], which would detect newer ACL tables.
 fn needs_current_tokens(route: &ApiRoute, query: &QueryString) -> bool {
     let paths = [
         "/v1/snapshot",
@@ -563,7 +566,7 @@ fn unknown_path(path: &str, query: Option<&str>) -> Result<ApiReply, ApiError> {
     if path == "/" {
         return Ok(ApiReply::text("Weft Agent"));
     }
-    // `/v1/kv` is `/v1/kv/` without a name.
+    // Redirect a path that only lacks its trailing slash, such as `/v1/kv` to `/v1/kv/`.
     let with_slash = TABLE
         .iter()
         .find(|routed| routed.route.path.strip_suffix('/') == Some(path));
@@ -602,7 +605,7 @@ mod tests {
 
     use super::*;
 
-    /// The route of a request and the name in its path, as text.
+    /// Formats the matched route and the name in the request path as a string.
     fn describe(routes: Option<&PathRoutes>, request: &Request<Body>) -> String {
         let Some(routes) = routes else {
             return "404".to_owned();
@@ -617,7 +620,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_longest_path_wins_and_keys_keep_their_slashes() {
+    async fn router_matches_longest_path_and_preserves_slashes_in_keys() {
         let mut router = build(|routes| {
             let routes = routes.map(Arc::new);
             service_fn(move |request: Request<Body>| {
@@ -682,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_are_kept_only_for_paths_that_have_no_others() {
+    fn cached_routes_are_reused_only_for_unambiguous_paths() {
         let serve = |route: &'static str, path| PathRoutes::new(route, Vec::new()).serve(path);
         for (route, path, expected) in [
             ("/v1/kv/", "/v1/kv/a/b", true),
@@ -702,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_is_used_when_the_client_accepts_it() {
+    fn accepts_gzip_parses_accept_encoding_header() {
         let accepts = |text: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static(text));

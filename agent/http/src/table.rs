@@ -1,9 +1,7 @@
-//! All routes of the API.
+//! The route table of the API.
 //!
-//! The documentation of this crate describes how to add an endpoint.
-//!
-//! Owns: [`TABLE`]: method, path, required permissions, parameters, handler and documentation of each route.
-//! Never: contains logic; each line names a handler.
+//! [`TABLE`] lists the method, path, required permissions, parameters, handler and documentation of each route. See the
+//! crate documentation for how to add an endpoint.
 
 use http::Method;
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -44,7 +42,7 @@ const PUT: &Method = &Method::PUT;
 const POST: &Method = &Method::POST;
 const DELETE: &Method = &Method::DELETE;
 
-/// Documentation of endpoints that only Consul's own UI uses: they have no page.
+/// Documentation link for endpoints that only Consul's UI uses, which have no documentation page of their own.
 const INTERNAL: &str = "api-docs";
 const INTENTIONS_SEEN: RequiredPermission =
     RequiredPermission::Rows(&[(AclResource::Intention, AclAccess::Read)]);
@@ -74,7 +72,7 @@ const CHANGES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
     (AclResource::Acl, AclAccess::Read),
     (AclResource::Operator, AclAccess::Read),
 ]);
-/// For recorded requests: their paths may contain secrets.
+/// Permissions for reading recorded requests. Write access is required because request paths may contain secrets.
 const REQUESTS_RECORDED: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Write),
     (AclResource::Operator, AclAccess::Write),
@@ -99,7 +97,7 @@ const QUERY_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Query, AclAccess::Write),
     (AclResource::Acl, AclAccess::Write),
 ]);
-/// With `import`, a record keeps the id that it has in another cluster.
+/// The `import` parameter, which preserves the id that a record has in another cluster.
 const IMPORT: &[&str] = &["import"];
 const SESSION_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Session, AclAccess::Write)]);
@@ -108,7 +106,8 @@ const CATALOG_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Node, AclAccess::Write),
     (AclResource::Service, AclAccess::Write),
 ]);
-/// The others only for checks of other owners, mesh gateways, and paths and ports of the agent.
+/// Permissions for registering a service. Permissions other than `service:write` are needed only for mesh gateways, for
+/// checks that belong to another service or the node, and for using the agent's own paths and ports.
 const SERVICE_REGISTER: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Write),
     (AclResource::Node, AclAccess::Write),
@@ -119,7 +118,8 @@ const SERVICE_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]);
 const SERVICE_READ: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Service, AclAccess::Read)]);
-/// The keys are those of a Kubernetes cluster, if the destination is in one.
+/// Permissions for explaining a call between services. `key:read` applies to the KV keys of a Kubernetes cluster, if
+/// the destination runs in Kubernetes.
 const CALL_READ: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Read),
     (AclResource::Node, AclAccess::Read),
@@ -147,7 +147,7 @@ const PEERING_READ: RequiredPermission =
     RequiredPermission::Fixed(AclResource::Peering, AclAccess::Read);
 const PEERING_WRITE: RequiredPermission =
     RequiredPermission::Fixed(AclResource::Peering, AclAccess::Write);
-/// Without a rule for `mesh`, that for `operator` applies.
+/// Requires `mesh:read`. If the token has no `mesh` rule, its `operator` rule applies.
 const MESH_READ: RequiredPermission = RequiredPermission::Fixed(AclResource::Mesh, AclAccess::Read);
 const KEYRING_READ: RequiredPermission =
     RequiredPermission::Fixed(AclResource::Keyring, AclAccess::Read);
@@ -160,7 +160,8 @@ const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Mesh, AclAccess::Read),
     (AclResource::Acl, AclAccess::Write),
 ]);
-/// It deletes tokens and cuts services off, which needs both.
+/// Permissions for changing cluster membership. Revoking a machine deletes tokens and revokes service certificates, so
+/// both `acl:write` and `operator:write` are required.
 const MEMBERSHIP_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Operator, AclAccess::Write),
     (AclResource::Acl, AclAccess::Write),
@@ -256,7 +257,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Returns the leader's address.", "api-docs/status#get-raft-leader"),
     route(GET, "/v1/status/peers", STATUS, NONE, to!(status::peers),
         "Lists the addresses of the Raft peers.", "api-docs/status#list-raft-peers"),
-    // The agent
+    // Agent
     route(GET, "/v1/agent/self", AGENT_READ, NONE, to!(agent::about),
         "Shows this agent's configuration and statistics.", "api-docs/agent#read-configuration"),
     route(GET, "/v1/agent/version", RequiredPermission::Public("load balancers and scripts request it without a token"), NONE, to!(agent::version),
@@ -299,7 +300,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Explains the health of a service.", "weft"),
     route(GET, "/v1/agent/explain/lock/", LOCK_READ, NONE, to!(explain::lock),
         "Explains who holds the lock on a key, and what frees it.", "weft"),
-    // Services of this agent
+    // Agent services
     route(GET, "/v1/agent/services", SERVICES_SEEN, &["filter"], to!(agent_service::list),
         "Lists the services registered at this agent.", "api-docs/agent/service#list-services"),
     route(GET, "/v1/agent/service/", SERVICE_READ, &["hash", "wait"], to!(agent_service::get),
@@ -316,7 +317,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Shows the health of a service's instances here, also as the status code.", "api-docs/agent/service#get-local-service-health"),
     route(GET, "/v1/agent/health/service/id/", SERVICE_READ, &["format"], to!(agent_service::health_by_id),
         "Shows the health of one instance here, also as the status code.", "api-docs/agent/service#get-local-service-health-by-id"),
-    // Checks of this agent
+    // Agent checks
     route(GET, "/v1/agent/checks", INSTANCES_SEEN, &["filter"], to!(agent_check::list),
         "Lists the checks registered at this agent.", "api-docs/agent/check#list-checks"),
     route(PUT, "/v1/agent/check/register", CATALOG_WRITE, NONE, to!(agent_check::register),
@@ -331,7 +332,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Reports a TTL check as critical.", "api-docs/agent/check#ttl-check-fail"),
     route(PUT, "/v1/agent/check/update/", CATALOG_WRITE, NONE, to!(agent_check::update),
         "Reports a TTL check with status and output.", "api-docs/agent/check#ttl-check-update"),
-    // The catalog
+    // Catalog
     route(PUT, "/v1/catalog/register", CATALOG_WRITE, NONE, to!(catalog::register),
         "Writes a node, a service and checks into the catalog.", "api-docs/catalog#register-entity"),
     route(PUT, "/v1/catalog/deregister", CATALOG_WRITE, NONE, to!(catalog::deregister),
@@ -400,7 +401,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Raises the share of a canary to its next step now, or with `full` to all requests.", "weft"),
     route(PUT, "/v1/canary/abort/", CANARY_CHANGE, NONE, to!(canary::abort),
         "Aborts a canary, and routes all requests back to the current version.", "weft"),
-    // The mesh
+    // Service mesh
     route(GET, "/v1/connect/ca/roots", RequiredPermission::Public("clients need the root certificates to verify others"), ROOTS, to!(connect_ca::roots),
         "Shows the trusted root certificates of the mesh.", "api-docs/connect/ca#list-ca-root-certificates"),
     route(GET, "/v1/connect/ca/configuration", OPERATOR_READ, READ, to!(connect_ca::configuration),
@@ -515,7 +516,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Sends a user event to the agents, or to those that the patterns match.", "api-docs/event#fire-event"),
     route(GET, "/v1/event/list", RequiredPermission::Rows(&[(AclResource::Event, AclAccess::Read)]), &["index", "wait", "name", "node", "service", "tag"], to!(event::list),
         "Lists the last user events that this agent received, optionally after waiting for another one.", "api-docs/event#list-events"),
-    // The operator
+    // Operator
     route(GET, "/v1/operator/raft/configuration", OPERATOR_READ, &["stale"], to!(operator::raft_configuration),
         "Shows the Raft peers and their roles.", "api-docs/operator/raft#read-configuration"),
     route(DELETE, "/v1/operator/raft/peer", OPERATOR_WRITE, &["id", "address"], to!(operator::remove_peer),
@@ -574,7 +575,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Shows the health of the servers by id.", "api-docs/operator/autopilot#read-the-autopilot-state"),
     route(GET, "/v1/operator/usage", OPERATOR_READ, READ, to!(autopilot::usage),
         "Counts services, instances and nodes.", "api-docs/operator/usage"),
-    // The API itself
+    // OpenAPI description
     route(GET, "/v1/openapi.json", RequiredPermission::Public("it describes this program, not its data"), NONE, to!(openapi::document),
         "Describes this API in OpenAPI format.", "api-docs"),
     // Dashboards
@@ -593,7 +594,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Shows which services a service calls and which call it, and whether intentions allow it.", INTERNAL),
     route(GET, "/v1/internal/ui/catalog-overview", OPERATOR_READ, READ, to!(internal_ui::overview),
         "Counts nodes, services and checks by status.", INTERNAL),
-    // Observations of all agents
+    // Observations reported by agents
     route(GET, "/v1/internal/ui/traffic", INSTANCES_SEEN, &["window", "until", "service"], to!(observation::traffic::list),
         "Lists the calls between services in up to 15 minutes, in steps of 15 seconds: requests, failures, durations.", "weft"),
     route(GET, "/v1/internal/ui/anomalies", CHANGES_SEEN, NONE, to!(observation::anomalies::list),
@@ -711,7 +712,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the requests at this agent that no rule allows, but only the default policy.", "weft"),
 ];
 
-/// All routes, in the order of the table.
+/// Returns all routes in table order.
 pub(super) fn routes() -> impl Iterator<Item = &'static ApiRoute> {
     TABLE.iter().map(|entry| &entry.route)
 }
@@ -722,7 +723,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_is_there_once_and_documented() {
+    fn every_route_is_unique_and_documented() {
         let mut seen = std::collections::BTreeSet::new();
         for route in routes() {
             assert!(
@@ -741,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_with_server_data_are_forwarded() {
+    fn only_agent_event_and_openapi_routes_are_served_locally() {
         let families = |local: bool| {
             let routes = routes().filter(|route| is_local(route.path) == local);
             let mut families: Vec<_> = routes

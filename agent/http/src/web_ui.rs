@@ -1,9 +1,10 @@
-//! The web UI, below its content path (`/ui/`).
+//! Serves the web UI under its content path (`/ui/`).
 //!
-//! Owns: its files, built in or from `ui_config.dir`; the settings in its page; the headers that keep other pages and
-//! injected scripts out.
-//! Never: answers a request for data: the page uses the same API as every other client.
-//! Source: Content Security Policy Level 3 (W3C); RFC 9110 §8.8.3 and §13.1.2 (entity tags); RFC 1952 §2.3.1.
+//! Files are built in or read from `ui_config.dir`. This module injects the settings into the index page, and sets
+//! security headers against framing and script injection. The UI fetches its data through the same API as every other
+//! client.
+//!
+//! See Content Security Policy Level 3 (W3C), RFC 9110 §8.8.3 and §13.1.2 (entity tags), and RFC 1952 §2.3.1.
 
 use std::path::{Component, Path};
 
@@ -27,23 +28,23 @@ use crate::request::request_checks::HeadSummary;
 
 /// A file of the built-in UI.
 struct EmbeddedFile {
-    /// Path below the content path.
+    /// Path relative to the content path.
     name: &'static str,
     gzip: &'static [u8],
 }
 
 static FILES: &[EmbeddedFile] = include!(concat!(env!("OUT_DIR"), "/web_ui.rs"));
 
-/// The page. Paths without a file are addresses within it, so they get the page, too.
+/// File name of the index page. Paths that match no file are client-side routes, so they are also served this page.
 const INDEX: &str = "index.html";
-/// Addresses of the other files in the page begin with this, and with the content path in its place.
+/// Prefix of asset URLs in the index page. The `/ui/` part is replaced with the configured content path.
 const DEFAULT_PATH_MARK: &str = "=\"/ui/";
-/// Stands for the settings in the page.
+/// Placeholder for the settings in the index page.
 const SETTINGS_MARK: &str = "__WEFT_SETTINGS__";
 /// Maximum size of a file in `ui_config.dir`.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// The page runs only its own scripts, connects only to its own origin, and is in no frame.
+/// Content security policy that allows only same-origin scripts and connections, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 const PROTECTION: [(HeaderName, &str); 4] = [
     (CONTENT_SECURITY_POLICY, POLICY),
@@ -55,7 +56,7 @@ const PROTECTION: [(HeaderName, &str); 4] = [
     ),
 ];
 
-/// Where the content of a response comes from.
+/// Content of a UI file.
 enum UiContent {
     /// Compressed at build time.
     Packed(&'static [u8]),
@@ -63,7 +64,7 @@ enum UiContent {
 }
 
 impl HttpApi {
-    /// Answers a request for the web UI; `None`: the path does not belong to it.
+    /// Handles a request for the web UI. Returns `None` if the path does not belong to the UI.
     pub(super) async fn web_ui(
         &self,
         head: &Parts,
@@ -79,7 +80,8 @@ impl HttpApi {
             };
         };
         let base = ui.content_path.as_str();
-        // The content path may be `/`, but the API stays where it is. Its clients may double the first slash.
+        // API paths take precedence even if the content path is `/`. This includes paths that start with `//`, which
+        // some API clients send.
         let is_api = path == "/v1" || path.starts_with("/v1/") || path.starts_with("//");
         let Some(file) = path.strip_prefix(base).filter(|_| !is_api) else {
             let leads_here = path == "/" || base.strip_suffix('/') == Some(path);
@@ -103,14 +105,14 @@ impl HttpApi {
         Ok(Some(respond(&head.headers, &name, content)))
     }
 
-    /// The page with the settings of this agent.
+    /// Returns the index page with this agent's settings filled in.
     fn fill_in_settings(&self, ui: &UiSettings, page: UiContent) -> Bytes {
         let page = match page {
             UiContent::Packed(gzip) => unpack(gzip),
             UiContent::Plain(page) => page,
         };
         let settings = attribute_text(&self.ui_settings(ui));
-        // The configuration allows no character in the path that HTML would need to escape.
+        // The content path needs no HTML escaping, because configuration validation rejects special characters.
         let own_path = format!("=\"{}", ui.content_path);
         String::from_utf8_lossy(&page)
             .replace(DEFAULT_PATH_MARK, &own_path)
@@ -118,7 +120,7 @@ impl HttpApi {
             .into()
     }
 
-    /// What the page needs to know before its first request, as JSON.
+    /// Returns the settings that the UI needs before its first request, as JSON.
     fn ui_settings(&self, ui: &UiSettings) -> String {
         let info = &self.deps.info;
         let access = &self.deps.access;
@@ -130,7 +132,7 @@ impl HttpApi {
             json.key("node").string(&info.node_name);
             json.key("version").string(env!("CARGO_PKG_VERSION"));
             json.key("aclsEnabled").boolean(access.is_enabled());
-            // Any program in the network may change everything.
+            // `openHttp` is true if anyone on the network has unauthenticated write access.
             json.key("openHttp")
                 .boolean(is_open && self.config.addresses.iter().any(is_in_clear_text));
             json.key("dashboards")
@@ -140,7 +142,7 @@ impl HttpApi {
     }
 }
 
-/// Whether other machines can connect to a listener without TLS.
+/// Returns `true` if other machines can connect to the listener without TLS.
 fn is_in_clear_text(listener: &ListenAddress) -> bool {
     let address = match listener {
         ListenAddress::Tcp(address) => Some(*address),
@@ -155,14 +157,15 @@ fn disabled() -> ApiError {
     ApiError::not_found("ui.disabled", text)
 }
 
-/// Redirects to the page. Browsers do not keep it: the content path may change.
+/// Redirects to the content path. The redirect is temporary so that browsers do not cache it, because the content path
+/// may change.
 fn redirect(base: &str) -> Option<ApiReply> {
     let target = HeaderValue::from_str(base).ok()?;
     let reply = ApiReply::empty().status(StatusCode::TEMPORARY_REDIRECT);
     Some(reply.with(LOCATION, target))
 }
 
-/// The built-in file with this name, or the page.
+/// Returns the built-in file with this name, falling back to the index page.
 fn embedded(file: &str) -> (String, UiContent) {
     let find = |name: &str| FILES.iter().find(|known| known.name == name);
     let found = find(file).or_else(|| find(INDEX));
@@ -170,7 +173,7 @@ fn embedded(file: &str) -> (String, UiContent) {
     (found.name.to_owned(), UiContent::Packed(found.gzip))
 }
 
-/// The file of `dir` with this name, still escaped, or the page.
+/// Reads `file` from `dir`, falling back to the index page. `file` is still percent-encoded.
 async fn from_directory(dir: &Path, file: &str) -> Result<(String, UiContent), ApiError> {
     let name = percent_decode(file.as_bytes()).unwrap_or_default();
     let name = String::from_utf8(name.into_owned()).unwrap_or_default();
@@ -180,7 +183,7 @@ async fn from_directory(dir: &Path, file: &str) -> Result<(String, UiContent), A
         Some(content) => Ok(Some((name, content))),
         None => read_below(&dir, INDEX).map(|page| page.map(|page| (INDEX.to_owned(), page))),
     };
-    // Files may be on a slow disk.
+    // Read on a blocking thread, because the files may be on a slow disk.
     let found = tokio::task::spawn_blocking(read).await;
     let found = found.unwrap_or_else(|error| Err(std::io::Error::other(error)));
     match found {
@@ -196,14 +199,14 @@ async fn from_directory(dir: &Path, file: &str) -> Result<(String, UiContent), A
     }
 }
 
-/// Reads a file; `None` if there is none with this name in `dir`, or if it leads elsewhere.
+/// Reads a file from `dir`. Returns `None` if the file does not exist or resolves to a path outside `dir`.
 fn read_below(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
     let root = dir.canonicalize()?;
     let mut parts = Path::new(name).components();
     if !parts.all(|part| matches!(part, Component::Normal(_))) {
         return Ok(None);
     }
-    // Symbolic links may lead out of the directory.
+    // Canonicalize the path, because a symbolic link may point outside the directory.
     let path = root.join(name).canonicalize();
     let Some(path) = path.ok().filter(|path| path.starts_with(&root)) else {
         return Ok(None);
@@ -219,7 +222,7 @@ fn read_below(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
     std::fs::read(path).map(Some)
 }
 
-/// The response with a file, or 304 if the client has it already.
+/// Builds the response for a file, or a 304 response if the client's cached copy is current.
 fn respond(headers: &HeaderMap, name: &str, content: UiContent) -> ApiReply {
     let tag = entity_tag(&content);
     let reply = match content {
@@ -230,7 +233,7 @@ fn respond(headers: &HeaderMap, name: &str, content: UiContent) -> ApiReply {
     let reply = PROTECTION.into_iter().fold(reply, |reply, (name, value)| {
         reply.with(name, HeaderValue::from_static(value))
     });
-    // The names of the files stay the same in all versions.
+    // Require revalidation, because file names do not change between versions.
     let reply = reply.with(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     match HeaderValue::from_str(&tag) {
         Ok(tag) => reply.with(ETAG, tag),
@@ -238,10 +241,11 @@ fn respond(headers: &HeaderMap, name: &str, content: UiContent) -> ApiReply {
     }
 }
 
-/// Checksum and size of the content. The tag is a weak one, because it is the same with and without compression.
+/// Builds an entity tag from the checksum and size of the content. The tag is weak, because it is the same with and
+/// without compression.
 fn entity_tag(content: &UiContent) -> String {
     let (sum, size) = match content {
-        // A gzip file ends with both.
+        // The gzip trailer contains the CRC-32 and the size of the uncompressed content.
         UiContent::Packed(gzip) => match gzip.last_chunk::<8>() {
             Some([a, b, c, d, e, f, g, h]) => (
                 u32::from_le_bytes([*a, *b, *c, *d]),
@@ -258,7 +262,7 @@ fn entity_tag(content: &UiContent) -> String {
     format!("W/\"{sum:08x}-{size:x}\"")
 }
 
-/// Whether `If-None-Match` has the tag.
+/// Returns `true` if the `If-None-Match` header matches `tag`.
 fn is_known(headers: &HeaderMap, tag: &str) -> bool {
     let known = headers.get_all(IF_NONE_MATCH).iter();
     let known = known.filter_map(|value| value.to_str().ok());
@@ -283,7 +287,7 @@ fn content_type(name: &str) -> &'static str {
     }
 }
 
-/// Escapes a text for a quoted attribute.
+/// Escapes a string for use in a quoted HTML attribute.
 fn attribute_text(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len() + text.len() / 2);
     for letter in text.chars() {
@@ -304,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_below_the_directory_are_read() {
+    fn files_outside_ui_directory_are_not_read() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("pages");
         std::fs::create_dir_all(dir.join("img")).unwrap();
@@ -337,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_the_same_tag_packed_and_plain() {
+    fn etag_is_identical_for_compressed_and_uncompressed_file() {
         for file in FILES {
             let plain = UiContent::Plain(unpack(file.gzip));
             let packed = UiContent::Packed(file.gzip);
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_a_place_for_its_settings() {
+    fn index_page_contains_settings_placeholder() {
         let (_, UiContent::Packed(page)) = embedded(INDEX) else {
             panic!("built-in files are compressed");
         };
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn no_setting_ends_the_attribute() {
+    fn attribute_text_escapes_html_special_characters() {
         assert_eq!(
             attribute_text(r#"{"a":"<b> & 'c'"}"#),
             "{&quot;a&quot;:&quot;&lt;b&gt; &amp; &#39;c&#39;&quot;}"

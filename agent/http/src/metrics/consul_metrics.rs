@@ -1,8 +1,9 @@
-//! Metrics with Consul's names: their values, names and text formats.
+//! Values, names and text formats of the Consul-compatible metrics.
 //!
-//! Owns: [`ConsulMetric`], and [`ConsulMetricNaming`], the prefix and filter that an operator sets.
-//! Never: gathers values; [`super::metric_mapping`] does.
-//! Source: Consul docs, "Telemetry"; Prometheus docs, "Exposition formats".
+//! Defines [`ConsulMetric`] and [`ConsulMetricNaming`], the operator-configured prefix and filter. The values are
+//! collected by [`super::metric_mapping`].
+//!
+//! See the Consul docs, "Telemetry", and the Prometheus docs, "Exposition formats".
 
 use std::borrow::Cow;
 
@@ -17,7 +18,7 @@ pub(crate) type HistogramBuckets = Vec<HistogramBucket>;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum MetricValue {
     Gauge(f64),
-    /// Total since the start.
+    /// Cumulative total since the process started.
     Counter(f64),
     /// Number of measurements, and their sum in milliseconds.
     Timer {
@@ -46,13 +47,13 @@ pub(crate) struct ConsulMetric {
     quantiles: Vec<(&'static str, f64)>,
 }
 
-/// Prefix and filter of the metrics with Consul's names.
+/// Name prefix and filter for the Consul-compatible metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsulMetricNaming {
-    /// `telemetry.metrics_prefix`, in place of `consul`.
+    /// Prefix that replaces `consul` in metric names (`telemetry.metrics_prefix`).
     pub prefix: String,
-    /// `telemetry.prefix_filter`: prefixes of names, and whether these metrics are published. The longest match
-    /// decides.
+    /// Metric name prefixes, each with a flag for whether matching metrics are published (`telemetry.prefix_filter`).
+    /// The longest matching prefix wins.
     pub filter: Vec<(String, bool)>,
     /// `telemetry.filter_default`: whether metrics without a matching prefix are published.
     pub publish_unmatched: bool,
@@ -123,13 +124,15 @@ impl ConsulMetric {
         self.quantiles = quantiles;
     }
 
-    /// Appends the metric in a text format, after a `# TYPE` line unless `before` has the same name.
+    /// Appends the metric in the given text format. Writes a `# TYPE` line first, unless the previous metric, `before`,
+    /// has the same name.
     pub(crate) fn print(&self, out: &mut String, before: Option<&Self>, form: TextForm) {
         use std::fmt::Write as _;
         let name: String = self.name.replace(['.', '-'], "_");
         let kind = match self.value {
             MetricValue::Gauge(_) => "gauge",
-            // OpenMetrics requires counters to end in `_total`, but dashboards query Consul's names as they are.
+            // OpenMetrics requires counter names to end in `_total`. Dashboards query the unmodified Consul names, so
+            // declare the type as unknown instead.
             MetricValue::Counter(_) if form == TextForm::OpenMetrics => "unknown",
             MetricValue::Counter(_) => "counter",
             MetricValue::Timer { .. } => "summary",
@@ -199,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_beginning_decides() {
+    fn metric_filter_uses_longest_matching_prefix() {
         let naming = ConsulMetricNaming {
             prefix: "acme".into(),
             filter: vec![("acme.raft".into(), false), ("acme.raft.fsm".into(), true)],

@@ -1,7 +1,7 @@
-//! Metrics of the HTTP API.
+//! The `weft_http_*` metrics of the HTTP API.
 //!
-//! Owns: the `weft_http_*` metrics. A series of requests appears with its first request.
-//! Never: formats them; [`crate::endpoints::agent::telemetry`] does.
+//! Each request series is created lazily on the first matching request. The metrics are formatted by
+//! [`crate::endpoints::agent::telemetry`].
 
 use std::borrow::Borrow;
 use std::sync::atomic::AtomicU64;
@@ -69,7 +69,7 @@ pub(crate) struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
     seconds: Family<RouteLabels, Counter<f64, AtomicU64>>,
     routes: Arc<[&'static ApiRoute]>,
-    /// Handles of the series in use, so that the family's lock is taken only once for each.
+    /// Cached series handles, so that the metric family is locked only once per series.
     by_route: Vec<[OnceLock<Counter>; CLASSES.len()]>,
     unknown: [OnceLock<Counter>; CLASSES.len()],
     seconds_by_route: Vec<OnceLock<Counter<f64, AtomicU64>>>,
@@ -87,7 +87,7 @@ pub(crate) struct HttpMetrics {
 }
 
 impl HttpMetrics {
-    /// `routes`: those whose requests are counted.
+    /// Registers the metrics. Requests are counted separately for each of `routes`.
     pub(crate) fn register(registry: &mut Registry, routes: Arc<[&'static ApiRoute]>) -> Self {
         let requests = Family::<RequestLabels, Counter>::default();
         let metrics = Self {
@@ -200,7 +200,7 @@ impl HttpMetrics {
             .inc();
     }
 
-    /// Counts a request as in flight until the result is dropped.
+    /// Counts a request as in flight until the returned guard is dropped.
     pub(crate) fn enter(&self) -> GaugeGuard<&Gauge> {
         self.in_flight.inc();
         GaugeGuard {
@@ -208,7 +208,7 @@ impl HttpMetrics {
         }
     }
 
-    /// Counts a response and its duration. `route`: index into the routes; `None` if the request has none.
+    /// Records a response and its duration. `route` is an index into the route table, or `None` if no route matched.
     pub(crate) fn count(&self, route: Option<usize>, status: StatusCode, took: Duration) {
         if let Some(at) = route {
             let make = || {
@@ -239,7 +239,7 @@ impl HttpMetrics {
         series.get_or_init(make).inc();
     }
 
-    /// Durations of the requests of each route that was requested.
+    /// Returns the request duration histogram of each route that has received a request.
     pub(crate) fn durations(
         &self,
     ) -> impl Iterator<Item = (&'static ApiRoute, &DurationHistogram)> {
@@ -247,7 +247,7 @@ impl HttpMetrics {
         routes.filter_map(|(route, durations)| Some((route, &**durations.get()?)))
     }
 
-    /// The gauge of waiting blocking queries.
+    /// Returns the gauge of waiting blocking queries.
     pub(crate) fn waiting(&self) -> Gauge {
         self.waiting.clone()
     }
@@ -274,7 +274,7 @@ impl HttpMetrics {
     }
 }
 
-/// Counts in a gauge until dropped.
+/// Increments a gauge on creation and decrements it on drop.
 #[derive(Debug)]
 pub(crate) struct GaugeGuard<G: Borrow<Gauge> = Gauge> {
     gauge: G,

@@ -1,8 +1,9 @@
-//! weft's metrics under Consul's names, for existing dashboards and alerts.
+//! Exposes weft's metrics under Consul's names, so that existing dashboards and alerts keep working.
 //!
-//! Owns: the table that maps weft's names to Consul's, and the few values that have no weft metric.
-//! Never: measures. Consul's metrics of things that weft never does are reported as zero.
-//! Source: Consul docs, "Telemetry".
+//! Contains the name mapping table, and computes the few values that have no corresponding weft metric. Consul metrics
+//! for operations that weft never performs are reported as zero.
+//!
+//! See the Consul docs, "Telemetry".
 
 use weft_catalog::CatalogState;
 use weft_cluster::SerfMemberStatus;
@@ -20,7 +21,8 @@ enum ConsulMetricKind {
     Timer,
 }
 
-/// Selects series of a weft metric: all, or by a label with one value, with one of several values, or without a value.
+/// Selects series of a weft metric: all series, or the series where a label equals a value, is in a set of values, or
+/// differs from a value.
 #[derive(Clone, Copy, Debug)]
 enum SeriesSelector {
     All,
@@ -32,7 +34,8 @@ enum SeriesSelector {
 use ConsulMetricKind::{Counter, Gauge, Timer};
 use SeriesSelector::{All, OneOf, With, Without};
 
-/// Each line: weft's metric, the series that are added up, the type, and Consul's name.
+/// Maps weft metrics to Consul metrics. The columns are the weft name, the series to sum, the metric type and the
+/// Consul name.
 #[rustfmt::skip]
 const METRIC_MAPPING: &[(&str, SeriesSelector, ConsulMetricKind, &str)] = &[
     ("weft_raft_is_leader", All, Gauge, "consul.server.isLeader"),
@@ -84,8 +87,8 @@ const METRIC_MAPPING: &[(&str, SeriesSelector, ConsulMetricKind, &str)] = &[
     ("weft_gossip_save_duration_seconds", All, Timer, "consul.serf.snapshot.appendLine"),
 ];
 
-/// Summaries that are always empty: weft has no garbage collector, resolves no tokens while there are no ACLs, and
-/// always writes the file of known addresses as a whole.
+/// Summaries that are always empty, because weft has no garbage collector, resolves no tokens while ACLs are disabled,
+/// and always rewrites the file of known addresses in full.
 const EMPTY_SUMMARIES: [&str; 3] = [
     "consul.acl.ResolveToken",
     "consul.runtime.gc_pause_ns",
@@ -109,7 +112,7 @@ impl SeriesSelector {
     }
 }
 
-/// Sum of all samples of a metric; `None` if there are none.
+/// Returns the sum of the selected samples of a metric, or `None` if no sample matches.
 fn sum(
     samples: &[MetricSample<'_>],
     name: &str,
@@ -126,7 +129,8 @@ fn sum(
     (!values.is_empty()).then(|| values.iter().sum())
 }
 
-/// Buckets of a histogram of seconds, summed over its series. The bounds are converted to milliseconds.
+/// Returns the buckets of a histogram, summed over the selected series. The bounds are converted from seconds to
+/// milliseconds.
 fn buckets(samples: &[MetricSample<'_>], name: &str, series: SeriesSelector) -> HistogramBuckets {
     let is = |sample: &&MetricSample<'_>| sample.name.strip_suffix("_bucket") == Some(name);
     let mut buckets = HistogramBuckets::new();
@@ -172,7 +176,7 @@ fn request_labels(method: &str, route: &str) -> Vec<(&'static str, String)> {
     vec![("method", method.to_owned()), ("path", dotted(route))]
 }
 
-/// Adds the buckets of the request durations to the points of [`requests`].
+/// Adds the request duration buckets to the metrics returned by [`requests`].
 fn add_durations(api: &HttpApi, points: &mut [ConsulMetric]) {
     for (route, durations) in api.metrics.durations() {
         let labels = request_labels(route.method.as_str(), route.path);
@@ -188,7 +192,7 @@ fn add_durations(api: &HttpApi, points: &mut [ConsulMetric]) {
     }
 }
 
-/// `consul.api.http` by method and path, for all statuses together.
+/// Builds the `consul.api.http` metrics by method and path, summed over all status codes.
 fn requests(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
     let mut points: Vec<ConsulMetric> = Vec::new();
     for sample in samples {
@@ -229,7 +233,8 @@ fn requests(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
     points
 }
 
-/// `/v1/kv/` → `v1.kv._`, as Consul writes a path with a name at its end.
+/// Converts a route to Consul's dotted notation, for example `/v1/kv/` to `v1.kv._`. The `_` represents a trailing
+/// name.
 fn dotted(route: &str) -> String {
     let path = route.trim_start_matches('/');
     match path.strip_suffix('/') {
@@ -238,7 +243,7 @@ fn dotted(route: &str) -> String {
     }
 }
 
-/// Values that have no weft metric, for example the number of members.
+/// Collects the Consul metrics that have no corresponding weft metric, such as the number of members.
 fn unmapped_metrics(
     api: &HttpApi,
     (resident_bytes, healthy): (Option<u64>, Option<bool>),
@@ -254,7 +259,7 @@ fn unmapped_metrics(
     if let Some(healthy) = healthy {
         gauge("consul.autopilot.healthy", u64::from(healthy));
     }
-    // tokio tasks take the place of goroutines.
+    // Report the number of tokio tasks as the number of goroutines.
     let tasks = tokio::runtime::Handle::current().metrics();
     gauge(
         "consul.runtime.num_goroutines",
@@ -303,8 +308,8 @@ fn unmapped_metrics(
     points
 }
 
-/// All metrics with Consul's names. `unmeasured`: resident memory of this process in bytes, and whether all servers are
-/// healthy.
+/// Collects all Consul-compatible metrics. `unmeasured` contains the resident memory of this process in bytes, and
+/// whether all servers are healthy.
 pub(crate) fn gather(
     api: &HttpApi,
     samples: &[MetricSample<'_>],
@@ -351,7 +356,7 @@ weft_http_request_duration_seconds_total{method=\"GET\",route=\"/v1/kv/\"} 0.008
 ";
 
     #[test]
-    fn figures_have_consuls_names_and_units() {
+    fn metrics_are_converted_to_consul_names_and_units() {
         let samples: Vec<_> = TEXT.lines().filter_map(MetricSample::parse).collect();
         let mut points = from_table(&samples);
         points.extend(requests(&samples));
@@ -387,7 +392,7 @@ consul_api_http_count{method=\"GET\",path=\"v1.kv._\"} 4
     }
 
     #[test]
-    fn buckets_are_added_up_over_the_series_that_count() {
+    fn buckets_are_summed_over_selected_series() {
         const HISTOGRAM: &str = "\
 weft_catalog_write_duration_seconds_bucket{le=\"0.5\",command=\"session_create\"} 1
 weft_catalog_write_duration_seconds_bucket{le=\"+Inf\",command=\"session_create\"} 2
@@ -404,7 +409,7 @@ weft_catalog_write_duration_seconds_bucket{le=\"0.5\",command=\"kv\"} 9
     }
 
     #[test]
-    fn a_metric_of_another_name_is_not_taken_in() {
+    fn metric_name_must_match_exactly_to_be_mapped() {
         let samples: Vec<_> = ["weft_raft_is_leader_more 1"]
             .into_iter()
             .filter_map(MetricSample::parse)

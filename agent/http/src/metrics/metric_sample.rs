@@ -1,7 +1,6 @@
-//! Lines of a registry's text, from which metrics in other formats are made.
+//! Parses lines of the registry's text output into [`MetricSample`]s, for conversion to other formats.
 //!
-//! Owns: [`MetricSample`], one such line.
-//! Source: OpenMetrics specification, "Text Format".
+//! See the OpenMetrics specification, "Text Format".
 
 /// A sample line: name, labels, value.
 #[derive(Debug, PartialEq)]
@@ -12,14 +11,14 @@ pub struct MetricSample<'a> {
 }
 
 impl<'a> MetricSample<'a> {
-    /// `None` for comments.
+    /// Parses a sample line. Returns `None` for comments and invalid lines.
     #[must_use]
     pub fn parse(line: &'a str) -> Option<Self> {
         if line.starts_with('#') {
             return None;
         }
         let (head, value) = line.rsplit_once(' ')?;
-        // Values that JSON cannot represent (NaN, +Inf) are left out.
+        // Skip values that JSON cannot represent (NaN, +Inf).
         value
             .parse::<f64>()
             .ok()

@@ -1,4 +1,4 @@
-//! Metrics of the API and the process, and all metrics under Consul's names.
+//! HTTP API metrics, process metrics, and the Consul-compatible view of all metrics.
 
 pub(crate) mod consul_metrics;
 pub(crate) mod http;

@@ -1,12 +1,12 @@
-//! The `process_*` metrics that every Prometheus client library has.
+//! The standard `process_*` metrics that Prometheus client libraries export.
 //!
-//! Source: Prometheus docs, "Writing client libraries", "Process metrics".
+//! See the Prometheus docs, "Writing client libraries", "Process metrics".
 
 use std::fmt::Write as _;
 
 use weft_base::platform;
 
-/// Resources that this process uses. Values that cannot be read are left out.
+/// Resource usage of this process. A field is `None` if the value cannot be read.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ProcessUsage {
     pub(crate) resident_bytes: Option<u64>,
@@ -28,8 +28,8 @@ impl ProcessUsage {
         }
     }
 
-    /// Appends the metrics in OpenMetrics' text format. `tasks` is the number of tokio tasks, which takes the place of
-    /// goroutines.
+    /// Appends the metrics in the OpenMetrics text format. `tasks` is the number of tokio tasks, which is reported as
+    /// the number of goroutines.
     pub(crate) fn print(&self, out: &mut String, tasks: usize) {
         let mut gauge = |name, help, value: Option<u64>| {
             if let Some(value) = value {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_that_the_platform_knows_is_reported() {
+    fn reports_all_process_metrics_supported_by_platform() {
         let mut text = String::new();
         ProcessUsage::read().print(&mut text, 3);
         for name in [

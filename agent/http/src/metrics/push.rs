@@ -1,8 +1,9 @@
-//! Sends metrics to statsd, statsite or dogstatsd under Consul's names.
+//! Pushes the Consul-compatible metrics to statsd, statsite or dogstatsd.
 //!
-//! Owns: the changes since the last push, the three formats, and the transport.
-//! Never: waits for a receiver beyond a timeout, keeps what could not be sent, or measures.
-//! Source: Consul docs, "telemetry"; the statsd and DogStatsD line protocols.
+//! Each push sends the changes since the previous push and is bounded by a timeout. Metrics that could not be sent are
+//! dropped.
+//!
+//! See the Consul docs, "telemetry", and the statsd and DogStatsD line protocols.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,9 +20,9 @@ use crate::endpoints::agent::telemetry;
 
 /// Interval between pushes, as in Consul.
 const EVERY: Duration = Duration::from_secs(10);
-/// Maximum size of a packet, which most networks transport as a whole.
+/// Maximum packet size, chosen to avoid fragmentation on most networks.
 const PACKET_MAX_BYTES: usize = 1_400;
-/// Timeout of a push, including the name lookup and the connection.
+/// Timeout for a push, including DNS resolution and connecting.
 const LIMIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +45,7 @@ impl PushProtocol {
 struct MetricsReceiver {
     form: PushProtocol,
     address: String,
-    /// Open connection to a statsite.
+    /// Open TCP connection. Used only for statsite.
     stream: Option<TcpStream>,
 }
 
@@ -114,7 +115,7 @@ async fn send(sink: &mut MetricsReceiver, lines: &[String]) -> io::Result<()> {
         }
         return Ok(());
     }
-    // The name is resolved for each push: the receiver may have moved.
+    // Resolve the host name on every push, because the receiver's address may have changed.
     let to = tokio::net::lookup_host(&sink.address).await?.next();
     let to = to.ok_or_else(|| io::Error::other("the name has no address"))?;
     let socket = UdpSocket::bind(if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).await?;
@@ -149,7 +150,8 @@ struct PushedValues {
 type PushedSeries = (String, Vec<(&'static str, String)>);
 
 impl PushedValues {
-    /// Returns all gauges, and of each other metric the increase since the last push, if there is one.
+    /// Returns all gauges unchanged, and the increase since the last push for counters and timers. Counters and timers
+    /// that did not increase are omitted.
     fn increments(&mut self, points: Vec<ConsulMetric>) -> Vec<ConsulMetric> {
         let added = |mut point: ConsulMetric| {
             let (count, sum) = match point.value() {
@@ -171,7 +173,8 @@ impl PushedValues {
     }
 }
 
-/// Formats one metric. Of timers the mean is sent, with the sample rate from which receivers compute the number.
+/// Formats a metric as a protocol line. A timer is sent as its mean, with a sample rate from which the receiver derives
+/// the count.
 fn line(form: PushProtocol, point: &ConsulMetric, config: &PushConfig) -> String {
     let mut name = String::new();
     let (prefix, rest) = point.name().split_once('.').unwrap_or(("", point.name()));
@@ -217,7 +220,7 @@ fn line(form: PushProtocol, point: &ConsulMetric, config: &PushConfig) -> String
     line
 }
 
-/// Replaces the characters that end a name in these protocols.
+/// Replaces characters that are delimiters in the statsd protocols with underscores.
 fn clean(text: &str) -> String {
     text.replace([':', '|', '@', '#', ',', ' ', '\n'], "_")
 }
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_has_its_lines() {
+    fn formats_lines_for_statsd_statsite_and_dogstatsd() {
         let labels = vec![("method", "GET".to_owned())];
         let timer = MetricValue::Timer {
             count: 4.0,
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_come_since_is_sent() {
+    fn counters_are_sent_as_increase_since_last_push() {
         let mut since = PushedValues::default();
         let points = |count: f64| {
             vec![
@@ -304,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_hold_whole_lines_and_are_not_too_large() {
+    fn packets_contain_whole_lines_and_respect_size_limit() {
         let lines: Vec<_> = (0..500)
             .map(|n| format!("consul.some.name.{n}:1|c"))
             .collect();

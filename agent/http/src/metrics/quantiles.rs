@@ -1,15 +1,14 @@
-//! Quantiles of the summaries with Consul's names.
+//! Estimates quantiles for the Consul-compatible summaries from recent changes in histogram buckets.
 //!
-//! Owns: the period that they cover, and the estimate from the buckets of a histogram.
-//! Never: measures. A summary without buckets has no values.
-//! Source: Prometheus docs, "Histograms and summaries"; Consul's summaries cover ten seconds.
+//! A summary without buckets has no quantile values. Consul's summaries cover ten seconds. See the Prometheus docs,
+//! "Histograms and summaries".
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use super::consul_metrics::{ConsulMetric, HistogramBucket, HistogramBuckets};
 
-/// Minimum period that quantiles cover. It begins at an earlier request for metrics, or when the agent started.
+/// Minimum length of the window that quantiles cover. The window starts at an earlier scrape, or at agent startup.
 const COVERED_MIN: Duration = Duration::from_secs(10);
 /// The quantiles that Consul reports, with their labels.
 const QUANTILES: [(&str, f64); 3] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99)];
@@ -17,10 +16,10 @@ const QUANTILES: [(&str, f64); 3] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99)]
 /// Name and labels of a summary.
 type SummarySeries = (String, Vec<(&'static str, String)>);
 
-/// Buckets at earlier requests for metrics.
+/// Snapshots of the histogram buckets, taken at earlier scrapes.
 #[derive(Debug, Default)]
 pub(crate) struct RecentHistograms {
-    /// Subtracted from the current buckets, which leaves the recent values.
+    /// Baseline that is subtracted from the current buckets to obtain the recent counts.
     earlier: HashMap<SummarySeries, HistogramBuckets>,
     latest: HashMap<SummarySeries, HistogramBuckets>,
     latest_at: Duration,
@@ -37,7 +36,8 @@ impl RecentHistograms {
         }
         for point in points.iter_mut().filter(|point| point.is_summary()) {
             let recent = recent_buckets(point.buckets(), self.earlier.get(&series(point)));
-            // Users add up the series of a metric, and a single NaN would make the sum NaN.
+            // Omit the quantiles of a labeled series without recent samples. Users sum the series of a metric, and a
+            // single NaN would make the sum NaN.
             if total(&recent) > 0.0 || point.labels().is_empty() {
                 let quantiles = QUANTILES.map(|(label, share)| (label, quantile(&recent, share)));
                 point.set_quantiles(quantiles.to_vec());
@@ -62,8 +62,8 @@ fn total(buckets: &[HistogramBucket]) -> f64 {
     buckets.last().map_or(0.0, |(_, count)| *count)
 }
 
-/// Estimates the value below which `share` of all values lie, evenly distributed within each bucket. Returns NaN
-/// without values, and the highest finite bound for values above it.
+/// Estimates the `share` quantile by linear interpolation within a bucket. Returns NaN if there are no samples, and the
+/// highest finite bound if the quantile lies in the `+Inf` bucket.
 fn quantile(buckets: &[HistogramBucket], share: f64) -> f64 {
     let rank = total(buckets) * share;
     if rank <= 0.0 {
@@ -97,7 +97,7 @@ mod tests {
     };
 
     #[test]
-    fn quantiles_are_estimated_within_a_bucket() {
+    fn quantiles_are_interpolated_within_bucket() {
         let buckets = vec![(1.0, 0.0), (2.0, 8.0), (4.0, 10.0), (f64::INFINITY, 20.0)];
         for (share, expected) in [(0.2, 1.5), (0.4, 2.0), (0.45, 3.0), (0.99, 4.0)] {
             assert!(
@@ -126,18 +126,18 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_cover_the_samples_since_an_earlier_request() {
+    fn quantiles_cover_samples_since_earlier_scrape() {
         let mut recent = RecentHistograms::default();
         let mut at = |seconds, counts| printed(&mut recent, seconds, &[], counts);
         assert_eq!(at(100, [4.0, 4.0]), "consul_x{quantile=\"0.5\"} 0.5");
-        // A second request shortly after covers the same period.
+        // A second scrape shortly afterwards covers the same window.
         assert_eq!(at(101, [4.0, 4.0]), "consul_x{quantile=\"0.5\"} 0.5");
         assert_eq!(at(160, [4.0, 6.0]), "consul_x{quantile=\"0.5\"} 2");
         assert_eq!(at(220, [4.0, 6.0]), "consul_x{quantile=\"0.5\"} NaN");
     }
 
     #[test]
-    fn a_labelled_series_without_recent_values_has_none() {
+    fn labeled_series_without_recent_samples_omits_quantiles() {
         let mut recent = RecentHistograms::default();
         let labels = [("method", "GET".to_owned())];
         let mut at = |seconds, counts| printed(&mut recent, seconds, &labels, counts);

@@ -1,7 +1,7 @@
-//! The connections of a server to the HTTP API of Consul's servers.
+//! HTTP client that a weft server uses to call the Consul servers.
 //!
-//! Owns: which server gets a request, and staying below Consul's limit of connections from one address.
-//! Never: sends a request again that may have been executed, unless it is a read.
+//! Selects a server for each request and keeps the number of connections below Consul's per-address limit. A request
+//! that may already have been executed is retried only if it is a read.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,13 +25,14 @@ use weft_identity::tls::InsecureVerifier;
 use weft_outbound::{ClientIdentity, CredentialSource, OutboundStream};
 use weft_proto::v1;
 
-/// Marks a request for Consul. An agent of weft that has one of the addresses refuses it, instead of forwarding it again.
+/// Header that marks a request as intended for Consul. If the address now belongs to a weft agent, that agent rejects
+/// the request instead of forwarding it again.
 pub(crate) const FOR_CONSUL: HeaderName = HeaderName::from_static("x-weft-for-consul");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for a free connection.
+/// Maximum time to wait for a free connection.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An open connection, and the position of its server among the addresses.
+/// An open connection, with the index of its server in the address list.
 struct ConsulConnection {
     server: usize,
     sender: SendRequest<Full<Bytes>>,
@@ -39,11 +40,13 @@ struct ConsulConnection {
 
 pub(crate) struct ConsulClient {
     pub(super) servers: v1::ConsulServers,
-    /// Certificate and key of this server. They are read for each connection, because they may be renewed.
+    /// Paths of this server's certificate and key. The files are read for each new connection, because the certificate
+    /// may be renewed.
     identity: Option<(PathBuf, PathBuf)>,
-    /// Position of the server that is tried first.
+    /// Index of the server to try first.
     preferred: AtomicUsize,
-    /// No more than there are permits, because a connection is only opened if none is idle.
+    /// Idle connections. The pool never exceeds the number of permits, because a new connection is opened only if no
+    /// idle connection exists.
     idle: Mutex<Vec<ConsulConnection>>,
     requests: Arc<Semaphore>,
     blocking_queries: Arc<Semaphore>,
@@ -54,7 +57,7 @@ impl ConsulClient {
         servers: v1::ConsulServers,
         identity: Option<(PathBuf, PathBuf)>,
     ) -> Arc<Self> {
-        // The last quarter is for the bridge, which may have the same address.
+        // Reserve a quarter of the connection limit for the bridge, which may connect from the same address.
         let quarter = (servers.connections_max as usize / 4).max(1);
         Arc::new(Self {
             servers,
@@ -66,12 +69,12 @@ impl ConsulClient {
         })
     }
 
-    /// The right to keep a connection for a blocking query; `None`: all are in use.
+    /// Acquires a permit to use a connection for a blocking query. Returns `None` if no permit is available.
     pub(super) fn blocking_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.blocking_queries).try_acquire_owned().ok()
     }
 
-    /// Sends a request to the first server that accepts it. `limit`: time until the response begins.
+    /// Sends a request to the first server that accepts it. `limit` is the timeout for receiving the response headers.
     pub(crate) async fn send(
         self: &Arc<Self>,
         request: &Request<Bytes>,
@@ -156,7 +159,7 @@ impl ConsulClient {
             .find(|idle| idle.server == server && idle.sender.is_ready())
     }
 
-    /// Makes the connection available once its response has been read.
+    /// Returns the connection to the idle pool once the response has been read.
     async fn keep(self: Arc<Self>, mut connection: ConsulConnection, permit: OwnedSemaphorePermit) {
         if connection.sender.ready().await.is_ok() {
             self.idle.lock().push(connection);
@@ -192,7 +195,7 @@ impl ConsulClient {
         let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|why| why.to_string())?;
-        // Its errors reach the sender.
+        // The task's result can be ignored, because connection errors are also reported through `sender`.
         tokio::spawn(connection);
         Ok(sender)
     }
@@ -216,7 +219,8 @@ impl ConsulClient {
         Ok(TlsConnector::from(config))
     }
 
-    /// `None` also if the files cannot be read: only a Consul with `verify_incoming` needs them, and refuses the handshake.
+    /// Loads the client certificate and key. Returns `None` if the files are not configured or cannot be read. Consul
+    /// needs a client certificate only with `verify_incoming`, and then rejects the handshake itself.
     fn client_identity(&self) -> Option<ClientIdentity> {
         let (certificate, key) = self.identity.as_ref()?;
         let chain = CertificateDer::pem_file_iter(certificate)

@@ -1,6 +1,7 @@
-//! Refuses changes that would lock out the hosts that still run Consul (ADR 63).
+//! Rejects changes that would lock out hosts that still run Consul (ADR 63).
 //!
-//! Such a host is no member of this cluster, so no replacement waits for it. It moves with the CA and the gossip key in its files.
+//! These hosts are not members of this cluster, so a CA or gossip key rotation does not wait for them. When such a host
+//! is migrated, it joins with the CA and the gossip key from its existing files.
 
 use http::StatusCode;
 use weft_catalog::{CatalogState, ReadTrace};
@@ -9,11 +10,12 @@ use weft_proto::v1::MigrationPhase;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 
-/// The report of a bridge. It is all that the bridge of version 0.1 has left in the state.
+/// KV key of the bridge's status report. This key is the only trace that a version 0.1 bridge leaves in the state.
 const BRIDGE_KEY: &[u8] = b"weft/migrate/bridge";
 
 impl ApiCall {
-    /// Whether the caller accepts that hosts which run Consul may be unable to move.
+    /// Returns `true` if the request sets `ignore-consul`, which accepts that the remaining Consul hosts may no longer
+    /// be able to migrate.
     pub(crate) fn ignores_consul(&self) -> Result<bool, ApiError> {
         match self.query.get("ignore-consul") {
             None => Ok(false),
@@ -26,8 +28,8 @@ impl ApiCall {
     }
 }
 
-/// Refuses a step of the replacement of the cluster's CA. `ignores_consul` counts only without a bridge: nothing tells weft when
-/// such a move has ended.
+/// Rejects a step of the cluster CA replacement while a migration is in progress. `ignores_consul` overrides the check
+/// only for a migration without a bridge, because weft cannot detect when such a migration has finished.
 pub(crate) fn check_ca_change(state: &CatalogState, ignores_consul: bool) -> Result<(), ApiError> {
     let remedy = if state.migration_phase().is_owned_by_consul() {
         "Run this again after `weft migrate bridge -finish`"
@@ -41,7 +43,8 @@ pub(crate) fn check_ca_change(state: &CatalogState, ignores_consul: bool) -> Res
     )))
 }
 
-/// Refuses to use or remove a gossip key. Before its first start, the bridge still copies Consul's keys.
+/// Rejects activating or removing a gossip key while Consul owns the data. Earlier changes are allowed, because the
+/// bridge copies Consul's keys when it first starts.
 pub(crate) fn check_gossip_key_change(state: &CatalogState) -> Result<(), ApiError> {
     if !state.migration_phase().is_owned_by_consul() {
         return Ok(());
@@ -51,7 +54,8 @@ pub(crate) fn check_gossip_key_change(state: &CatalogState) -> Result<(), ApiErr
     ))
 }
 
-/// Refuses the first start of a bridge during a replacement of the CA, which could not be completed afterwards.
+/// Rejects the first start of a bridge while the CA is being replaced, because the replacement could not be completed
+/// once the bridge runs.
 pub(crate) fn check_bridge_start(state: &CatalogState) -> Result<(), ApiError> {
     if state.migration_phase() != MigrationPhase::None || !is_replacing_ca(state) {
         return Ok(());
@@ -64,7 +68,8 @@ pub(crate) fn is_replacing_ca(state: &CatalogState) -> bool {
     (state.cluster_ca()).is_some_and(|record| !record.earlier_roots.is_empty())
 }
 
-/// Whether data was imported since the last bridge began, or a bridge of version 0.1 has not finished.
+/// Returns `true` if a migration is in progress without a current bridge: either data was imported after the last
+/// bridge started, or a version 0.1 bridge has not finished.
 fn has_begun_without_bridge(state: &CatalogState) -> bool {
     let is_imported = state.migration().is_some_and(|migration| {
         (migration.imports.last()).is_some_and(|import| import.first > migration.bridged_index)

@@ -1,9 +1,10 @@
-//! Forwards requests from a server to Consul, and holds them while weft takes the data over.
+//! Forwards requests from a weft server to Consul, and pauses requests while weft takes over the data.
 //!
-//! A response of Consul is passed on only if a quorum confirms afterwards that the handover has not begun. So the last
-//! comparison of the clusters sees every write that a client knows of, however long a request or this server was delayed.
+//! A response from Consul is returned to the client only after a quorum has confirmed that the handover has not
+//! started. This guarantees that the final comparison of the two clusters includes every acknowledged write, no matter
+//! how long a request or this server was delayed.
 //!
-//! Owns: that rule. Consul checks the permissions of the request's token; only tokens of revoked machines are refused here.
+//! Consul checks the permissions of the request's token. This module only rejects tokens of revoked machines.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,18 +38,20 @@ use crate::request::query::{QueryString, percent_decode};
 use crate::request::reply::ApiReply;
 use crate::route::ApiRoute;
 
-/// Time for Consul's response, beyond the wait of a blocking query. Consul waits 7 s for a leader.
+/// Timeout for Consul's response, in addition to the wait time of a blocking query. Consul itself waits up to 7 s for a
+/// leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
-/// Consul writes a whole snapshot before it responds.
+/// Timeout for snapshot requests. Consul writes the entire snapshot before it responds.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
-/// Longest wait for the end of a pause: it outlasts the pause of a killed `-finish`.
+/// Maximum time that a request waits while requests are paused. Longer than the pause that remains when `weft migrate
+/// bridge -finish` is killed.
 const HOLD_MAX: Duration = Duration::from_millis(MIGRATION_PAUSE_MILLIS + 2_000);
-/// Longest wait for the bridge to copy a new token or check.
+/// Maximum time to wait for the bridge to copy a new token or check.
 const COPY_WAIT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Pause before a blocking query for which no connection is free.
+/// Delay before a blocking query is sent as a plain poll because no connection is free.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum size of a response that is read here.
+/// Maximum size of a Consul response that is buffered for inspection.
 const INSPECTED_BYTES_MAX: usize = 4 << 20;
 
 /// A request to a server while Consul owns the data.
@@ -63,7 +66,8 @@ pub(crate) struct MigrationRequest<'a> {
 }
 
 impl MigrationRequest<'_> {
-    /// Returns Consul's response if the request is for its data.
+    /// Forwards the request to Consul if Consul owns the requested data. For other data, returns the body for local
+    /// handling.
     pub(crate) async fn forward(&self, body: RelayBody) -> Result<ForwardOutcome, ApiError> {
         let Some(data) = ConsulData::of(self.route) else {
             return Ok(ForwardOutcome::BelongsHere(body));
@@ -99,7 +103,8 @@ impl MigrationRequest<'_> {
             return Ok(ForwardOutcome::BelongsHere(RelayBody::Whole(body)));
         }
         let mut result = self.confirmed_response(data, &body).await;
-        // weft's copy answers if Consul is down, or too old for the request. A watch must not get the copy's higher index.
+        // Fall back to weft's copy of the data if Consul is down or too old to support the request. Blocking queries do
+        // not fall back, because the client must not see the copy's higher index.
         let is_interrupted_watch = result.is_err() && self.query.has("index");
         if self.is_read() && data != ConsulData::Keys && !insists && !is_interrupted_watch {
             let is_usable =
@@ -120,7 +125,7 @@ impl MigrationRequest<'_> {
         Ok(ForwardOutcome::Answered(ApiReply::relayed(response)))
     }
 
-    /// Consul may still know the token of a machine that was revoked here.
+    /// Rejects the token of a machine that was revoked in weft, because Consul may still accept that token.
     fn check_not_revoked(&self) -> Result<(), ApiError> {
         let hash = secret_hash(sent_token(self.query, &self.head.headers).trim());
         match self.api.deps.backend.state().revocation_of_secret(&hash) {
@@ -151,12 +156,13 @@ impl MigrationRequest<'_> {
             .is_some_and(|named| named == cluster)
     }
 
-    /// Whether the request is meant for weft's copy of the data. Only the bridge may write to it.
+    /// Returns `true` if the request targets weft's copy of the data rather than Consul. Only the bridge may write to
+    /// the copy.
     async fn is_for_copy(&self) -> Result<bool, ApiError> {
         let token = sent_token(self.query, &self.head.headers);
         let is_diagnosis = !token.is_empty()
             && secret_hash(token) == secret_hash(&self.api.deps.access.diagnostics_secret());
-        // Consul does not know `dry-run`, and would write.
+        // Consul does not support `dry-run` and would perform the write.
         if is_diagnosis || self.has_option("dry-run") {
             return Ok(true);
         }
@@ -187,14 +193,16 @@ impl MigrationRequest<'_> {
         ))
     }
 
-    /// `None`: weft owns the data now, and the request had no effect.
+    /// Sends the request to Consul, then confirms that Consul still owns the data. Returns `None` if weft has taken
+    /// over the data and the request had no effect.
     async fn confirmed_response(
         &self,
         data: ConsulData,
         body: &Bytes,
     ) -> Result<Option<Response<RelayedBody>>, ApiError> {
         let api = self.api;
-        // A renewal changes nothing that is copied, and must not wait until its session has ended.
+        // Session renewals bypass the write pause. They change no copied data, and a delay could let the session
+        // expire.
         let is_repeatable = self.is_read() || self.route.path == "/v1/session/renew/";
         if !api
             .phase_after_pause(is_repeatable)
@@ -246,7 +254,7 @@ impl MigrationRequest<'_> {
         if !self.is_read() || data != ConsulData::Keys {
             head.headers.remove(ACCEPT_ENCODING);
         }
-        // Without this header, a request whose token Consul does not parse would get the default token of its server.
+        // Always set the token header. If Consul finds no token in a request, it uses the default token of its server.
         let token = HeaderValue::from_str(sent_token(self.query, &head.headers).trim())
             .ok()
             .filter(|token| !token.is_empty());
@@ -280,7 +288,8 @@ impl MigrationRequest<'_> {
                 options.wait
             };
             if permit.is_none() {
-                // A blocking query may always return early. Consul takes the first of two parameters.
+                // Poll instead of blocking, since a blocking query is always allowed to return early. Consul uses the
+                // first `wait` parameter if there are two.
                 sleep(POLL_INTERVAL.min(std::mem::take(&mut wait))).await;
                 let target = format!(
                     "{}?wait=1ms&{}",
@@ -314,7 +323,8 @@ impl MigrationRequest<'_> {
             {
                 return Ok(response);
             }
-            // Programs register a check and use it at once, before the bridge has mirrored it.
+            // Retry if the node or check is missing or critical. Clients often register a check and use it immediately,
+            // before the bridge has mirrored the check to Consul.
             let text = String::from_utf8_lossy(&peek(&mut response).await?).into_owned();
             if !["Missing node", "Missing check", "critical state"]
                 .iter()
@@ -326,7 +336,8 @@ impl MigrationRequest<'_> {
         }
     }
 
-    /// Waits until weft knows the token in a response: programs use a new one at once, also at their agent.
+    /// Waits until the token in a Consul response has been copied to weft, because clients use a new token immediately,
+    /// including against their local agent.
     async fn wait_for_token(&self, response: &[u8]) {
         let response = decode::parse(response).unwrap_or_default();
         let secret = JsonObject::root(&response)
@@ -341,14 +352,15 @@ impl MigrationRequest<'_> {
                     .rows
                     .is_some()
             };
-            // The token exists even if the bridge is down.
+            // Ignore a timeout, because Consul has created the token even if the bridge is down.
             let _ = timeout(COPY_WAIT, self.api.until(TableTopic::Acl, is_copied)).await;
         }
     }
 }
 
 impl HttpApi {
-    /// Client agents never know of a migration: they forward these requests to a server anyway.
+    /// Returns the current migration phase. Client agents always return `MigrationPhase::None`, because they forward
+    /// the affected requests to a server anyway.
     pub(crate) fn migration_phase(&self) -> MigrationPhase {
         match self.deps.relay {
             Some(_) => MigrationPhase::None,
@@ -356,7 +368,8 @@ impl HttpApi {
         }
     }
 
-    /// Withholds the response of a server that was so far behind that it learned of the migration while it handled the request.
+    /// Fails if this server learned only while handling the request that Consul owns the data, which can happen on a
+    /// lagging server. The local response must then be discarded.
     pub(crate) fn check_still_owner(&self, route: &ApiRoute) -> Result<(), ApiError> {
         const CAUSE: &str = "this server has just learned that Consul owns the data";
         if !self.migration_phase().is_owned_by_consul() || ConsulData::of(route).is_none() {
@@ -368,7 +381,8 @@ impl HttpApi {
         }
     }
 
-    /// Deletes a token in Consul, with the permissions of the token `secret`. Errors: a text for the operator.
+    /// Deletes a token in Consul, authenticating with the token `secret`. On failure, returns a message for the
+    /// operator.
     pub(crate) async fn delete_consul_token(
         &self,
         accessor_id: &str,
@@ -389,7 +403,7 @@ impl HttpApi {
         let status = response.status();
         let body = peek(&mut response).await.unwrap_or_default();
         let text = String::from_utf8_lossy(&body);
-        // Later versions of Consul report a token that is gone.
+        // Newer Consul versions return an error if the token is already deleted. Treat that error as success.
         if status.is_success()
             || status == StatusCode::NOT_FOUND
             || text.contains("Cannot find token to delete")
@@ -414,7 +428,8 @@ impl HttpApi {
         }))
     }
 
-    /// Waits while requests are paused, and ends a pause whose command is gone.
+    /// Waits until requests are no longer paused and returns the migration phase. Ends an overdue pause, which is left
+    /// behind if the command that started the pause has exited.
     async fn phase_after_pause(
         &self,
         passes_paused_writes: bool,
@@ -447,7 +462,7 @@ impl HttpApi {
                 migration.pause_ends_millis <= backend.cluster_time().get()
             }) {
                 let step = Some(Step::ResumeIfOverdue(v1::Unit {}));
-                // The next round sees the result, or tries again.
+                // Ignore the result, because the next iteration either observes the new phase or retries.
                 let _ = backend
                     .write(v1::stamped::Command::Migration(v1::MigrationCommand {
                         step,
@@ -458,7 +473,7 @@ impl HttpApi {
         }
     }
 
-    /// Waits for a condition that depends on one table.
+    /// Waits until `holds` returns `true`, checking again whenever `table` changes.
     pub(crate) async fn until(&self, table: TableTopic, holds: impl Fn(&CatalogState) -> bool) {
         let mut topics = TopicSet::default();
         topics.add(WatchTopic::Table(table));
@@ -472,7 +487,8 @@ impl HttpApi {
     }
 }
 
-/// After the finish, refuses the writes of a bridge that was suspended during it, and would bring Consul's outdated data back.
+/// Rejects writes from the bridge after the migration has finished. A bridge that was suspended during the handover
+/// could otherwise overwrite current data with stale data from Consul.
 pub(crate) fn refuse_late_copy(route: &ApiRoute, head: &Parts) -> Result<(), ApiError> {
     if route.method != Method::GET
         && head.headers.contains_key(CLUSTER_HEADER)
@@ -487,7 +503,7 @@ pub(crate) fn refuse_late_copy(route: &ApiRoute, head: &Parts) -> Result<(), Api
     Ok(())
 }
 
-/// Reads the body of a response to a write, which keeps it.
+/// Buffers and returns the body of a response to a write. The response retains a copy of the body.
 async fn peek(response: &mut Response<RelayedBody>) -> Result<Bytes, ApiError> {
     let body = std::mem::take(response.body_mut());
     let read = timeout(

@@ -1,4 +1,4 @@
-//! Requests for the data that Consul owns during a migration (ADR 63).
+//! Handles requests for data that Consul owns during a migration (ADR 63).
 
 pub(crate) mod consul_client;
 pub(crate) mod consul_hosts;

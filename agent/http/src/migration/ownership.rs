@@ -1,6 +1,6 @@
-//! Which cluster answers a request while Consul owns the data.
+//! Decides whether Consul or weft handles a request while Consul owns the data.
 //!
-//! Owns: that decision, and the changes that Consul needs in a request of a moved host. Never: sends a request.
+//! Also adapts requests from migrated hosts so that Consul accepts them. Performs no I/O.
 
 use bytes::Bytes;
 use http::Method;
@@ -12,7 +12,8 @@ use weft_proto::migration::{AGENT_CHECK, CONSUL_ENTRY_KINDS, MIRRORED_AGENT_CHEC
 use crate::request::error::ApiError;
 use crate::route::ApiRoute;
 
-/// Routes of ACLs that change nothing, and whose responses have no index for a later compare-and-set.
+/// ACL routes that are served locally, because they are read-only and return no index that a client could use for a
+/// compare-and-set.
 const LOCAL_ACL_ROUTES: [&str; 4] = [
     "/v1/acl/token/self",
     "/v1/acl/why",
@@ -20,17 +21,18 @@ const LOCAL_ACL_ROUTES: [&str; 4] = [
     "/v1/acl/templated-",
 ];
 
-/// What a route reads or writes, as far as Consul owns it.
+/// Category of Consul-owned data that a route reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsulData {
-    /// Keys, sessions, and snapshots of them. weft has no current copy.
+    /// Keys, sessions and snapshots. weft has no up-to-date copy of this data.
     Keys,
     Acls,
     ConfigEntries,
     Intentions,
     Queries,
     Nodes,
-    /// The route would work on an outdated copy, or make the clusters differ, and Consul cannot take its place.
+    /// The route is disabled during the migration. It cannot be forwarded to Consul, and handling it locally would use
+    /// stale data or make the clusters diverge.
     Unavailable,
 }
 
@@ -70,7 +72,8 @@ impl ConsulData {
         })
     }
 
-    /// Whether Consul owns the record that a request names in its path, or else in its body.
+    /// Returns `true` if Consul owns the record that the request refers to. The name is read from the path, falling
+    /// back to the body.
     pub(super) fn includes(self, name: &str, body: &[u8], state: &CatalogState) -> bool {
         let named = |field: &str| {
             if !name.is_empty() {
@@ -94,7 +97,7 @@ impl ConsulData {
                     .iter()
                     .any(|known| known.eq_ignore_ascii_case(kind))
             }
-            // Executions need the instances and the network coordinates of this cluster.
+            // Queries are executed locally, because execution needs this cluster's instances and network coordinates.
             Self::Queries => !name.ends_with("/execute") && !name.ends_with("/explain"),
             Self::Nodes => !is_node_of_weft(state, &named("Node")),
         }
@@ -107,7 +110,7 @@ fn has_agent(state: &CatalogState, node: &str) -> bool {
     checks.iter().any(|check| check.id == AGENT_CHECK)
 }
 
-/// Whether the node has an agent of weft, or was registered in weft before the bridge started.
+/// Returns `true` if the node runs a weft agent, or was registered in weft before the bridge started.
 fn is_node_of_weft(state: &CatalogState, name: &str) -> bool {
     let trace = ReadTrace::off();
     let known = state.read(&trace).node(name).rows.zip(state.migration());
@@ -118,8 +121,10 @@ fn is_node_of_weft(state: &CatalogState, name: &str) -> bool {
     })
 }
 
-/// The body with which Consul creates the session for a client of `agent_node`. Its own default is the node of its server,
-/// and its mirror of a moved host has the health of the agent under another id.
+/// Rewrites a session creation body from a client of `agent_node` for Consul.
+///
+/// Sets the node explicitly, because Consul would default to the node of its server. Also replaces the id of the agent
+/// health check, because Consul's mirror of a migrated host uses a different id for that check.
 pub(super) fn session_for_consul(
     body: &[u8],
     agent_node: &str,
@@ -157,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_of_a_moved_host_depends_on_its_mirror() {
+    fn session_of_migrated_host_uses_mirrored_agent_check() {
         for (body, node, checks) in [
             ("", "h1", vec![MIRRORED_AGENT_CHECK]),
             (r#"{"checks": []}"#, "h1", vec![]),

@@ -1,4 +1,4 @@
-//! A server during a migration, with a Consul that answers when the test lets it.
+//! Tests for a server during a migration, using a mock Consul with test-controlled response timing.
 
 use std::convert::Infallible;
 
@@ -18,7 +18,7 @@ use crate::tests::world::World;
 
 const FOR_COPY: &str = "X-Weft-Migration-Cluster: weft\r\n";
 
-/// A request that has reached Consul, which answers once this is dropped.
+/// A request received by the mock Consul. The mock responds when this value is dropped.
 struct ReceivedByConsul {
     head: Parts,
     _answer: oneshot::Sender<()>,
@@ -35,7 +35,7 @@ async fn step(world: &World, step: Step) {
 
 async fn bridge(world: &World) -> mpsc::Receiver<ReceivedByConsul> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    // The first address leads back to weft, as that of a server which has moved.
+    // The first address points back to weft, like the address of a Consul server that has already been migrated.
     let addresses = vec![
         world.address.to_string(),
         listener.local_addr().unwrap().to_string(),
@@ -86,7 +86,7 @@ async fn finish(world: &World) {
 }
 
 #[tokio::test]
-async fn consul_answers_for_its_data_and_weft_for_the_rest() {
+async fn only_requests_for_consul_owned_data_are_forwarded() {
     let world = World::start().await;
     let own_node = r#"{"Node": "own", "Address": "10.0.0.1"}"#;
     assert_eq!(
@@ -127,7 +127,7 @@ async fn consul_answers_for_its_data_and_weft_for_the_rest() {
     }
 }
 
-/// A cluster whose version lets it change its CA.
+/// Starts a cluster at a cluster version that supports changing the CA.
 async fn upgraded_world() -> World {
     let world = World::start().await;
     let version = weft_catalog::CLUSTER_VERSION_MAX;
@@ -136,7 +136,8 @@ async fn upgraded_world() -> World {
     world
 }
 
-/// The changes of the cluster's CA and of the gossip keys that the migration refuses.
+/// Attempts each CA and gossip key change, and returns the names of the changes that were rejected because of the
+/// migration.
 async fn refused_changes(world: &World, query: &str) -> String {
     let key = r#"{"Key": "k"}"#;
     let mut refused = Vec::new();
@@ -160,7 +161,7 @@ async fn refused_changes(world: &World, query: &str) -> String {
 }
 
 #[tokio::test]
-async fn hosts_that_run_consul_keep_their_ca_and_gossip_key() {
+async fn ca_and_gossip_key_changes_are_rejected_during_migration() {
     const IGNORING: &str = "?ignore-consul";
     let world = upgraded_world().await;
     assert_eq!(refused_changes(&world, "").await, "");
@@ -191,7 +192,7 @@ async fn hosts_that_run_consul_keep_their_ca_and_gossip_key() {
 }
 
 #[tokio::test]
-async fn no_response_of_consul_is_passed_on_after_the_handover() {
+async fn consul_response_is_discarded_after_handover() {
     for (request, status, reason) in [
         ("PUT /v1/kv/a", 500, "outcome of this write is not known"),
         ("GET /v1/kv/a", 404, ""),
@@ -208,7 +209,7 @@ async fn no_response_of_consul_is_passed_on_after_the_handover() {
 }
 
 #[tokio::test]
-async fn a_write_waits_for_the_new_owner_while_reads_and_renewals_continue() {
+async fn write_pause_delays_writes_but_not_reads_or_renewals() {
     let world = World::start().await;
     drop(bridge(&world).await);
     step(&world, Step::PauseWrites(Unit {})).await;
@@ -230,7 +231,7 @@ async fn a_write_waits_for_the_new_owner_while_reads_and_renewals_continue() {
 }
 
 #[tokio::test]
-async fn a_request_gains_no_right_by_the_forwarding() {
+async fn forwarding_to_consul_does_not_escalate_privileges() {
     let world = World::with_rules(r#"key_prefix "" { policy = "write" }"#).await;
     let mut consul = bridge(&world).await;
     for (path, token) in [

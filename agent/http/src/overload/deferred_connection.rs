@@ -1,10 +1,11 @@
-//! Leaves new connections of a flood of writes or reads unread until the servers have time for them.
+//! Defers reading from new connections during a flood of writes or reads, until the servers have capacity.
 //!
-//! A client that gives up on a request connects again. Setting up HTTP for the new connection and parsing a request that
-//! will be abandoned as well costs as much as executing a write, and thousands of clients do that every second.
+//! A client that times out on a request reconnects. Setting up HTTP on the new connection and parsing a request that
+//! will also be abandoned costs as much as executing a write, and thousands of clients do this every second.
 //!
-//! Owns: which connections are deferred. [`super::write_queue`] and [`super::read_backlog`] decide when they go on.
-//! Never: consumes data, refuses a connection, or delays one that begins with anything but a request of the flood's kind.
+//! This module selects the connections to defer, and [`super::write_queue`] and [`super::read_backlog`] decide when to
+//! resume them. It only peeks at the data and never rejects a connection. A connection is deferred only if its first
+//! request is of the kind that is flooding.
 
 use std::io;
 use std::net::TcpStream;
@@ -17,19 +18,19 @@ use weft_base::platform::{AsFd as _, DisconnectWatch, register_readable};
 use super::read_backlog::{ReadBacklog, ReadBacklogs};
 use super::write_queue::{WriteQueue, WriteQueues};
 
-/// Number of connections of an address that are read in any case. So a flood does not delay small clients, and one large
-/// client cannot take all turns from another.
+/// Number of connections per client address that are never deferred. This prevents a flood from delaying small clients,
+/// and one large client from starving another.
 pub(crate) const UNDEFERRED_PER_CLIENT: usize = 64;
-/// Beginning of a request that writes a key.
+/// Prefix of a request that writes a key.
 const KEY_WRITE: &[u8] = b"PUT /v1/kv/";
-/// Beginning of a request that registers or deregisters in the catalog.
+/// Prefix of a catalog register or deregister request.
 const CATALOG_WRITE: &[u8] = b"PUT /v1/catalog/";
-/// Number of bytes that are peeked at. A read with a longer path and query is not deferred.
+/// Number of bytes to peek. A read with a longer request target is not deferred.
 const PEEKED_BYTES: usize = 256;
-/// Maximum time to wait for the first bytes. After it, the connection is served like any other.
+/// Timeout for the first bytes of a connection. When the timeout expires, the connection is served normally.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where the requests of one kind wait.
+/// The queue for one kind of request.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestQueue<'a> {
     Writes(&'a WriteQueue),
@@ -37,7 +38,7 @@ pub(crate) enum RequestQueue<'a> {
 }
 
 impl<'a> RequestQueue<'a> {
-    /// The queue of the request that begins with these bytes. `None`: it is never deferred.
+    /// Returns the queue for the request that starts with `start`, or `None` if such a request is never deferred.
     fn of(start: &[u8], writes: &'a WriteQueues, reads: &'a ReadBacklogs) -> Option<Self> {
         if start.starts_with(KEY_WRITE) {
             return Some(Self::Writes(&writes.keys));
@@ -58,8 +59,9 @@ impl<'a> RequestQueue<'a> {
     }
 }
 
-/// Returns the connection when it is to be served. `None`: its client has left. `must_wait` is called with the queue of
-/// its first request, if that has one.
+/// Waits until the connection should be served and returns it, or returns `None` if the client disconnects first. If
+/// the first request belongs to a queue, `must_wait` is called with that queue to decide whether to defer the
+/// connection.
 pub(crate) async fn admit(
     stream: TcpStream,
     disconnects: &DisconnectWatch,
@@ -67,7 +69,7 @@ pub(crate) async fn admit(
     must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
 ) -> Option<TcpStream> {
     let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
-    // If this were noticed only when their turn comes, such connections would use up `limits.http_max_conns`.
+    // Detect disconnects while waiting, so that closed connections do not use up `limits.http_max_conns`.
     let left = || disconnects.client_left(&stream);
     let is_there = match queue.filter(|queue| must_wait(*queue)) {
         None => true,
@@ -77,10 +79,11 @@ pub(crate) async fn admit(
     is_there.then_some(stream)
 }
 
-/// What the client has sent so far, followed by zeros.
+/// Peeks at the first bytes that the client has sent. The result is padded with zeros.
 async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
     let mut start = [0; PEEKED_BYTES];
-    // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
+    // Usually the request has already arrived, so peek once before creating a timer and registering the socket. On
+    // error, `start` remains unchanged.
     let peeked = stream.peek(&mut start);
     if peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
         let _ = timeout(FIRST_BYTES_TIMEOUT, peek(stream, &mut start)).await;
@@ -106,7 +109,7 @@ mod tests {
     const READ: &str = "GET /v1/kv/a HTTP/1.1\r\n";
     const WRITE: &str = "PUT /v1/kv/a HTTP/1.1\r\n";
 
-    /// The client's and the server's end of a connection on which the client has sent `text`.
+    /// Opens a connection, sends `text` from the client, and returns the client and server streams.
     async fn connection(text: &str) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -115,7 +118,7 @@ mod tests {
         (client, listener.accept().await.unwrap().0)
     }
 
-    /// As [`super::admit`], with a watch of its own.
+    /// Calls [`super::admit`] with a dedicated `DisconnectWatch`.
     async fn admit(
         stream: TcpStream,
         queues: (&WriteQueues, &ReadBacklogs),
@@ -129,13 +132,13 @@ mod tests {
         }
     }
 
-    /// Ends a turn while `admitting` waits.
+    /// Completes one write on `queue` while `admitting` is pending.
     async fn after_a_turn<F: Future>(admitting: F, queue: &WriteQueue) -> F::Output {
         tokio::join!(biased; admitting, async { drop(queue.turn(0).await) }).0
     }
 
     #[tokio::test]
-    async fn only_writes_of_the_flooded_queue_wait_and_no_byte_is_lost() {
+    async fn only_writes_to_flooded_queue_are_deferred_without_losing_data() {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
         let reads = ReadBacklogs::new(&metrics.deferred);
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_is_dropped_as_soon_as_its_client_closes_or_resets_it() {
+    async fn deferred_connection_is_dropped_when_client_disconnects() {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
         let reads = ReadBacklogs::new(&metrics.deferred);
@@ -189,7 +192,8 @@ mod tests {
                 assert_eq!(metrics.deferred.get(), 1, "data does not end the wait");
                 drop(client);
             };
-            // No turn comes, and at the end of its time the connection would be returned.
+            // No write completes here, so only the disconnect can make `admit` return `None`. On timeout it would
+            // return the connection.
             let admitting = admit(server, (&queues, &reads), |_| true);
             assert!(tokio::join!(biased; admitting, leaving).0.is_none());
         }
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_reads_of_the_flooded_kind_wait() {
+    async fn only_reads_of_flooded_kind_are_deferred() {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
         let reads = ReadBacklogs::new(&metrics.deferred);

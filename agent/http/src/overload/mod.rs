@@ -1,4 +1,4 @@
-//! Limits and queues that keep the API responsive when it gets more requests than it can serve.
+//! Limits and queues that keep the API responsive under overload.
 
 pub(crate) mod deferred_connection;
 pub(crate) mod rates;

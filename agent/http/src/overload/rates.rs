@@ -1,9 +1,10 @@
-//! Rate limits: of all requests to a server (`limits.request_limits`), of each client address (`limits.source_limits`,
-//! on every agent), and of the requests that a client agent forwards to servers (`limits.rpc_rate`).
+//! Rate limits for all requests to a server (`limits.request_limits`), for each client address on any agent
+//! (`limits.source_limits`), and for requests that a client agent forwards to servers (`limits.rpc_rate`).
 //!
-//! Owns: the buckets, which clients share one, and the error texts.
-//! Never: reads a clock or responds. Exempts what an operator needs to handle an overload.
-//! Source: Consul docs, "limits", `request_limits`; the generic cell rate algorithm (ITU-T I.371).
+//! Requests that an operator needs to handle an overload are exempt. Performs no I/O: the caller passes in the time and
+//! sends the error response.
+//!
+//! See the Consul docs, "limits", `request_limits`, and the generic cell rate algorithm (ITU-T I.371).
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -16,23 +17,23 @@ use weft_config::runtime::LimitMode;
 
 use crate::request::error::ApiError;
 
-/// Size of a burst, in seconds of the rate, as on Consul's servers.
+/// Burst size, expressed as seconds' worth of requests at the configured rate. Matches Consul's servers.
 const BURST_SECONDS: f64 = 10.0;
-/// Maximum number of client addresses that are tracked. Beyond it, new ones share one bucket.
+/// Maximum number of tracked client addresses. Additional addresses share a single bucket.
 const SOURCES_MAX: usize = 16_384;
-/// Minimum time between two searches for idle sources. Each search blocks all requests.
+/// Minimum interval between sweeps for idle client addresses. Each sweep blocks all requests.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// IPv6 addresses in the same network of this size count as one source: a subscriber usually has a whole one.
+/// Prefix length by which IPv6 addresses are grouped into one source, because a subscriber usually has an entire /64.
 const V6_NETWORK_BITS: u32 = 64;
 
 /// Mode and rates of a limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RateLimit {
-    /// Whether requests beyond the rate are ignored, counted or refused.
+    /// Whether excess requests are ignored, only counted, or rejected.
     pub mode: LimitMode,
-    /// Reads per second; `None`: unlimited.
+    /// Reads per second, or `None` for no limit.
     pub read: Option<f64>,
-    /// Writes per second; `None`: unlimited.
+    /// Writes per second, or `None` for no limit.
     pub write: Option<f64>,
 }
 
@@ -46,14 +47,15 @@ impl Default for RateLimit {
     }
 }
 
-/// All rate limits; a reload replaces them.
+/// All rate limits. Replaced when the configuration is reloaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct HttpRateLimits {
-    /// `limits.request_limits`: requests to this server, from its own clients and through agents.
+    /// Limit on requests to this server, both direct and forwarded by agents (`limits.request_limits`).
     pub server: RateLimit,
-    /// `limits.source_limits`: requests to this agent from one client address.
+    /// Limit on requests to this agent per client address (`limits.source_limits`).
     pub source: RateLimit,
-    /// `limits.rpc_rate` per second, in bursts of `limits.rpc_max_burst`: requests that this agent forwards to servers.
+    /// Rate per second (`limits.rpc_rate`) and burst size (`limits.rpc_max_burst`) for requests that this agent
+    /// forwards to servers.
     pub rpc: Option<(f64, u32)>,
 }
 
@@ -66,7 +68,7 @@ enum RequestKind {
 /// A rate limit that a request exceeds.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ExceededLimit {
-    /// Setting of the limit.
+    /// Name of the configuration setting that defines the limit.
     pub(crate) knob: &'static str,
     /// Configured requests per second.
     pub(crate) rate: f64,
@@ -118,22 +120,22 @@ struct RateLimiterState {
     server: RateBuckets,
     rpc: RateBucket,
     sources: HashMap<IpAddr, RateBuckets>,
-    /// Shared by new sources while too many are tracked.
+    /// Buckets shared by all new client addresses while `sources` is full.
     others: RateBuckets,
     /// Time of the last search for idle sources, on the monotonic clock.
     swept_at: Duration,
 }
 
-/// The configured limits, and how far they are used.
+/// The configured rate limits and their current usage.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
     state: Mutex<RateLimiterState>,
-    /// Whether any limit is enabled; if not, the lock is not taken.
+    /// Whether any limit is enabled. Allows skipping the lock when rate limiting is off.
     is_enabled: std::sync::atomic::AtomicBool,
 }
 
 impl RateLimiter {
-    /// Replaces the limits and keeps their usage.
+    /// Replaces the limits without resetting the current usage.
     pub(crate) fn set(&self, limits: HttpRateLimits) {
         let on = |limit: RateLimit| limit.mode != LimitMode::Disabled;
         let any = on(limits.server) || on(limits.source) || limits.rpc.is_some();
@@ -146,7 +148,7 @@ impl RateLimiter {
             .store(any, std::sync::atomic::Ordering::Release);
     }
 
-    /// Whether any limit is enabled.
+    /// Returns `true` if any limit is enabled.
     pub(crate) fn is_on(&self) -> bool {
         self.is_enabled.load(std::sync::atomic::Ordering::Acquire)
     }
@@ -158,7 +160,7 @@ impl RateLimiter {
         (method, path): (&Method, &str),
         now: Duration,
     ) -> Option<ExceededLimit> {
-        // Clients of unix sockets are not limited: access to them is controlled by the file mode.
+        // Unix socket clients are not rate limited, because the socket's file mode controls access.
         let client = client.filter(|_| self.is_on() && !is_exempt(path))?;
         let kind = kind(method, path);
         let mut state = self.state.lock();
@@ -241,8 +243,8 @@ impl RateLimiterState {
 }
 
 impl ExceededLimit {
-    /// The error response, with Consul's texts as far as there are any. `leads`: this server is the leader, so another
-    /// server could not execute a write either.
+    /// Builds the error response, using Consul's message where Consul has one. `leads` is true if this server is the
+    /// leader, in which case retrying a write on another server would not help.
     pub(crate) fn failure(&self, leads: bool) -> ApiError {
         let knob = self.knob;
         let rate = self.rate;
@@ -265,7 +267,8 @@ impl ExceededLimit {
     }
 }
 
-/// Reads and writes have separate rates. POST requests to `/v1/discovery-chain/` change nothing, so they are reads.
+/// Classifies a request as a read or a write for rate limiting. POST requests to `/v1/discovery-chain/` change nothing,
+/// so they count as reads.
 fn kind(method: &Method, path: &str) -> RequestKind {
     let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
     if reads || path.starts_with("/v1/discovery-chain/") {
@@ -275,7 +278,8 @@ fn kind(method: &Method, path: &str) -> RequestKind {
     }
 }
 
-/// Requests that an operator needs to detect and end an overload. Consul exempts its status and operator endpoints too.
+/// Returns `true` for paths that are exempt from rate limits, because an operator needs them to diagnose and resolve an
+/// overload. Consul also exempts its status and operator endpoints.
 fn is_exempt(path: &str) -> bool {
     path.starts_with("/v1/status/")
         || path.starts_with("/v1/operator/")
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_passes_and_then_the_rate() {
+    fn limiter_admits_burst_then_configured_rate() {
         let rates = rates(HttpRateLimits {
             server: enforcing(5.0, 1.0),
             ..HttpRateLimits::default()
@@ -344,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_of_zero_takes_nothing_and_none_everything() {
+    fn zero_rate_rejects_all_and_unset_rate_admits_all() {
         let closed = rates(HttpRateLimits {
             server: enforcing(0.0, 0.0),
             ..HttpRateLimits::default()
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source_does_not_use_up_anothers_share() {
+    fn each_source_network_has_separate_bucket() {
         let rates = rates(HttpRateLimits {
             source: enforcing(2.0, 2.0),
             ..HttpRateLimits::default()
@@ -377,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_beyond_the_bound_share_a_bucket_until_others_are_idle() {
+    fn excess_sources_share_bucket_until_idle_sources_are_swept() {
         let rates = rates(HttpRateLimits {
             source: enforcing(0.1, 0.1),
             ..HttpRateLimits::default()
@@ -401,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_sources_are_looked_for_at_most_once_a_second() {
+    fn idle_sources_are_swept_at_most_once_per_second() {
         let rates = rates(HttpRateLimits {
             source: enforcing(100.0, 100.0),
             ..HttpRateLimits::default()
@@ -411,7 +415,7 @@ mod tests {
         for n in 0..=SOURCES_MAX {
             assert_eq!(rates.count_from_client(client(n), GET, at(1_000)), None);
         }
-        // All are idle again, but the last search was less than a second ago.
+        // All sources are idle again, but the last sweep was less than a second ago.
         rates.count_from_client(client(SOURCES_MAX + 1), GET, at(1_500));
         assert_eq!(rates.state.lock().sources.len(), SOURCES_MAX);
         rates.count_from_client(client(SOURCES_MAX + 1), GET, at(2_000));
@@ -419,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_consuls_text_and_name_the_setting() {
+    fn rate_limit_error_has_consul_message_and_setting_name() {
         let beyond = |reason, knob, kind| ExceededLimit {
             knob,
             rate: 2.5,

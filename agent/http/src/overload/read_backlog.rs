@@ -1,11 +1,11 @@
-//! Decides when new connections of a flood of reads have to wait (ADR 40).
+//! Decides when to defer new connections during a flood of reads (ADR 40).
 //!
-//! With thousands of reads in progress, each takes so long that its client gives up and connects again. The limit on their
-//! number falls with each client that gives up, and rises with the answers. Above it, [`super::deferred_connection`] leaves
-//! new connections unread.
+//! With thousands of reads in flight, each read takes so long that its client times out and reconnects. This module
+//! tracks an adaptive limit on pending reads for each kind of read. The limit decreases whenever a client abandons a
+//! read, and increases with successful responses. While the limit is exceeded, [`super::deferred_connection`] does not
+//! read from new connections.
 //!
-//! Owns: the kinds of reads, the number of each that waits, and that limit.
-//! Never: delays or refuses a read on a connection that is being served.
+//! Reads on connections that are already being served are never delayed or rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,29 +18,34 @@ use tokio::time::{Instant, timeout};
 
 use crate::metrics::http::GaugeGuard;
 
-/// Lowest limit: enough reads to keep a server busy while the others confirm its leadership.
+/// Lower bound of the limit on pending reads. Enough to keep a server busy while the other servers confirm its
+/// leadership.
 const LIMIT_MIN: usize = 512;
-/// Limit while no client gives up: in effect none, see [`WaitingReads::is_flooded`].
+/// Upper bound of the limit on pending reads. The limit is not enforced until a client abandons a read; see
+/// [`WaitingReads::is_flooded`].
 const LIMIT_MAX: usize = 4_096;
-/// What a client that gives up takes off the limit.
+/// Amount by which each abandoned read lowers the limit.
 const ABANDONED_WEIGHT: usize = 4;
-/// Number of answers that add 1 to the limit. So it settles where one in 512 reads is abandoned.
+/// Number of successful responses that raise the limit by 1. The limit therefore stabilizes when one in 512 reads is
+/// abandoned.
 const ANSWERS_PER_STEP: usize = 128;
-/// Number of waiting reads below which deferred connections go on.
+/// Deferred connections resume when fewer than this many reads are pending.
 const ADMIT_BELOW: usize = LIMIT_MIN / 2;
-/// Time without an answer after which reads wait for a leader and not for the CPU. Deferring would not help them.
+/// If no read has succeeded for this long, the reads are assumed to be waiting for a leader rather than for CPU time,
+/// and deferring connections would not help.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// Maximum time that a connection is deferred.
 const DEFERRED_MAX: Duration = Duration::from_secs(3);
 
-/// The backlogs of an agent. A flood of one kind of read does not delay the connections of another.
+/// The read backlogs of an agent. Each kind of read has a separate backlog, so a flood of one kind does not delay
+/// connections for other kinds.
 pub(crate) struct ReadBacklogs {
-    /// Keys, then the catalog. Of each, the reads that need a leader, then those that do not.
+    /// Backlogs indexed first by area (KV, catalog), then by consistency (needs a leader, allows stale data).
     kinds: [[ReadBacklog; 2]; 2],
 }
 
 impl ReadBacklogs {
-    /// `deferred`: counts the connections that wait.
+    /// Creates empty backlogs. The `deferred` gauge counts the deferred connections.
     pub(crate) fn new(deferred: &Gauge) -> Self {
         let backlog = |_| ReadBacklog {
             reads: Mutex::default(),
@@ -51,7 +56,7 @@ impl ReadBacklogs {
         }
     }
 
-    /// The backlog of a request. `None`: it is never deferred.
+    /// Returns the backlog for a request, or `None` if such a request is never deferred.
     pub(crate) fn of_request<B>(&self, request: &http::Request<B>) -> Option<&ReadBacklog> {
         let target = request.uri().path_and_query();
         self.of(target
@@ -59,7 +64,7 @@ impl ReadBacklogs {
             .as_str())
     }
 
-    /// The backlog of a GET request with this path and query. `None`: it is never deferred.
+    /// Returns the backlog for a GET request with this path and query, or `None` if such a request is never deferred.
     pub(crate) fn of(&self, target: &str) -> Option<&ReadBacklog> {
         let (area, rest) = target.strip_prefix("/v1/")?.split_once('/')?;
         let [with_leader, without_leader] = match area {
@@ -71,7 +76,7 @@ impl ReadBacklogs {
         let query = rest.split_once('?').unwrap_or_default().1;
         for parameter in query.split('&') {
             match parameter.split('=').next() {
-                // These may wait for long without any load: for a change, or for another datacenter.
+                // Blocking queries and cross-datacenter requests can take a long time even without load.
                 Some("index" | "dc") => return None,
                 Some("stale" | "cached") => backlog = without_leader,
                 _ => {}
@@ -88,7 +93,7 @@ impl ReadBacklogs {
     }
 }
 
-/// Reads of one kind.
+/// Tracks the pending reads of one kind.
 #[derive(Debug)]
 pub(crate) struct ReadBacklog {
     reads: Mutex<WaitingReads>,
@@ -98,11 +103,11 @@ pub(crate) struct ReadBacklog {
 #[derive(Debug, Default)]
 struct WaitingReads {
     waiting: usize,
-    /// How far the limit is below [`LIMIT_MAX`], times [`ANSWERS_PER_STEP`].
+    /// Distance of the current limit below [`LIMIT_MAX`], multiplied by [`ANSWERS_PER_STEP`].
     reduction: usize,
-    /// Time of the last answer while the limit was reduced.
+    /// Time of the last successful response while the limit was reduced.
     answered_at: Option<Instant>,
-    /// Connections that are not read yet, by ticket. Dropping the sender lets one go on.
+    /// Deferred connections, keyed by ticket. Dropping a sender resumes that connection.
     deferred: BTreeMap<u64, oneshot::Sender<()>>,
     next_ticket: u64,
 }
@@ -118,7 +123,8 @@ impl WaitingReads {
 }
 
 impl ReadBacklog {
-    /// Runs a read, and counts it while it waits. `is_answer`: whether its result is one.
+    /// Runs a read and counts it as pending until it completes. `is_answer` determines whether the result is a
+    /// successful response.
     pub(crate) async fn track<F: Future + Unpin>(
         &self,
         mut read: F,
@@ -132,7 +138,8 @@ impl ReadBacklog {
             backlog: self,
             is_answered: false,
         };
-        // The read has the waker. Polling it again at once would undo a yield.
+        // The read has already registered the waker. Return `Pending` here, because polling the read again immediately
+        // would cancel out a `yield_now`.
         futures::pending!();
         let result = read.await;
         waiting.is_answered = is_answer(&result);
@@ -149,12 +156,13 @@ impl ReadBacklog {
         }
     }
 
-    /// Whether more reads wait than can be answered before their clients give up.
+    /// Returns `true` if more reads are pending than can be served before their clients time out.
     pub(crate) fn is_flooded(&self) -> bool {
         self.reads.lock().is_flooded()
     }
 
-    /// Lets a new connection wait until few reads do, or for [`DEFERRED_MAX`]. Returns false if `client_left` ends first.
+    /// Defers a new connection until few reads are pending, for at most [`DEFERRED_MAX`]. Returns `false` if
+    /// `client_left` completes first.
     pub(crate) async fn defer(&self, client_left: impl Future<Output = ()>) -> bool {
         let (sender, admitted) = oneshot::channel();
         let ticket = {
@@ -178,7 +186,7 @@ impl ReadBacklog {
     }
 }
 
-/// Counts a read as waiting until it is dropped.
+/// Guard that counts a read as pending until dropped.
 struct WaitingRead<'a> {
     backlog: &'a ReadBacklog,
     is_answered: bool,
@@ -196,7 +204,7 @@ impl Drop for WaitingRead<'_> {
             reads.reduction = 0;
             reads.deferred.clear();
         } else if reads.waiting < ADMIT_BELOW {
-            // The newest, whose client is the most likely to be there still.
+            // Resume the newest connection, because its client is the least likely to have timed out.
             reads.deferred.pop_last();
         }
     }
@@ -211,11 +219,11 @@ mod tests {
 
     use super::*;
 
-    /// Number of clients that have to give up for the lowest limit.
+    /// Number of abandoned reads needed to reduce the limit to its minimum.
     const GIVING_UP: usize = (LIMIT_MAX - LIMIT_MIN) / ABANDONED_WEIGHT;
 
     impl ReadBacklog {
-        /// Causes a flood, which lasts until the returned reads are dropped.
+        /// Puts the backlog into the flooded state until the returned reads are dropped.
         pub(crate) async fn flood(&self) -> Vec<BoxFuture<'_, ()>> {
             let reads = add_waiting(self, LIMIT_MIN + 10).await;
             (0..GIVING_UP).for_each(|_| self.count_abandoned());
@@ -235,7 +243,7 @@ mod tests {
         reads
     }
 
-    /// Runs reads that wait briefly.
+    /// Runs `count` reads that each yield once and then complete.
     async fn finish(backlog: &ReadBacklog, count: usize, is_answer: bool) {
         for _ in 0..count {
             let mut read = backlog
@@ -252,10 +260,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn any_number_of_patient_clients_is_no_flood() {
+    async fn backlog_is_not_flooded_unless_reads_are_abandoned() {
         let backlog = backlog();
         drop(backlog.flood().await);
-        // Without a backlog, clients give up for other reasons.
+        // Abandoned reads are ignored while the backlog is empty, because overload cannot be the cause.
         (0..GIVING_UP).for_each(|_| backlog.count_abandoned());
         let _reads = add_waiting(&backlog, 2 * LIMIT_MAX).await;
         finish(&backlog, 1, true).await;
@@ -263,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_limit_rises_again_with_the_answers() {
+    async fn limit_recovers_with_successful_responses() {
         let backlog = backlog();
         let _reads = backlog.flood().await;
         finish(&backlog, 8 * ANSWERS_PER_STEP, true).await;
@@ -273,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reads_that_wait_for_a_leader_are_no_flood() {
+    async fn backlog_is_not_flooded_while_reads_wait_for_leader() {
         let backlog = backlog();
         let _reads = backlog.flood().await;
         tokio::time::advance(STALLED_AFTER).await;
@@ -282,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn deferred_connections_go_on_when_few_reads_wait_or_after_a_time() {
+    async fn deferred_connections_resume_when_backlog_drains_or_on_timeout() {
         let backlog = backlog();
         let mut reads = backlog.flood().await;
         let [mut older, mut newer] = [(); 2].map(|()| backlog.defer(pending()).boxed());

@@ -1,7 +1,7 @@
-//! A limit on the memory of large responses that clients have not read yet.
+//! Limits the memory used by large responses that clients have not read yet.
 //!
-//! Owns: that budget, and how long a request waits for its share.
-//! Never: counts small responses, or a body that the cache shares among its clients.
+//! A request waits a bounded time for its share of the budget. Small responses and bodies shared through the cache are
+//! not counted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::request::error::ApiError;
 use crate::request::reply::{ApiReply, ReplyContent};
 
-/// Size of all large responses together. A single one may exceed it.
+/// Total memory budget for large responses. A single response may be larger than the budget.
 const BUDGET_BYTES: u32 = 192 << 20;
-/// Size from which a response counts.
+/// Minimum size at which a response counts towards the budget.
 const LARGE_BYTES: usize = 256 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -27,7 +27,7 @@ impl Default for ResponseMemory {
 }
 
 impl ResponseMemory {
-    /// Counts a reply until it is sent. Returns false if there is no room for it now.
+    /// Reserves memory for a reply until the reply has been sent. Returns `false` if the budget is currently exhausted.
     pub(crate) fn try_reserve(&self, reply: &mut ApiReply) -> bool {
         let Some(bytes) = counted_bytes(reply) else {
             return true;
@@ -36,7 +36,7 @@ impl ResponseMemory {
         reply.memory.is_some()
     }
 
-    /// Drops a reply, and waits until there is room for one of its size.
+    /// Drops `reply` and waits until the budget has room for a reply of the same size.
     pub(crate) async fn wait_for_room(
         &self,
         reply: ApiReply,
@@ -66,7 +66,7 @@ fn counted_bytes(reply: &ApiReply) -> Option<u32> {
         .then(|| u32::try_from(bytes).map_or(BUDGET_BYTES, |bytes| bytes.min(BUDGET_BYTES)))
 }
 
-/// `bytes`, which return the permit when the last copy of them is dropped.
+/// Attaches `permit` to `bytes`, so that the permit is released when the last clone of the bytes is dropped.
 pub(crate) fn holding(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
     struct CountedBody {
         bytes: Bytes,
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_response_waits_until_others_are_read() {
+    async fn large_response_is_rejected_until_memory_budget_is_freed() {
         let memory = ResponseMemory::default();
         let body = Bytes::from(vec![b' '; BUDGET_BYTES as usize / 2]);
         let large = || ApiReply::text(body.clone());

@@ -1,8 +1,6 @@
-//! Limits on the number of waiting blocking queries.
+//! Limits the number of waiting blocking queries.
 //!
-//! Owns: the limit for all, and the one for each agent that forwards them, so that no agent uses up the permits of the
-//! others.
-//! Never: knows what they wait for.
+//! There is a global limit and a limit per forwarding agent, so that a single agent cannot use up all permits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,7 +41,8 @@ impl BlockingQueryLimiter {
         }
     }
 
-    /// Acquires a permit. `agent` is the node of the forwarding agent, if any. Fails with 429 at a limit.
+    /// Acquires a permit. `agent` is the node name of the forwarding agent, if any. Fails with status 429 if a limit is
+    /// reached.
     pub(crate) fn enter(
         &self,
         limits: &HttpLimits,
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_is_bounded_shown_and_places_come_back() {
+    fn blocking_query_permits_are_limited_and_released_on_drop() {
         let gauge = Gauge::default();
         let waiting = BlockingQueryLimiter::new(gauge.clone());
         let limits = limits(2, 2);
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn no_agent_takes_the_places_of_the_others() {
+    fn per_agent_limit_does_not_affect_other_agents() {
         let waiting = BlockingQueryLimiter::default();
         let limits = limits(10, 2);
         let greedy: Vec<_> = (0..2)
@@ -136,7 +135,7 @@ mod tests {
         assert!(refusal.text.contains(knob), "{}", refusal.text);
         let _other = waiting.enter(&limits, Some("other")).unwrap();
         let _direct = waiting.enter(&limits, None).unwrap();
-        // A refused request holds no permit.
+        // The rejected request holds no permit.
         assert_eq!(waiting.gauge.get(), 4);
         drop(greedy);
         assert_eq!(waiting.of_agents.lock().len(), 1);

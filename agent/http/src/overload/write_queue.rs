@@ -1,16 +1,15 @@
-//! Lets writes wait for their turn while the servers are busy with earlier ones.
+//! Queues writes while the servers are busy with earlier writes.
 //!
-//! Hundreds of concurrent writes fill Raft's batches. Thousands only delay everything else on the runtime, and many of
-//! their clients give up before the response, so that the work was in vain. A write that waits here has cost little, and
-//! is dropped if its client disconnects.
+//! Hundreds of concurrent writes are enough to fill Raft's batches. Thousands only delay everything else on the
+//! runtime, and many clients time out before the response, which wastes the work. A queued write is cheap, and is
+//! dropped if its client disconnects.
 //!
-//! Writes start in the order of their arrival. While many clients give up, the newest start first (adaptive LIFO): the
-//! oldest would be answered too late. For that reason they are also the ones to be refused when the queue is full. New
-//! connections may then wait even before they are read: see [`super::deferred_connection`].
+//! Writes normally start in FIFO order. While many clients are timing out, the newest writes start first (adaptive
+//! LIFO), because responses to the oldest writes would arrive too late. For the same reason, a full queue then rejects
+//! its oldest writes. New connections may also be deferred before they are read; see [`super::deferred_connection`].
 //!
-//! Owns: the number of writes that the API executes at once, and the order and the limits of those that wait.
-//! Never: reorders the writes of an HTTP/1 connection, which has one at a time, or delays those of agents and sessions:
-//! they do not pass here.
+//! Writes on one HTTP/1 connection are never reordered, because such a connection has only one request in flight. Agent
+//! and session writes bypass these queues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,25 +24,29 @@ use crate::metrics::http::GaugeGuard;
 use crate::request::error::ApiError;
 use crate::transport::head_timeout::end_if_client_is_gone;
 
-/// Maximum number of writes of a queue that are executed at once.
+/// Maximum number of concurrently executing writes per queue.
 const RUNNING_MAX: usize = 512;
-/// Number of waiting writes that start together. One by one, they would keep Raft busy with small batches, and a batch
-/// costs the servers as much as dozens of writes.
+/// Number of queued writes that are started together. Starting writes individually would produce many small Raft
+/// batches, and each batch costs the servers as much as dozens of writes.
 const GROUP: usize = RUNNING_MAX / 2;
-/// Maximum number of writes that wait in a queue. Each counts once more for each [`BYTES_PER_PERMIT`] of its body.
+/// Capacity of a queue, in permits. Each write uses one permit, plus one for every [`BYTES_PER_PERMIT`] bytes of its
+/// body.
 const WAITING_MAX: usize = 8_192;
 const BYTES_PER_PERMIT: usize = 16 * 1024;
-/// Maximum time that a write waits.
+/// Maximum time that a write waits in the queue.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time after which a waiting write is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(3);
-/// Number of overdue writes in a group of the newest, so that clients with long timeouts are served as well.
+/// Maximum number of overdue writes included in each group in LIFO mode, so that clients with long timeouts are also
+/// served.
 const OVERDUE_PER_GROUP: usize = GROUP / 8;
-/// What a write whose client gave up adds to [`QueuedWrites::abandonment`]. One whose client waited takes 1 off.
+/// Amount that each abandoned write adds to [`QueuedWrites::abandonment`]. Each write that is not abandoned
+/// subtracts 1.
 const ABANDONED_WEIGHT: usize = 8;
-/// Value of [`QueuedWrites::abandonment`] at which the newest writes begin to start first, until it is 0 again.
+/// Value of [`QueuedWrites::abandonment`] at which the queue switches to LIFO order. The queue returns to FIFO order
+/// when the value reaches 0.
 const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
-/// Number of waiting writes below which deferred connections go on.
+/// Deferred connections resume when fewer than this many writes are queued.
 const ADMIT_BELOW: usize = GROUP / 2;
 const QUEUE_FULL: &str = "the queue is full";
 
@@ -56,7 +59,8 @@ pub(crate) struct WriteQueueMetrics {
     pub(crate) deferred: Gauge,
 }
 
-/// The queues of an agent. A flood of writes to keys does not delay changes of the catalog, which may concern health.
+/// The write queues of an agent. KV and catalog writes are queued separately, so that a flood of KV writes does not
+/// delay catalog changes such as health updates.
 pub(crate) struct WriteQueues {
     pub(crate) keys: WriteQueue,
     pub(crate) catalog: WriteQueue,
@@ -71,7 +75,7 @@ impl WriteQueues {
     }
 }
 
-/// Writes of one kind.
+/// Queue for one kind of write.
 #[derive(Debug)]
 pub(crate) struct WriteQueue {
     writes: Mutex<QueuedWrites>,
@@ -80,28 +84,29 @@ pub(crate) struct WriteQueue {
 
 #[derive(Debug, Default)]
 struct QueuedWrites {
-    /// Number of turns. More than [`RUNNING_MAX`] less [`GROUP`] while any write waits, so the end of one starts a group.
+    /// Number of executing writes. While any write is queued, this is greater than [`RUNNING_MAX`] minus [`GROUP`].
+    /// This guarantees that there is a running write to start the next group when it finishes.
     running: usize,
-    /// By ticket.
+    /// Queued writes, keyed by ticket.
     waiting: BTreeMap<u64, QueueEntry>,
-    /// Sum of the permits of the waiting writes.
+    /// Total number of permits held by the queued writes.
     permits: usize,
     next_ticket: u64,
     next_group: u64,
     /// Writes with lower tickets are overdue.
     overdue_below: u64,
-    /// Rises while more than one in nine clients of waiting writes give up.
+    /// Score that increases while more than one in nine queued writes is abandoned by its client.
     abandonment: usize,
     is_newest_first: bool,
-    /// Connections that are not read yet, by ticket. Dropping the sender lets one go on.
+    /// Deferred connections, keyed by ticket. Dropping a sender resumes that connection.
     deferred: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
-/// What a queue keeps of a waiting write.
+/// Queue entry for a waiting write.
 #[derive(Debug)]
 struct QueueEntry {
     permits: usize,
-    /// Receives the number of the group in which the write starts. Dropping it refuses the write.
+    /// Starts the write by sending its group number. Dropping the sender rejects the write.
     start: oneshot::Sender<u64>,
 }
 
@@ -112,9 +117,10 @@ impl QueuedWrites {
         Some(entry)
     }
 
-    /// Returns whether a write fits. While the newest start first, the oldest are refused to make room for it.
+    /// Returns `true` if the queue has room for a write that needs `permits`. In LIFO mode, the oldest write may be
+    /// evicted to make room.
     fn make_room(&mut self, permits: usize) -> bool {
-        // A large write displaces only one, or it could empty the queue.
+        // Evict at most one write, so that a single large write cannot empty the queue.
         if self.is_newest_first
             && self.permits + permits > WAITING_MAX
             && let Some((&oldest, entry)) = self.waiting.first_key_value()
@@ -125,10 +131,11 @@ impl QueuedWrites {
         self.permits + permits <= WAITING_MAX
     }
 
-    /// Ends a turn, and starts the next group if there is room for it.
+    /// Marks a write as finished, and starts the next group of queued writes if there is capacity.
     fn end_turn(&mut self) {
         self.running -= 1;
-        // Only one for each turn, because it takes a moment until its write arrives here.
+        // Resume only one connection per finished write, because a resumed connection needs some time before its write
+        // reaches the queue.
         if self.waiting.len() < ADMIT_BELOW {
             self.deferred.pop_last();
         }
@@ -139,7 +146,7 @@ impl QueuedWrites {
         while self.running < RUNNING_MAX {
             let Some((&oldest, _)) = self.waiting.first_key_value() else {
                 if self.deferred.is_empty() {
-                    // The overload is over.
+                    // Nothing is queued or deferred any more, so return to FIFO order.
                     self.abandonment = 0;
                     self.is_newest_first = false;
                 }
@@ -157,7 +164,8 @@ impl QueuedWrites {
             if let Some((_, entry)) = next {
                 self.running += 1;
                 self.permits -= entry.permits;
-                // A write that is dropped meanwhile finds this, and ends its turn.
+                // If the write is being dropped concurrently, its `Drop` impl receives this message and releases the
+                // slot.
                 let _ = entry.start.send(self.next_group);
             }
         }
@@ -169,7 +177,7 @@ impl QueuedWrites {
         self.is_newest_first &= self.abandonment > 0;
     }
 
-    /// Returns whether this has changed the order.
+    /// Records an abandoned write. Returns `true` if this switched the queue to LIFO order.
     fn count_abandoned(&mut self) -> bool {
         self.abandonment = (self.abandonment + ABANDONED_WEIGHT).min(ABANDONMENT_MAX);
         let changes = !self.is_newest_first && self.abandonment == ABANDONMENT_MAX;
@@ -178,7 +186,7 @@ impl QueuedWrites {
     }
 }
 
-/// The right to execute a write, until this is dropped.
+/// Permit to execute a write; released when dropped.
 #[derive(Debug)]
 pub(crate) struct WriteTurn<'a>(&'a WriteQueue);
 
@@ -188,19 +196,19 @@ impl Drop for WriteTurn<'_> {
     }
 }
 
-/// A write that waits. It leaves the queue when this is dropped.
+/// A queued write. Dropping this value removes the write from the queue.
 struct WaitingWrite<'a> {
     queue: &'a WriteQueue,
     ticket: u64,
-    /// The next group at its arrival.
+    /// Number of the next group to start, recorded when this write was queued.
     first_group: u64,
     start: oneshot::Receiver<u64>,
-    /// The number of its group was taken from `start`.
+    /// True once the group number has been received from `start`.
     has_turn: bool,
     end: WaitEnd,
 }
 
-/// How the wait of a write ends.
+/// Reason why a write left the queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitEnd {
     Abandoned,
@@ -209,7 +217,7 @@ enum WaitEnd {
 }
 
 impl<'a> WaitingWrite<'a> {
-    /// Errors: why the write is refused.
+    /// Waits until this write may start. On failure, returns the reason for the rejection.
     async fn turn(mut self) -> Result<WriteTurn<'a>, String> {
         let mut started = timeout(OVERDUE_AFTER, &mut self.start).await;
         if started.is_err() {
@@ -226,7 +234,8 @@ impl<'a> WaitingWrite<'a> {
             });
         };
         self.has_turn = true;
-        // This costs a system call, and clients do not give up within the time of one group.
+        // Check for a disconnect only if the write waited for more than one group. The check costs a system call, and
+        // clients do not time out that quickly.
         if group > self.first_group {
             end_if_client_is_gone().await;
         }
@@ -277,25 +286,26 @@ impl WriteQueue {
         }
     }
 
-    /// Waits until a write with a body of this size may be executed.
+    /// Waits until a write with a body of `body_bytes` may be executed.
     ///
-    /// Errors: too many writes wait, or this one has waited too long. Nothing was written.
+    /// Fails if the queue is full or the write has waited too long. In both cases, nothing was written.
     pub(crate) async fn turn(&self, body_bytes: usize) -> Result<WriteTurn<'_>, ApiError> {
         let Some(waiting) = self.enter(body_bytes)? else {
             return Ok(WriteTurn(self));
         };
-        // Boxed, because it is large, and most writes do not wait.
+        // Box the future, because it is large and most writes do not wait.
         let turn = Box::pin(waiting.turn()).await;
         turn.map_err(|why| self.refusal(&why))
     }
 
-    /// Whether clients give up on their writes, and enough others wait to keep the servers busy.
+    /// Returns `true` if clients are abandoning their writes and enough writes are queued to keep the servers busy.
     pub(crate) fn is_flooded(&self) -> bool {
         let writes = self.writes.lock();
         writes.is_newest_first && !writes.waiting.is_empty()
     }
 
-    /// Lets a new connection wait until few writes do, or for [`OVERDUE_AFTER`]. Returns false if `client_left` ends first.
+    /// Defers a new connection until few writes are queued, for at most [`OVERDUE_AFTER`]. Returns `false` if
+    /// `client_left` completes first.
     pub(crate) async fn defer(&self, client_left: impl Future<Output = ()>) -> bool {
         let (sender, admitted) = oneshot::channel();
         let ticket = {
@@ -322,7 +332,7 @@ impl WriteQueue {
         !has_left
     }
 
-    /// Adds a write to those that wait. `None`: it has a turn at once.
+    /// Enqueues a write. Returns `None` if the write may start immediately.
     fn enter(&self, body_bytes: usize) -> Result<Option<WaitingWrite<'_>>, ApiError> {
         let mut writes = self.writes.lock();
         if writes.waiting.is_empty() && writes.running < RUNNING_MAX {
@@ -370,7 +380,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes all turns of a queue, so that further writes have to wait.
+    /// Acquires all execution permits of a queue, so that further writes have to wait.
     async fn busy(queue: &WriteQueue) -> Vec<WriteTurn<'_>> {
         let mut turns = Vec::new();
         while queue.writes.lock().running < RUNNING_MAX {
@@ -380,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_writes_start_in_groups_and_in_order_unless_they_were_dropped() {
+    async fn queued_writes_start_in_fifo_groups_skipping_dropped_writes() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
         assert_eq!(running.len(), RUNNING_MAX);
@@ -407,7 +417,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_writes_are_limited_by_size_and_time() {
+    async fn queued_writes_are_limited_by_size_and_wait_time() {
         let queues = WriteQueues::new(&WriteQueueMetrics::default());
         let _running = busy(&queues.keys).await;
         let mut huge = Box::pin(queues.keys.turn(usize::MAX));
@@ -437,7 +447,8 @@ mod tests {
         writes
     }
 
-    /// Polls the writes, moves those with a turn to `running`, and returns their positions.
+    /// Polls the waiting writes, moves each started write to `running`, and returns the positions of the started
+    /// writes.
     async fn started<'a>(
         waiting: &mut Vec<PendingWrite<'a>>,
         running: &mut Vec<WriteTurn<'a>>,
@@ -455,11 +466,11 @@ mod tests {
         positions
     }
 
-    /// Number of clients that have to give up to change the order.
+    /// Number of abandoned writes needed to switch the queue to LIFO order.
     const GIVING_UP: usize = ABANDONMENT_MAX / ABANDONED_WEIGHT;
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_and_some_overdue_writes_start_first_while_clients_give_up() {
+    async fn lifo_mode_starts_newest_writes_and_some_overdue_writes() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
         let mut waiting = add_waiting(&queue, 100 + GROUP).await;
@@ -483,14 +494,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_queue_refuses_its_oldest_write_while_clients_give_up() {
+    async fn full_queue_evicts_oldest_write_in_lifo_mode() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let running = busy(&queue).await;
         drop(add_waiting(&queue, GIVING_UP).await);
         let mut waiting = add_waiting(&queue, WAITING_MAX + 2).await;
         let refused = waiting.remove(0).await.unwrap_err();
         assert!(refused.text.contains(QUEUE_FULL), "{refused:?}");
-        // The client of the second displaced write has given up.
+        // The client of the second evicted write disconnects.
         drop(waiting.remove(0));
         assert_eq!(queue.writes.lock().running, RUNNING_MAX);
 
@@ -504,7 +515,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn deferred_connections_go_on_when_few_writes_wait_or_when_they_are_overdue() {
+    async fn deferred_connections_resume_when_queue_drains_or_on_timeout() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
         let mut waiting = add_waiting(&queue, ADMIT_BELOW).await;
@@ -532,7 +543,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_writes_start_first_again_when_clients_wait() {
+    async fn queue_returns_to_fifo_when_clients_stop_abandoning_writes() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
         let mut waiting = add_waiting(&queue, ABANDONMENT_MAX).await;

@@ -1,10 +1,11 @@
-//! Reads with consistency modes and blocking queries.
+//! Executes reads with consistency modes and blocking queries.
 //!
-//! Owns: the loop of a blocking query: read, compare the index, register a watch, read again, sleep, check the permissions
-//! again. It ends when the index is higher, the wait is over, a permission is lost, the server stops or the client
-//! disconnects (which drops the future and its watch).
-//! Never: knows what is read.
-//! Source: Consul HTTP API, "Blocking queries", "Consistency modes".
+//! A blocking query loops through these steps: read, compare the index, register a watch, read again, sleep, and
+//! recheck the permissions. The loop ends when the index has increased, the wait time expires, a permission is revoked,
+//! the server stops, or the client disconnects (which drops the future and its watch). Each endpoint supplies the
+//! actual read as a closure.
+//!
+//! See the Consul HTTP API, "Blocking queries" and "Consistency modes".
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,12 +37,12 @@ const QUERY_BACKEND: HeaderName = HeaderName::from_static("x-consul-query-backen
 pub(crate) struct ReadFeatures {
     /// Supports `?cached`.
     pub(crate) cached: bool,
-    /// A catalog or health read: reports its query backend and obeys `discovery_max_stale`.
+    /// True for catalog and health reads, which report the query backend in a header and honor `discovery_max_stale`.
     pub(crate) discovery: bool,
 }
 
 impl ReadFeatures {
-    /// KV, sessions and other reads without these features.
+    /// No optional features. Used for KV, session and similar reads.
     pub(crate) const PLAIN: Self = Self {
         cached: false,
         discovery: false,
@@ -58,19 +59,20 @@ impl ReadFeatures {
     };
 }
 
-/// One evaluation of a read, on one version of the state.
+/// Context for a single evaluation of a read against one snapshot of the state.
 pub(crate) struct ReadPass<'a> {
     pub(crate) reader: StateReader<'a>,
-    /// The state behind `reader`: with `?peer=`, what is imported from that cluster.
+    /// The state that `reader` reads. With `?peer=`, this is the state imported from that peer.
     pub(crate) state: &'a CatalogState,
     pub(crate) trace: &'a ReadTrace,
-    /// Changes with each restore, after which indexes cannot be compared with earlier ones.
+    /// Changes on every snapshot restore. Indexes from different epochs are not comparable.
     pub(crate) restore_epoch: u64,
     since: Option<u64>,
 }
 
 impl ReadPass<'_> {
-    /// Whether a response at `index` will be sent. If not, its body need not be built.
+    /// Returns `true` if a response at `index` will be sent. When this returns `false`, the caller can skip building
+    /// the body.
     pub(crate) fn wants(&self, index: u64) -> bool {
         self.since.is_none_or(|since| index > since)
     }
@@ -81,12 +83,13 @@ impl ReadPass<'_> {
 pub(crate) struct ReadResult {
     index: u64,
     reply: Option<ApiReply>,
-    /// The index also changes with rows outside this response: while the body stays the same, keep waiting.
+    /// True if unrelated rows can also change the index. A blocking query then continues to wait as long as the body is
+    /// unchanged.
     coarse: bool,
 }
 
 impl ReadResult {
-    /// Nothing newer than the client's index.
+    /// Creates a result without a body, for data that is not newer than the client's index.
     pub(crate) fn unchanged(index: u64) -> Self {
         Self {
             index,
@@ -95,7 +98,7 @@ impl ReadResult {
         }
     }
 
-    /// A response whose index changes only with its content.
+    /// Creates a result with an index that changes only when the content changes.
     pub(crate) fn exact(index: u64, reply: ApiReply) -> Self {
         Self {
             index,
@@ -104,8 +107,8 @@ impl ReadResult {
         }
     }
 
-    /// A response whose index also changes with rows outside it. Its body must be built in every evaluation, even if
-    /// [`ReadPass::wants`] returns false, so that it can be compared.
+    /// Creates a result with an index that unrelated rows can also change. The body must be built on every evaluation,
+    /// even if [`ReadPass::wants`] returns `false`, so that successive bodies can be compared.
     pub(crate) fn coarse(index: u64, reply: ApiReply) -> Self {
         Self {
             index,
@@ -124,8 +127,8 @@ impl ReadResult {
     }
 }
 
-/// Runs a read. `look` is called with a state as fresh as the request demands, and while the query blocks, again after
-/// each change.
+/// Runs a read. Calls `look` with a state that satisfies the request's consistency mode. For a blocking query, calls
+/// `look` again after each change.
 pub(crate) async fn read(
     call: &ApiCall,
     form: ReadFeatures,
@@ -134,10 +137,10 @@ pub(crate) async fn read(
     run_read(call, form, &look).await
 }
 
-/// The query of an endpoint.
+/// Closure with which an endpoint evaluates its read.
 type ReadQuery<'a> = dyn Fn(&ReadPass<'_>) -> ReadResult + Send + Sync + 'a;
 
-/// Not generic, so that it is compiled once and not for each endpoint.
+/// Implements `read`. This function is not generic, so that it is compiled once instead of once per endpoint.
 async fn run_read(
     call: &ApiCall,
     form: ReadFeatures,
@@ -192,7 +195,7 @@ async fn run_read(
     };
     let mut reply = freshness.to_reply(found, form);
     if !api.response_memory.try_reserve(&mut reply) {
-        // The body is built again once there is room for it. Boxed, because that is rare.
+        // Rebuild the body once the memory budget has room. The future is boxed because this path is rare.
         let reserved = Box::pin(api.response_memory.wait_for_room(reply)).await?;
         call.renew_permissions().await?;
         let found = evaluate_read(
@@ -208,8 +211,8 @@ async fn run_read(
     Ok(call.mark_filtered(reply))
 }
 
-/// A default read that relies on the leader's lease, if `performance.lease_reads` is set. `None`: other servers must
-/// confirm the leader first.
+/// Serves a default-consistency read using the leader's lease, if `performance.lease_reads` is set. Returns `None` if
+/// the lease cannot be used, in which case a quorum must confirm the leader first.
 fn read_by_lease(
     call: &ApiCall,
     options: &ReadOptions,
@@ -229,11 +232,11 @@ fn read_by_lease(
     }
     let term = backend.begin_lease_read()?;
     let found = evaluate_read(&backend.state(), call.peer(), None, &ReadTrace::off(), look);
-    // Not earlier: there may have been another leader while the state was read.
+    // Validate the lease after the read, because leadership may have changed while the state was being read.
     backend.end_lease_read(term).then_some(found)
 }
 
-/// `peer`: the cluster whose imported services are read in place of the state's own.
+/// Evaluates a read once. If `peer` is set, reads the services imported from that peer instead of the local state.
 fn evaluate_read(
     state: &CatalogState,
     peer: Option<&str>,
@@ -252,7 +255,7 @@ fn evaluate_read(
     })
 }
 
-/// The state a read is answered from: the backend's, or a cached view's.
+/// Source of the state for a read: the backend or a cached view.
 #[derive(Clone, Copy)]
 enum StateSource<'a> {
     Backend(&'a HttpApi),
@@ -267,7 +270,8 @@ impl StateSource<'_> {
         }
     }
 
-    /// The peer to select from the state. A view for a peer has nothing else.
+    /// Returns the peer to select from the state. Returns `None` for a view, because a peer's view already contains
+    /// only that peer's data.
     fn peer(self, call: &ApiCall) -> Option<&str> {
         match self {
             Self::Backend(_) => call.peer(),
@@ -282,7 +286,8 @@ impl StateSource<'_> {
         }
     }
 
-    /// Waits until the state contains everything committed so far. Returns false if that cannot be confirmed.
+    /// Waits until the state includes all writes committed before this call. Returns `false` if this cannot be
+    /// confirmed.
     async fn catch_up(&self) -> bool {
         match self {
             Self::Backend(api) => {
@@ -302,7 +307,7 @@ struct ReadFreshness {
 }
 
 impl ReadFreshness {
-    /// Freshness of a leader's own state.
+    /// Freshness of a read that the leader serves under its lease.
     const BY_LEASE: Self = Self {
         mode: ReadConsistency::Default,
         meta: StateFreshness {
@@ -382,7 +387,7 @@ impl ReadFreshness {
         let mut reply = found.reply.unwrap_or_else(ApiReply::empty);
         let headers = &mut reply.headers;
         headers.reserve(8);
-        // Never 0: clients treat 0 as "no index" and would poll without waiting.
+        // Never send index 0, because clients treat 0 as "no index" and would poll without blocking.
         headers.insert(INDEX, HeaderValue::from(found.index.max(1)));
         let known = if self.meta.known_leader {
             "true"
@@ -391,7 +396,7 @@ impl ReadFreshness {
         };
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(known));
         let last_contact = match saturating_millis(self.meta.last_contact) {
-            // Always at a leader; saves an allocation.
+            // The value is always 0 on the leader, so use a static string to save an allocation.
             0 => HeaderValue::from_static("0"),
             millis => HeaderValue::from(millis),
         };
@@ -423,15 +428,15 @@ struct BlockingWait<'a> {
     index: u64,
     deadline: Pin<Box<Sleep>>,
     epoch: Option<u64>,
-    /// Body of a coarse response when the wait began.
+    /// Response body at the start of the wait. Set only for results with a coarse index.
     first_body: Option<Bytes>,
-    /// The state contains everything that was committed when the wait began.
+    /// True if the state includes all writes that were committed when the wait began.
     is_current: bool,
-    /// The client's index is higher than that of the response.
+    /// True if the client's index is higher than the response's index.
     is_ahead: bool,
 }
 
-/// How a sleep or an update of the state ended.
+/// Outcome of sleeping or of waiting for the state to catch up.
 enum WaitOutcome {
     Changed,
     Ended,
@@ -465,19 +470,19 @@ impl<'a> BlockingWait<'a> {
                 return Ok(found);
             }
             if self.is_ahead {
-                // An index is lower than the client's only if the state was replaced, by a restore or because the agent
-                // joined another cluster. Respond with the current state: waiting for the client's index would miss
-                // every change up to it.
+                // An up-to-date index can be lower than the client's index only if the state was replaced, either by a
+                // restore or because the agent joined another cluster. Respond immediately, because waiting to reach
+                // the client's index would hide every change until then.
                 if self.is_current {
                     return Ok(self.evaluate_at_end(look));
                 }
-                // Otherwise this state may be behind and the client's index valid: catch up and read again.
+                // The local state may be lagging and the client's index may be valid, so catch up and read again.
                 if let WaitOutcome::Changed = self.catch_up().await {
                     continue;
                 }
             }
             match registered.take() {
-                // The watch was registered before this read and covers what it read: no change can be missed.
+                // The watch was registered before this read and covers the same topics, so no change can be missed.
                 Some((known, watch)) if known == topics => {
                     let outcome = self.sleep(watch).await;
                     self.call.renew_permissions().await?;
@@ -493,10 +498,10 @@ impl<'a> BlockingWait<'a> {
         }
     }
 
-    /// Evaluates the read once. Returns its topics, and the response if it can be sent now.
+    /// Evaluates the read once. Returns the topics that the read depends on, and the response if it is ready to send.
     fn evaluate(&mut self, look: &ReadQuery<'_>) -> (TopicSet, Option<ReadResult>) {
         let state = self.source.state();
-        // After a restore, indexes cannot be compared with the client's: respond with the current state.
+        // After a restore, the client's index is no longer comparable, so respond with the current state.
         if *self.epoch.get_or_insert(state.restore_epoch()) != state.restore_epoch() {
             return (TopicSet::default(), Some(self.evaluate_at_end(look)));
         }
@@ -547,7 +552,7 @@ impl<'a> BlockingWait<'a> {
         }
     }
 
-    /// The response at the end of the wait: the whole body, changed or not.
+    /// Builds the final response at the end of the wait, with the full body even if nothing has changed.
     fn evaluate_at_end(&self, look: &ReadQuery<'_>) -> ReadResult {
         let state = self.source.state();
         let peer = self.source.peer(self.call);
@@ -556,8 +561,9 @@ impl<'a> BlockingWait<'a> {
 }
 
 impl HttpApi {
-    /// Duration of a blocking query: `asked`, or the default if that is zero, plus up to 1/16 of jitter so that queries
-    /// that began together do not end together; at most the maximum.
+    /// Returns how long a blocking query waits: `requested`, or the default if `requested` is zero. Adds up to 1/16 of
+    /// jitter so that queries that started together do not all expire together. The result is capped at the configured
+    /// maximum.
     pub(crate) fn wait_time(&self, requested: Duration) -> Duration {
         let default = self.config.default_query_time;
         let max = self.config.max_query_time;

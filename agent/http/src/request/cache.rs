@@ -1,8 +1,8 @@
 //! Cache of rendered JSON bodies, shared by identical blocking queries.
 //!
-//! Owns: [`BodyCache`]: limited in bytes, with second-chance eviction.
-//! Never: returns a body from before a restore, or one that was filtered for the permissions of another token: both are
-//! part of the key.
+//! [`BodyCache`] is bounded by size and uses second-chance eviction. The restore epoch and the token's permissions are
+//! part of the lookup, so the cache never returns a body from before a restore or a body filtered for different
+//! permissions.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use parking_lot::Mutex;
 use super::reply::SharedBody;
 use crate::auth::permission_check::RowFiltering;
 
-/// Estimated memory of an entry besides its body and key.
+/// Estimated memory overhead of an entry, excluding its body and key.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Version of the state from which a body was rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BodyVersion {
     pub(crate) index: u64,
-    /// Changes with each restore: indexes of different epochs cannot be compared.
+    /// Changes on every snapshot restore. Indexes from different epochs are not comparable.
     pub(crate) restore_epoch: u64,
-    /// Index of the network coordinates by which the rows are sorted; 0 if they are not.
+    /// Index of the network coordinates used to sort the rows, or 0 if the rows are not sorted by distance.
     pub(crate) coordinates: u64,
 }
 
@@ -40,7 +40,7 @@ struct CachedBodies {
     bytes: usize,
 }
 
-/// The newest body of each query, within a limit of bytes.
+/// Size-bounded cache of the latest response body for each query.
 #[derive(Debug)]
 pub(crate) struct BodyCache {
     bodies: Mutex<CachedBodies>,
@@ -55,8 +55,8 @@ impl BodyCache {
         }
     }
 
-    /// Returns the body of `query` at `version`. Calls `render` if it is not cached.
-    /// Concurrent callers may both render; the results are equal.
+    /// Returns the body for `query` at `version`, calling `render` on a cache miss. Concurrent callers may each render
+    /// the body, with identical results.
     pub(crate) fn get(
         &self,
         query: &str,
@@ -84,7 +84,7 @@ impl BodyCache {
 
     fn keep(&self, query: &str, version: BodyVersion, body: &Arc<SharedBody>) {
         let cost = cost(query, body);
-        // One huge body must not evict all others.
+        // Do not cache a huge body, because it would evict most other entries.
         if cost > self.max_bytes / 4 {
             return;
         }
@@ -128,8 +128,8 @@ impl CachedBodies {
     }
 }
 
-/// Estimated memory of an entry. The body counts twice: its compressed form may be added later, and is at most about as
-/// large.
+/// Estimates the memory usage of an entry. The body is counted twice, because a compressed copy of up to about the same
+/// size may be added later.
 fn cost(query: &str, body: &SharedBody) -> usize {
     query.len() * 2 + body.plain().len() * 2 + ENTRY_OVERHEAD_BYTES
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_made_once_per_version() {
+    fn body_is_rendered_once_per_version() {
         let cache = BodyCache::new(1 << 20);
         let mut made = 0;
         for (version, expected) in [
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_and_what_is_used_stays() {
+    fn cache_respects_size_limit_and_retains_hot_entry() {
         let cache = BodyCache::new(20_000);
         for round in 0..200 {
             cache.get(&format!("q{round}"), at(1), || unfiltered(vec![0; 500]));

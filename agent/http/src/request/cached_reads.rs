@@ -1,8 +1,9 @@
-//! `?cached` on client agents: answers reads from cached views of the catalog.
+//! Serves `?cached` reads on client agents from cached views of the catalog.
 //!
-//! Owns: which reads a view can answer, and whether an existing view is fresh enough.
-//! Never: reads the state; the handlers do, as on a server.
-//! Source: Consul HTTP API, "Agent caching".
+//! Decides which reads a view can serve, and whether an existing view is fresh enough. The regular handlers then read
+//! from the view, just as they read the full state on a server.
+//!
+//! See the Consul HTTP API, "Agent caching".
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,34 +24,34 @@ use crate::api::HttpApi;
 use crate::route::ApiRoute;
 use weft_proto::service_name::is_default;
 
-/// Timeout for the servers to confirm that a view is current. After that, an older view is used if the request allows
-/// it, and the request is forwarded otherwise.
+/// Timeout for the servers to confirm that a view is up to date. On timeout, the stale view is used if the request
+/// allows stale data. If not, the request is forwarded to a server.
 const REVALIDATION: Duration = Duration::from_secs(7);
 
-/// Where a request is answered.
+/// Where a request is served from.
 pub(crate) enum AnswerSource {
     /// Forwarded to a server.
     Servers,
-    /// By this agent, from a cached view.
+    /// Served locally from a cached view.
     View(Box<PinnedView>),
-    /// By this agent, from its own configuration.
+    /// Served locally from this agent's configuration.
     Agent,
 }
 
-/// A cached view from which a request is answered.
+/// A cached view that is used to serve one request.
 pub(crate) struct PinnedView {
     views: CatalogViews,
     topic: ViewTopic,
-    /// Adds the network coordinates of nodes, to sort by distance.
+    /// Whether to merge the nodes' network coordinates into the state, for sorting by distance.
     with_coordinates: bool,
-    /// The view existed before the request: a cache hit.
+    /// True if the view existed before the request (a cache hit).
     pub(crate) was_known: bool,
-    /// The last state read: a view may end while a blocking query waits for it.
+    /// The most recently read state. Used as a fallback if the view is closed while a blocking query is waiting.
     last: ArcSwap<CatalogState>,
 }
 
 impl PinnedView {
-    /// The current state of the view.
+    /// Returns the current state of the view.
     pub(crate) fn state(&self) -> Arc<CatalogState> {
         let Some(seen) = self.views.look(&self.topic) else {
             return self.last.load_full();
@@ -66,8 +67,9 @@ impl PinnedView {
         state
     }
 
-    /// Whether the view is about a name with a slash, and has no instance which shows that this name is one in `default`.
-    /// Only servers know which namespaces exist.
+    /// Returns `true` if the view's service name contains a slash and could be namespace-qualified, because no instance
+    /// proves that the name belongs to `default`. Only servers can resolve such a name, since client agents have no
+    /// list of namespaces.
     fn may_be_of_namespace(&self) -> bool {
         let (ViewTopic::Service(key) | ViewTopic::Connect(key) | ViewTopic::Ingress(key)) =
             &self.topic
@@ -86,8 +88,8 @@ impl PinnedView {
         self.views.hub()
     }
 
-    /// Waits until the view contains everything that the servers have committed. Returns false if they do not confirm
-    /// it.
+    /// Waits until the view includes all writes that the servers have committed. Returns `false` if the servers do not
+    /// confirm this.
     pub(crate) async fn catch_up(&self) -> bool {
         self.views.sync(REVALIDATION).await.is_ok()
     }
@@ -102,7 +104,7 @@ impl PinnedView {
 }
 
 impl HttpApi {
-    /// Decides where a client agent answers the request.
+    /// Decides whether a client agent serves the request locally or forwards it to a server.
     pub(crate) async fn answer_source(
         &self,
         route: &ApiRoute,
@@ -113,7 +115,7 @@ impl HttpApi {
         let (Some(views), true) = (&self.deps.views, self.config.use_cache) else {
             return Ok(AnswerSource::Servers);
         };
-        // The server refuses invalid parameters.
+        // Forward requests with invalid parameters, so that the server rejects them.
         let Ok(options) = ReadOptions::parse(query, &head.headers) else {
             return Ok(AnswerSource::Servers);
         };
@@ -126,7 +128,7 @@ impl HttpApi {
         let Some(topic) = topic_of(route, route.raw_name(head.uri.path()), namespace, query) else {
             return Ok(AnswerSource::Servers);
         };
-        // Boxed, because it is large, and most requests need no view.
+        // Box the future, because it is large and most requests need no view.
         match Box::pin(self.pin_view(views, topic, control, query)).await? {
             AnswerSource::View(view)
                 if is_default(namespace.as_str()) && view.may_be_of_namespace() =>
@@ -137,8 +139,8 @@ impl HttpApi {
         }
     }
 
-    /// The cached view of `topic`, for routes that every agent answers itself; `None` on a server, which has the full
-    /// state.
+    /// Returns the cached view of `topic`, for routes that every agent serves locally. Returns `None` on a server,
+    /// which has the full state.
     pub(crate) async fn local_view(
         &self,
         topic: ViewTopic,
@@ -203,10 +205,11 @@ impl HttpApi {
             }
         }
         let is_set = |name: &str| query.get(name).is_some_and(|text| !text.is_empty());
-        // Nodes of a peer have no coordinates here, though ours may have the same names.
+        // Do not sort a peer's nodes by distance. They have no coordinates in this cluster, and could be confused with
+        // local nodes of the same name.
         let places = is_set("near") && !is_set("peer");
         if places {
-            // Without coordinates, the rows keep the order of the catalog.
+            // Ignore errors. Without coordinates, the rows are simply returned in catalog order.
             let _ = views
                 .wait(&ViewTopic::Coordinates, views.first_wait())
                 .await;
@@ -221,7 +224,7 @@ impl HttpApi {
     }
 }
 
-/// The topic of the view that can answer a read.
+/// Returns the topic of the view that can serve this read, or `None` if no view can serve it.
 fn topic_of(
     route: &ApiRoute,
     tail: &str,
@@ -229,7 +232,7 @@ fn topic_of(
     query: &QueryString,
 ) -> Option<ViewTopic> {
     if query.has("merge-central-config") {
-        // The response depends on config entries with many names.
+        // No single view suffices, because the response depends on many different config entries.
         return None;
     }
     let name = namespace.path_key(route, percent_decode(tail.as_bytes())?);
@@ -237,7 +240,8 @@ fn topic_of(
     if name.is_empty() != (route.path == "/v1/catalog/services") {
         return None;
     }
-    // The list of all services has only the namespaces that the agent's own token reads.
+    // The cached service list covers only the namespaces that the agent's own token may read, so forward requests for
+    // other namespaces.
     if name.is_empty() && !is_default(namespace.as_str()) {
         return None;
     }
@@ -247,7 +251,7 @@ fn topic_of(
             ViewTopic::service(name)
         }
         "/v1/health/connect/" | "/v1/catalog/connect/" => ViewTopic::connect(name),
-        // Gateways are not imported.
+        // Gateways are not imported from peers.
         "/v1/health/ingress/" if peer.is_none() => ViewTopic::ingress(name),
         "/v1/catalog/services" => ViewTopic::Services,
         _ => return None,

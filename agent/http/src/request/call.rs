@@ -1,7 +1,4 @@
-//! The request as handlers see it.
-//!
-//! Owns: [`ApiCall`], the parsed request, and reading the body within a limit on the bytes received.
-//! Never: contains the logic of an endpoint.
+//! Defines [`ApiCall`], the parsed request that is passed to handlers, and reads request bodies with a size limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,7 +28,7 @@ use crate::auth::request_token::{RequestCaller, sent_token};
 use crate::route::{ApiRoute, RequiredPermission};
 use crate::transport::body_timeout::PacedBody;
 
-/// Pause between two checks of the token of a response that lasts.
+/// Interval at which the token is rechecked during a streaming response.
 const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A parsed and routed request, with everything its handler needs.
@@ -42,25 +39,26 @@ pub(crate) struct ApiCall {
     pub(crate) query: QueryString,
     pub(crate) requested_namespace: RequestedNamespace,
     pub(crate) guard: RouteAuthorization,
-    /// Cached view to answer from, on client agents; `None`: the backend's state.
+    /// Cached view to read from on client agents. If `None`, the backend's state is used.
     pub(crate) view: Option<Box<PinnedView>>,
-    /// `None` for `GET`, which has no body.
+    /// Warnings about the request body. `None` for `GET` requests, which have no body.
     pub(crate) body_warnings: Option<SharedBodyWarnings>,
     client: Option<IpAddr>,
     /// Node of the agent that forwarded the request, if any.
     node: Option<String>,
-    /// This agent's default token, if the request has none.
+    /// This agent's default token. Set only if the client sent no token.
     default_token: Option<Arc<str>>,
     trail: Option<Arc<AuditTrail>>,
-    /// Catalog index of the last write; 0: nothing was written.
+    /// Catalog index of the last write, or 0 if nothing was written.
     written: AtomicU64,
-    /// On servers with ACLs: index of the tables by which the permissions were last resolved.
+    /// Index of the ACL tables at which the permissions were last resolved. Set only on servers with ACLs enabled.
     acl_index: Option<AtomicU64>,
     body: Option<RelayBody>,
 }
 
 impl ApiCall {
-    /// `client` and `node`: address of the client, and node of the agent that forwarded the request.
+    /// Creates a call. `client` is the client's address, and `node` is the node name of the agent that forwarded the
+    /// request.
     pub(crate) fn new(
         api: Arc<HttpApi>,
         route: &'static ApiRoute,
@@ -94,8 +92,8 @@ impl ApiCall {
         }
     }
 
-    /// Address of the original client as far as it is known: the first one in `X-Forwarded-For`, else the connection's
-    /// peer. Any client can forge the header, so no permission may depend on it.
+    /// Returns the presumed address of the original client: the first entry of `X-Forwarded-For`, falling back to the
+    /// connection's peer address. Any client can forge the header, so never use this address for authorization.
     pub(crate) fn source(&self) -> Option<IpAddr> {
         let forwarded = self.head.headers.get("x-forwarded-for");
         let first = forwarded.and_then(|list| list.to_str().ok()?.split(',').next());
@@ -103,24 +101,25 @@ impl ApiCall {
         first.or(self.client)
     }
 
-    /// Address of the connection's client; `None` for unix sockets and connections within the process.
+    /// Returns the client address of the connection, or `None` for Unix sockets and in-process connections.
     pub(crate) fn client_address(&self) -> Option<IpAddr> {
         self.client
     }
 
-    /// The secret of the request's token, or that of this agent's default token; empty for anonymous requests.
+    /// Returns the secret of the request's token, falling back to this agent's default token. Returns an empty string
+    /// for anonymous requests.
     pub(crate) fn token(&self) -> &str {
         let default = self.default_token.as_deref();
         default.unwrap_or_else(|| self.sent_token())
     }
 
-    /// The secret of the token that the client sent; empty if it sent none.
+    /// Returns the token secret that the client sent, or an empty string if the client sent no token.
     pub(crate) fn sent_token(&self) -> &str {
         sent_token(&self.query, &self.head.headers)
     }
 
-    /// Resolves the token again after the request has waited, and checks what the request required so far. Fails if the
-    /// token was deleted, has expired or lacks a permission now.
+    /// Resolves the token again after the request has waited, and repeats the request's earlier permission checks.
+    /// Fails if the token was deleted, has expired or no longer has a required permission.
     pub(crate) async fn renew_permissions(&self) -> Result<(), ApiError> {
         let is_public = matches!(self.route.permission, RequiredPermission::Public(_));
         if is_public || !self.guard.is_enforced() {
@@ -131,7 +130,7 @@ impl ApiCall {
         self.guard.renew(fresh)
     }
 
-    /// As [`Self::renew_permissions`], if the ACL tables of this server have changed since the request began.
+    /// Calls [`Self::renew_permissions`] if this server's ACL tables have changed since the request began.
     pub(crate) async fn renew_if_outdated(&self) -> Result<(), ApiError> {
         let Some((known, current)) = self
             .acl_index
@@ -143,12 +142,12 @@ impl ApiCall {
         if known.swap(current, Ordering::Relaxed) == current {
             return Ok(());
         }
-        // Boxed, because it is large, and rarely needed.
+        // Box the future, because it is large and rarely needed.
         Box::pin(self.renew_permissions()).await
     }
 
-    /// Waits until the state is as fresh as `consistency` requires. The permissions are then those of that state: a server
-    /// that was behind may have learned that the token is deleted.
+    /// Waits until the state satisfies `consistency`, then rechecks the permissions against that state. A lagging
+    /// server may learn while catching up that the token was deleted.
     pub(crate) async fn barrier(
         &self,
         consistency: ReadConsistency,
@@ -158,7 +157,8 @@ impl ApiCall {
         Ok(freshness)
     }
 
-    /// 200 with a body that is still being produced. It ends when the token is deleted, expires or gets other rights.
+    /// Builds a streaming 200 response. The stream is aborted if the token is deleted or expires, or if its permissions
+    /// change.
     pub(crate) fn stream(
         &self,
         content_type: &'static str,
@@ -200,8 +200,8 @@ impl ApiCall {
         ApiReply::stream(content_type, stream)
     }
 
-    /// The state by whose rows permissions for a change are checked. With ACLs, it contains everything that was committed
-    /// before the request: the rows of a server that is behind could have had other names.
+    /// Returns the state to use for checking the permissions of a write. With ACLs enabled, first waits for all writes
+    /// committed before the request, because a lagging server could check the permissions against outdated names.
     pub(crate) async fn state_for_permissions(&self) -> Result<Arc<CatalogState>, ApiError> {
         if self.guard.is_enforced() {
             self.barrier(ReadConsistency::Default).await?;
@@ -209,24 +209,26 @@ impl ApiCall {
         Ok(self.api.deps.backend.state())
     }
 
-    /// Tells the audit log about a service that the request concerns, although it needs no permission on that service.
+    /// Records in the audit log that the request affects this service, even though the request needs no permission on
+    /// the service.
     pub(crate) fn note_service(&self, qualified_name: &str) {
         if let Some(trail) = &self.trail {
             trail.note_service(qualified_name);
         }
     }
 
-    /// Node of the agent that forwarded the request, if any.
+    /// Returns the node name of the agent that forwarded the request, if any.
     pub(crate) fn forwarding_node(&self) -> Option<&str> {
         self.node.as_deref()
     }
 
-    /// Node of the agent to which the client is connected.
+    /// Returns the node name of the agent that the client is connected to.
     pub(crate) fn agent_node(&self) -> &str {
         self.node.as_ref().unwrap_or(&self.api.deps.info.node_name)
     }
 
-    /// The percent-decoded name at the end of the path; for a service or a check, its key.
+    /// Returns the percent-decoded name at the end of the path. For a service or check, returns the namespace-qualified
+    /// key.
     pub(crate) fn path_name_bytes(&self) -> Result<std::borrow::Cow<'_, [u8]>, ApiError> {
         let raw = self.route.raw_name(self.head.uri.path());
         percent_decode(raw.as_bytes())
@@ -234,20 +236,20 @@ impl ApiCall {
             .ok_or_else(|| ApiError::bad_request("http.path", "Invalid URL escape in path"))
     }
 
-    /// The name at the end of the path, as text.
+    /// Returns the name at the end of the path as a UTF-8 string.
     pub(crate) fn path_name(&self) -> Result<String, ApiError> {
         let bytes = self.path_name_bytes()?.into_owned();
         String::from_utf8(bytes)
             .map_err(|_| ApiError::bad_request("http.path", "The name in the path is not UTF-8"))
     }
 
-    /// The name at the end of the path. Fails with 400 and the text `missing` if it is empty.
+    /// Returns the name at the end of the path. If the name is empty, fails with status 400 and the message `missing`.
     pub(crate) fn required_name(&self, missing: &'static str) -> Result<String, ApiError> {
         self.required_name_or(StatusCode::BAD_REQUEST, missing)
     }
 
-    /// Like [`Self::required_name`] with another status than 400, for endpoints where Consul looks up the empty name
-    /// and fails.
+    /// Like [`Self::required_name`], but with a custom error status. Used for endpoints where Consul looks up the empty
+    /// name and returns a status other than 400.
     pub(crate) fn required_name_or(
         &self,
         status: StatusCode,
@@ -266,7 +268,7 @@ impl ApiCall {
         ReadOptions::parse(&self.query, &self.head.headers)
     }
 
-    /// The body as a stream. The caller limits its size.
+    /// Takes the body as a stream. The caller must enforce a size limit.
     pub(crate) fn take_body(&mut self) -> Option<PacedBody> {
         let stall = self.api.limits().stall_timeout;
         let clock = &self.api.deps.clock;
@@ -276,8 +278,8 @@ impl ApiCall {
         Some(PacedBody::new(body, Arc::clone(clock), stall))
     }
 
-    /// Reads the whole body. Refuses more than `max` bytes, both in `Content-Length` and in the bytes received. `knob`
-    /// is the setting that the error names.
+    /// Reads the whole body. Fails if `Content-Length` or the number of bytes received exceeds `max`. `knob` is the
+    /// name of the setting to mention in the error.
     pub(crate) async fn body(&mut self, max: u64, knob: &str) -> Result<Bytes, ApiError> {
         if let Some(RelayBody::Whole(whole)) = &self.body {
             return match whole.len() as u64 {
@@ -287,7 +289,8 @@ impl ApiCall {
         }
         let announced = content_length(&self.head.headers);
         let too_large = announced.filter(|size| *size > max);
-        // A client that expects `100 Continue` has not sent the body yet, and reading would request it.
+        // Reject without draining the body. A client that expects `100 Continue` has not sent the body yet, and reading
+        // would prompt the client to send it.
         if let Some(size) = too_large.filter(|_| self.head.headers.contains_key(EXPECT)) {
             return Err(ApiError::too_large(size, max, knob));
         }
@@ -321,7 +324,8 @@ impl ApiCall {
         })
     }
 
-    /// Writes a command through the Raft log, which records the token's accessor id. A refusal becomes an [`ApiError`].
+    /// Writes a command through the Raft log, which records the token's accessor id. If the state machine rejects the
+    /// command, returns an [`ApiError`].
     pub(crate) async fn write(
         &self,
         command: v1::stamped::Command,
@@ -355,12 +359,12 @@ impl ApiCall {
         }
     }
 
-    /// Catalog index of the request's last write; 0: nothing was written.
+    /// Returns the catalog index of the request's last write, or 0 if nothing was written.
     pub(crate) fn written_index(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// The parameter `enable=true|false`, which maintenance requests require.
+    /// Parses the `enable=true|false` parameter, which maintenance requests require.
     pub(crate) fn enable(&self) -> Result<bool, ApiError> {
         match self.query.get("enable") {
             None => Err(ApiError::bad_request(
@@ -377,7 +381,7 @@ impl ApiCall {
     }
 }
 
-/// Parses the texts that Go accepts as a boolean.
+/// Parses the strings that Go accepts as booleans.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

@@ -1,8 +1,9 @@
-//! Doubled slashes in request paths.
+//! Normalizes repeated slashes in request paths.
 //!
-//! Clients whose base address ends in `/` send `//v1/…`. Consul's router redirects them to the clean path. Keys are the
-//! exception: they may contain doubled slashes, so `/v1/kv/` first looks up the key as it is.
-//! Source: Go's documentation of `net/http`, `ServeMux`, "Request sanitizing".
+//! Clients with a base URL that ends in `/` send `//v1/…`. Consul's router redirects such requests to the normalized
+//! path. KV keys may contain repeated slashes, so `/v1/kv/` first looks up the key unmodified.
+//!
+//! See Go's documentation of `net/http`, `ServeMux`, "Request sanitizing".
 
 use http::Method;
 use http::StatusCode;
@@ -13,7 +14,8 @@ use super::reply::ApiReply;
 const KEYS: &str = "/v1/kv/";
 const LOCKS: &str = "/v1/agent/explain/lock/";
 
-/// `path` with single slashes; `None` if it has no doubled ones. A key at its end stays as it is.
+/// Collapses repeated slashes in `path`, except within a trailing KV key. Returns `None` if there is nothing to
+/// collapse.
 fn outside_keys(path: &str) -> Option<String> {
     let has_key = path.starts_with(KEYS) || path.starts_with(LOCKS);
     if has_key || !path.contains("//") {
@@ -32,13 +34,13 @@ fn outside_keys(path: &str) -> Option<String> {
     Some(clean)
 }
 
-/// Redirects a path with doubled slashes outside of a key.
+/// Returns a redirect if the path contains repeated slashes outside of a KV key.
 pub(crate) fn redirect(method: &Method, path: &str, query: Option<&str>) -> Option<ApiReply> {
     redirect_to(method, &outside_keys(path)?, query)
 }
 
-/// The path with single slashes to which a read of a missing key is redirected, if the key has doubled or leading
-/// slashes.
+/// Returns the normalized path to redirect to if a KV read finds no key. Returns `None` unless the key has repeated or
+/// leading slashes.
 pub(crate) fn clean_key_path(method: &Method, path: &str) -> Option<String> {
     let key = path.strip_prefix(KEYS)?;
     let read = matches!(*method, Method::GET | Method::HEAD);
@@ -54,7 +56,7 @@ pub(crate) fn clean_key_path(method: &Method, path: &str) -> Option<String> {
     Some(clean)
 }
 
-/// Redirects to `path`. Writes get 307, with which clients repeat the method and the body.
+/// Builds a redirect to `path`. Writes use status 307, so that clients resend the same method and body.
 pub(crate) fn redirect_to(method: &Method, path: &str, query: Option<&str>) -> Option<ApiReply> {
     let query = query.map(|text| format!("?{text}")).unwrap_or_default();
     let target = HeaderValue::from_str(&format!("{path}{query}")).ok()?;
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slashes_are_single_outside_keys() {
+    fn repeated_slashes_are_collapsed_except_in_kv_keys() {
         let cases = [
             ("//v1/agent/self", Some("/v1/agent/self")),
             (
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_keys_have_a_second_try() {
+    fn only_kv_reads_fall_back_to_normalized_key_path() {
         let cases = [
             ("/v1/kv//", Some("/v1/kv/")),
             ("/v1/kv//a", Some("/v1/kv/a")),

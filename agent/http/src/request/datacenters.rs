@@ -1,8 +1,8 @@
-//! Requests for other datacenters (`dc`).
+//! Forwards requests for other datacenters (`dc`), and builds the errors for unreachable datacenters.
 //!
-//! Owns: which requests are for another datacenter, and the errors when it cannot be reached.
-//! Never: finds a datacenter or chooses a server there; [`RemoteDatacenters`](weft_client::datacenters) does.
-//! Source: Consul HTTP API, parameter `dc`; Consul docs, "WAN federation".
+//! Datacenter discovery and server selection are handled by [`RemoteDatacenters`](weft_client::datacenters).
+//!
+//! See the Consul HTTP API, parameter `dc`, and the Consul docs, "WAN federation".
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::api::HttpApi;
 use crate::auth::request_token::{TOKEN, sent_token};
 
 impl HttpApi {
-    /// The datacenter for which a request is, if it is another one. Endpoints under `/v1/agent/` are about this agent
-    /// and ignore `dc`, as in Consul.
+    /// Returns the request's target datacenter, or `None` if the target is the local datacenter. As in Consul,
+    /// endpoints under `/v1/agent/` refer to this agent and ignore `dc`.
     pub(crate) fn other_datacenter<'q>(
         &self,
         path: &str,
@@ -39,7 +39,8 @@ impl HttpApi {
         !datacenter.is_empty() && !datacenter.eq_ignore_ascii_case(&self.deps.info.datacenter)
     }
 
-    /// Forwards the request to a server of another datacenter: directly on a server, and through one on a client agent.
+    /// Forwards the request to a server in another datacenter. A server forwards directly, and a client agent forwards
+    /// through a local server.
     pub(crate) async fn forward_to_datacenter(
         self: &Arc<Self>,
         datacenter: &str,
@@ -57,8 +58,9 @@ impl HttpApi {
         self.count_remote_call(datacenter, answer)
     }
 
-    /// Makes a request with a local token anonymous, as Consul does: no other datacenter knows the token, or should see it.
-    /// `is_complete`: a default token has been added already.
+    /// Replaces a datacenter-local token with the anonymous token, as Consul does. Other datacenters cannot resolve a
+    /// local token and should not see its secret. `is_complete` is true if the default token has already been applied
+    /// to the request.
     async fn remove_local_token(&self, head: &mut Parts, query: &QueryString, is_complete: bool) {
         let sent = sent_token(query, &head.headers);
         let default = self
@@ -112,19 +114,21 @@ impl HttpApi {
 }
 
 impl ApiCall {
-    /// Forwards a write whose body names another datacenter. `None`: it is for this one, or `dc` has decided already.
+    /// Forwards a write if its body names another datacenter. Returns `None` if the write is for the local datacenter,
+    /// or if the `dc` parameter is set, which takes precedence.
     pub(crate) async fn forward_by_body(&self, body: &Value) -> Option<Result<ApiReply, ApiError>> {
         let datacenter = self.datacenter_of_body(body)?;
         Some(self.write_to(&datacenter, body).await)
     }
 
-    /// The other datacenter that the body of a write names. `None`: as for [`Self::forward_by_body`].
+    /// Returns the remote datacenter named in the body of a write. Returns `None` in the same cases as
+    /// [`Self::forward_by_body`].
     pub(crate) fn datacenter_of_body(&self, body: &Value) -> Option<String> {
         if self.query.has("dc") {
             return None;
         }
         let datacenter = JsonObject::root(body).and_then(|object| object.text("Datacenter"));
-        // The handler reports a body that is not an object.
+        // Ignore decode errors here, because the handler reports a body that is not an object.
         datacenter.ok().filter(|name| self.api.is_other(name))
     }
 

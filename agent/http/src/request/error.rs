@@ -1,8 +1,7 @@
-//! Error responses: the one place where HTTP statuses are chosen.
+//! Defines [`ApiError`] and maps other errors to HTTP status codes, messages and reason ids.
 //!
-//! Owns: [`ApiError`] with its text, status and reason id, and the conversion of other errors into it.
-//! Never: logs or counts; [`crate::router`] does.
-//! Source: Consul's responses. Clients and tools match its error texts and statuses.
+//! Messages and status codes follow Consul's responses, because clients and tools match on them. Errors are logged and
+//! counted by [`crate::router`].
 
 use std::borrow::Cow;
 
@@ -21,13 +20,14 @@ use weft_proto::v1;
 use super::error_excerpt::shortened;
 use super::reply::ApiReply;
 
-/// An error response: a text for the user, and a stable reason id for programs.
+/// An error response, with a human-readable message and a stable, machine-readable reason id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     pub(crate) text: Cow<'static, str>,
     pub(crate) reason: Cow<'static, str>,
-    /// Boxed: few failures have one, and every handler carries the type.
+    /// Optional extra response header. Boxed to keep this type small, because few errors set a header and every handler
+    /// returns this type.
     header: Option<Box<(HeaderName, HeaderValue)>>,
 }
 
@@ -50,7 +50,8 @@ impl ApiError {
         }
     }
 
-    /// An invalid request: 400, or the status that Consul returns ([`invalid_request_status`]).
+    /// Creates an error for an invalid request. The status is 400 unless Consul uses a different status for this reason
+    /// id ([`invalid_request_status`]).
     pub(crate) fn bad_request(
         reason: impl Into<Cow<'static, str>>,
         text: impl Into<Cow<'static, str>>,
@@ -67,7 +68,7 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, reason, text)
     }
 
-    /// 429 with `Retry-After`, when a limit is reached.
+    /// Creates a 429 error with a `Retry-After` header, for a request that exceeds a limit.
     pub(crate) fn too_many(reason: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
         let mut failure = Self::new(StatusCode::TOO_MANY_REQUESTS, reason, text);
         failure.header = Some(Box::new((RETRY_AFTER, HeaderValue::from_static("1"))));
@@ -80,20 +81,20 @@ impl ApiError {
         self
     }
 
-    /// Adds a sentence to the text.
+    /// Appends a hint to the error message.
     pub(crate) fn with_hint(mut self, hint: &str) -> Self {
         self.text = format!("{}: {hint}", self.text).into();
         self
     }
 
-    /// Names the part of the request that was refused.
+    /// Appends the rejected part of the request to the error message.
     pub(crate) fn with_subject(mut self, subject: &str) -> Self {
         let subject = weft_base::excerpt(subject);
         self.text = format!("{} (in {subject})", self.text.trim_end()).into();
         self
     }
 
-    /// Replaces 400 by 500, for endpoints where Consul reports invalid requests as its own failures.
+    /// Changes status 400 to 500, for endpoints where Consul reports invalid requests as internal errors.
     pub(crate) fn into_internal(mut self) -> Self {
         if self.status == StatusCode::BAD_REQUEST {
             self.status = StatusCode::INTERNAL_SERVER_ERROR;
@@ -101,7 +102,7 @@ impl ApiError {
         self
     }
 
-    /// 405 with the allowed methods.
+    /// Creates a 405 error that lists the allowed methods.
     pub(crate) fn method(method: &Method, allowed: &str) -> Self {
         let text = format!("method {method} not allowed");
         let mut failure = Self::new(StatusCode::METHOD_NOT_ALLOWED, "http.method", text);
@@ -111,7 +112,8 @@ impl ApiError {
         failure
     }
 
-    /// 413 for a body of more than `max` bytes. `knob` is the setting that limits it.
+    /// Creates a 413 error for a body larger than `max` bytes. `knob` is the name of the setting that defines the
+    /// limit.
     pub(crate) fn too_large(size: u64, max: u64, knob: &str) -> Self {
         let text = format!(
             "Request body({size} bytes) too large, max size: {max} bytes. See {knob} in the agent's configuration."
@@ -119,7 +121,7 @@ impl ApiError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "http.body.too_large", text)
     }
 
-    /// Converts to a response. The body is the text without a newline, as in Consul.
+    /// Converts the error to a response. As in Consul, the body is the message without a trailing newline.
     pub(crate) fn into_reply(self) -> ApiReply {
         let reason =
             HeaderValue::from_str(&self.reason).unwrap_or(HeaderValue::from_static("http.failed"));
@@ -137,8 +139,8 @@ impl ApiError {
     }
 }
 
-/// Status of an invalid request, by reason id. Clients distinguish errors by status, so it equals Consul's: 500 for
-/// errors that only Consul's servers or libraries detect.
+/// Returns the status code for an invalid request with this reason id. Clients distinguish errors by status, so the
+/// codes match Consul, which returns 500 for errors that only its servers or libraries detect.
 fn invalid_request_status(reason: &str) -> StatusCode {
     match reason {
         "catalog.check.node"
@@ -234,7 +236,7 @@ impl From<UserEventError> for ApiError {
     fn from(error: UserEventError) -> Self {
         let text = error.to_string();
         match error {
-            // As in Consul, where the gossip pool refuses it and not the HTTP server.
+            // Return 500 like Consul, where the gossip layer rather than the HTTP server rejects an oversized event.
             UserEventError::TooLarge(_) => Self::internal("gossip.event_too_large", text),
             UserEventError::Waiting(_) => Self::too_many("gossip.events_waiting", text),
             UserEventError::Stopped(_) => Self::internal("gossip.stopped", text),
@@ -289,7 +291,8 @@ impl From<LocalError> for ApiError {
     }
 }
 
-/// Whether the state refused a change of the ACL tables for lack of a permission. Refusals have no kind for that.
+/// Returns `true` if the state machine rejected an ACL change because of a missing permission. `RefusalKind` has no
+/// variant for this case.
 fn is_acl_denial(reason: &str) -> bool {
     reason == "acl.bootstrap.done" || reason.starts_with("acl.denied")
 }

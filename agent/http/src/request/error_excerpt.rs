@@ -1,19 +1,19 @@
-//! Shortens error texts that quote large input.
+//! Truncates error messages that quote large input.
 //!
-//! The texts come from many crates, and any name or value in a request can be as large as its body.
+//! The messages originate in many crates, and any name or value in a request can be as large as the request body.
 
 use std::borrow::Cow;
 
 use weft_base::excerpt;
 
-/// Texts and lines up to this length stay as they are.
+/// Messages and lines up to this length are not truncated.
 const LINE_BYTES_MAX: usize = 1_024;
-/// Maximum number of lines. Some errors list one problem in each line.
+/// Maximum number of lines in a message. Some errors list one problem per line.
 const LINES_MAX: usize = 100;
-/// Number of bytes that are kept at each end of a line that is still too long without its quotations.
+/// Number of bytes retained at each end of a line that is still too long after its quoted strings were truncated.
 const LINE_END_BYTES: usize = 200;
 
-/// Cuts the quotations in overlong lines to an excerpt, and drops excess lines.
+/// Truncates the quoted strings in overlong lines, and drops excess lines.
 pub(crate) fn shortened(text: Cow<'static, str>) -> Cow<'static, str> {
     if text.len() <= LINE_BYTES_MAX {
         return text;
@@ -32,13 +32,13 @@ fn shortened_line(line: &str) -> Cow<'_, str> {
     if line.len() <= LINE_BYTES_MAX {
         return line.into();
     }
-    // The end is kept, because the cause usually follows the input.
+    // Preserve the end of the line, because the cause of the error usually follows the quoted input.
     let start = &line[..line.floor_char_boundary(LINE_END_BYTES)];
     let end = &line[line.ceil_char_boundary(line.len() - LINE_END_BYTES)..];
     format!("{start}…{end}").into()
 }
 
-/// Cuts each text in double quotes, within which a backslash escapes the next character.
+/// Truncates each double-quoted string in `line`. Within quotes, a backslash escapes the next character.
 fn with_short_quotations(line: &str) -> String {
     let mut short = String::new();
     let mut rest = line;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_quotations_are_cut_and_the_sentence_stays() {
+    fn long_quoted_input_is_truncated_and_surrounding_text_is_kept() {
         let value = "a\"".repeat(2_000);
         let text = format!("invalid URL {value:?}: it must begin with \"http\"");
         let start = &"a\\\"".repeat(27)[..80];
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn unquoted_input_keeps_both_ends_of_the_line() {
+    fn long_unquoted_line_is_truncated_in_middle() {
         let text = format!("Invalid status: '{}' is unknown", "ä".repeat(200_000));
         let short = shortened(text.into());
         assert!(short.len() <= 2 * LINE_END_BYTES + "…".len(), "{short}");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_problems_stay_whole_up_to_the_limit() {
+    fn multiline_message_is_truncated_only_beyond_line_limit() {
         let list = |lines| "\t* the key \"a\" is not valid here\n".repeat(lines);
         assert_eq!(shortened(list(50).into()), list(50));
         assert_eq!(shortened(list(5_000).into()), list(LINES_MAX) + "…");

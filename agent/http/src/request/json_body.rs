@@ -9,7 +9,7 @@ use super::call::ApiCall;
 use super::error::ApiError;
 
 impl ApiCall {
-    /// Reads the body within `limits.http_max_request_body_size`, without parsing it.
+    /// Reads the body without parsing it, up to `limits.http_max_request_body_size`.
     pub(crate) async fn json_text(&mut self) -> Result<Bytes, ApiError> {
         let max = self.api.limits().max_body_bytes;
         self.body(max, "limits.http_max_request_body_size").await
@@ -21,7 +21,7 @@ impl ApiCall {
         Ok(self.parse_json(&text, schema)?)
     }
 
-    /// Reads the body as JSON; `null` if it is empty.
+    /// Reads the body as JSON. Returns `null` if the body is empty.
     pub(crate) async fn optional_json(&mut self, schema: &BodySchema) -> Result<Value, ApiError> {
         let text = self.json_text().await?;
         if text.is_empty() {
@@ -48,7 +48,7 @@ impl ApiCall {
         Ok(body)
     }
 
-    /// Whether the response already has a warning about the field at `path`.
+    /// Returns `true` if a warning about the field at `path` has already been recorded.
     pub(crate) fn has_warning_about(&self, path: &str) -> bool {
         let warnings = self.body_warnings.as_ref().and_then(|shared| shared.get());
         let mut listed = warnings.into_iter().flat_map(BodyWarnings::listed);

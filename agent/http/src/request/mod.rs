@@ -1,4 +1,5 @@
-//! What all endpoints share: parameters, consistency modes, blocking queries, forwarding, responses and errors.
+//! Request handling shared by all endpoints: parameters, consistency modes, blocking queries, forwarding, responses and
+//! errors.
 
 pub(crate) mod blocking;
 pub(crate) mod body;

@@ -1,8 +1,9 @@
-//! The namespace of a request: `ns` or `X-Consul-Namespace`.
+//! Parses the namespace of a request from `ns` or `X-Consul-Namespace`.
 //!
-//! Owns: which routes accept one, and how it applies to the name in their path.
-//! Never: refuses a request for lack of a permission.
-//! Source: Consul HTTP API, "Methods to specify namespace".
+//! Defines which routes accept a namespace, and how the namespace applies to the name in the path. Permissions are
+//! enforced elsewhere.
+//!
+//! See the Consul HTTP API, "Methods to specify namespace".
 
 use std::borrow::Cow;
 
@@ -24,19 +25,20 @@ const HEADER: &str = "X-Consul-Namespace";
 /// How a route uses the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NamespaceUse {
-    /// The path ends in the name or id of something in the catalog. In `default`, it may contain a slash.
+    /// The path ends in the name or id of a catalog record. In the `default` namespace, the name may contain a slash.
     CatalogName,
-    /// The path ends in the name of a service of the mesh, which may be written as `shop/db`.
+    /// The path ends in a mesh service name, which may be namespace-qualified, as in `shop/db`.
     MeshName,
-    /// It applies to names in the body or in parameters.
+    /// The namespace applies to names in the body or in query parameters.
     Content,
-    /// It selects rows, and may be `*`.
+    /// The namespace filters the rows of a list, and may be `*`.
     List,
-    /// The route is about what all namespaces share, such as nodes or the whole cluster. A client that is set up for a namespace sends it with every request.
+    /// The namespace is ignored, because the route concerns resources shared by all namespaces, such as nodes or the
+    /// cluster. It is still accepted, because a client configured with a namespace sends it with every request.
     Ignored,
 }
 
-/// Beginnings of the paths that ignore the namespace.
+/// Path prefixes of the routes that ignore the namespace.
 const ABOUT_ALL_NAMESPACES: &[&str] = &[
     "/v1/acl/logout",
     "/v1/acl/replication",
@@ -86,7 +88,8 @@ const ABOUT_ALL_NAMESPACES: &[&str] = &[
 ];
 
 impl NamespaceUse {
-    /// `None`: the route is about what exists only in `default`, such as keys, sessions and tokens.
+    /// Returns how `route` uses the namespace, or `None` for resources that exist only in `default`, such as keys,
+    /// sessions and tokens.
     fn of(route: &ApiRoute) -> Option<Self> {
         Some(match route.path {
             "/v1/agent/check/deregister/"
@@ -151,11 +154,12 @@ impl NamespaceUse {
             | "/v1/health/node/"
             | "/v1/health/state/"
             | "/v1/imported-services"
-            // All namespaces share the names of queries, and a query names the namespace of its service.
+            // Prepared query names are global, and each query specifies the namespace of its service.
             | "/v1/query"
             | "/v1/query/" => Self::List,
             path if path.starts_with("/v1/internal/ui/") => Self::List,
-            // Not the changes: a restore, for example, would replace all namespaces, although the request names one.
+            // Only reads ignore the namespace on these routes. A write such as a snapshot restore would affect all
+            // namespaces even though the request specifies only one.
             "/v1/snapshot" | "/v1/internal/migration" | "/v1/operator/machine-services/"
                 if route.method == Method::GET => Self::Ignored,
             path if (ABOUT_ALL_NAMESPACES.iter()).any(|start| path.starts_with(start)) => {
@@ -166,12 +170,13 @@ impl NamespaceUse {
     }
 }
 
-/// The namespace that a request names, in lower case; `None`: it names none.
+/// The lowercase namespace specified by a request, or `None` if unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestedNamespace(Option<Box<str>>);
 
 impl RequestedNamespace {
-    /// `headers`: `None` if the request has none of Consul's. The parameter takes precedence.
+    /// Parses the namespace. The query parameter takes precedence over the header. `headers` is `None` if the request
+    /// has no `X-Consul-*` headers.
     pub(crate) fn parse(
         route: &ApiRoute,
         query: &QueryString,
@@ -210,7 +215,7 @@ impl RequestedNamespace {
         self.0.as_deref().unwrap_or(DEFAULT_NAMESPACE)
     }
 
-    /// The key of the name or id at the end of a route's path.
+    /// Converts the name or id at the end of a route's path to its namespace-qualified key.
     pub(crate) fn path_key<'a>(&self, route: &ApiRoute, name: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
         let is_plain = is_default(self.as_str()) && !name.contains(&b'/');
         let text = (!is_plain && !name.is_empty()).then(|| str::from_utf8(&name).ok());
@@ -226,7 +231,8 @@ impl RequestedNamespace {
         key.map_or(name, |key| Cow::Owned(key.into_bytes()))
     }
 
-    /// The name at the end of a request's path as the audit log has it: a service, check or config entry by its key.
+    /// Returns the name at the end of the request path for the audit log. Services, checks and config entries are
+    /// identified by their namespace-qualified key.
     pub(crate) fn audited_name(&self, route: &ApiRoute, path: &str) -> String {
         let raw = route.raw_name(path).as_bytes();
         let name = self.path_key(route, percent_decode(raw).unwrap_or_else(|| raw.into()));
@@ -241,7 +247,8 @@ impl RequestedNamespace {
     }
 }
 
-/// The refusal of a namespace for a route that would otherwise read or change what belongs to `default`.
+/// Builds the error for a request that specifies a namespace on a route that supports only `default`. Ignoring the
+/// namespace would silently read or modify data in `default`.
 fn only_in_default(route: &ApiRoute, place: &str, name: &str) -> ApiError {
     let advice = match route.path {
         "/v1/kv/" | "/v1/agent/explain/lock/" => {
@@ -264,7 +271,7 @@ fn only_in_default(route: &ApiRoute, place: &str, name: &str) -> ApiError {
     )
 }
 
-/// Whether the caller may know of what is in the namespace of `name`.
+/// Returns `true` if the caller may see that services exist in the namespace of `name`.
 pub(crate) fn may_see_namespace(call: &ApiCall, name: ServiceName<'_>) -> bool {
     let token = call.guard.authorizer();
     name.is_in_default()
@@ -280,35 +287,39 @@ pub(crate) fn only_in_lists() -> ApiError {
 }
 
 impl ApiCall {
-    /// The namespace of the request: `default` unless it names another, or `*`.
+    /// Returns the request's namespace, which may be `*`. Defaults to `default`.
     pub(crate) fn namespace(&self) -> &str {
         self.requested_namespace.as_str()
     }
 
-    /// The key of a service of the mesh that a parameter or the body names. Without a namespace, it is in the request's.
+    /// Returns the namespace-qualified key for a mesh service name from a parameter or the body. An unqualified name is
+    /// resolved in the request's namespace.
     pub(crate) fn service_key(&self, text: &str) -> String {
         let own = Some(self.namespace()).filter(|own| *own != WILDCARD && !text.is_empty());
         ServiceName::parse_in(own.unwrap_or_default(), text).to_string()
     }
 
-    /// Whether a list has the rows with this name.
+    /// Returns `true` if `name` is in the requested namespace and therefore belongs in list responses.
     pub(crate) fn lists(&self, name: ServiceName<'_>) -> bool {
         name.is_in(self.namespace())
     }
 
-    /// Whether a list of weft's own has the row with this key. It has all namespaces, unless the request selects one of
-    /// them other than `default`.
+    /// Returns `true` if a weft-specific list endpoint includes the row with this key. These lists cover all namespaces
+    /// unless the request selects a namespace other than `default`.
     pub(crate) fn lists_unless_other(&self, key: &str) -> bool {
         is_default(self.namespace()) || self.lists(ServiceName::parse(key))
     }
 
-    /// The text by which a map has a name or id with this key. Only keys are unique among all namespaces.
+    /// Returns the name under which `key` appears in a JSON map. The namespace prefix is stripped when a single
+    /// namespace is listed, and retained for `*`, where only the full keys are unique.
     pub(crate) fn listed_name<'a>(&'a self, key: &'a str) -> &'a str {
         ServiceName::from_key(self.namespace(), key).name()
     }
 
-    /// The name by which ACL rules decide about a key from the request. `shop/db` in `default` is the `db` of that
-    /// namespace if it exists, and otherwise a name with a slash. Only servers know which exist.
+    /// Returns the name against which ACL rules are evaluated for a key from the request.
+    ///
+    /// In a request for `default`, `shop/db` refers to `db` in the namespace `shop` if that namespace exists. If not,
+    /// it is a plain name that contains a slash. Only servers have the list of namespaces.
     pub(crate) fn qualified_name<'a>(&self, key: &'a str) -> Cow<'a, str> {
         if !key.contains('/') || !is_default(self.namespace()) {
             return Cow::Borrowed(key);

@@ -1,8 +1,8 @@
-//! Refuses fields of request bodies that would narrow a permission or select a namespace, where weft cannot apply them.
+//! Rejects request body fields that would restrict a permission or select a namespace, but that weft cannot apply.
 //!
-//! Other unknown fields only get a warning ([`super::body`]). Ignoring one of these would grant more than the client
-//! asked for, or change the data of another namespace. Empty values, and `default` as a namespace or partition, are
-//! accepted, because clients send them for fields that are not set.
+//! Other unknown fields only produce a warning ([`super::body`]). Ignoring a restricting field would grant more than
+//! the client requested, or modify data in the wrong namespace. Empty values, and `default` as a namespace or
+//! partition, are accepted, because clients send these values for unset fields.
 
 use serde_json::Value;
 use weft_proto::json::JsonObject;
@@ -11,7 +11,7 @@ use weft_proto::service_name::is_default;
 
 use super::error::ApiError;
 
-/// Fields that name a namespace or partition, for which `default` means that they are not set.
+/// Namespace and partition fields, for which the value `default` is equivalent to unset.
 const SCOPE_FIELDS: [&str; 6] = [
     "AuthMethodNamespace",
     "BindNamespace",
@@ -21,7 +21,7 @@ const SCOPE_FIELDS: [&str; 6] = [
     "SourcePartition",
 ];
 
-/// Refuses the field `name` of `object` if it is set. `advice` says why, and how to get the intended effect.
+/// Fails if the field `name` of `object` is set. `advice` explains the reason and how to achieve the intended effect.
 pub(crate) fn refuse_field(
     object: &JsonObject<'_>,
     name: &str,
@@ -34,13 +34,13 @@ pub(crate) fn refuse_field(
     }
 }
 
-/// Refuses a `Partition` other than `default`.
+/// Rejects a `Partition` other than `default`.
 pub(crate) fn refuse_partition(object: &JsonObject<'_>) -> Result<(), ApiError> {
     let advice = "weft has only the partition default; remove the field";
     refuse_field(object, "Partition", advice).map_err(|error| error.with_reason("scope.enterprise"))
 }
 
-/// Refuses a field that is written in several letter cases with different values, of which only one would be applied.
+/// Rejects a field that appears in several spellings with different values, because only one value would be applied.
 pub(crate) fn refuse_conflicting(object: &JsonObject<'_>, name: &str) -> Result<(), ApiError> {
     let mut values = spellings(object, name);
     let first = values.next();
@@ -53,7 +53,7 @@ pub(crate) fn refuse_conflicting(object: &JsonObject<'_>, name: &str) -> Result<
     }
 }
 
-/// The refusal of the field at `path`.
+/// Builds the error for an unsupported field at `path`.
 pub(crate) fn unsupported(path: &str, advice: &str) -> ApiError {
     ApiError::bad_request(
         "scope.unsupported",
@@ -61,13 +61,14 @@ pub(crate) fn unsupported(path: &str, advice: &str) -> ApiError {
     )
 }
 
-/// The values of all members that are the field `name`.
+/// Returns the values of all keys in `object` that are a spelling of the field `name`.
 fn spellings<'a>(object: &JsonObject<'a>, name: &str) -> impl Iterator<Item = &'a Value> {
     let members = object.map().iter();
     members.filter_map(move |(key, value)| same_name(key, name).then_some(value))
 }
 
-/// Whether the value of the field `name` differs from what Go's JSON encoder writes for a field that is not set.
+/// Returns `true` if the field is set, meaning that `value` differs from the zero value that Go's JSON encoder writes
+/// for an unset field.
 pub(crate) fn is_set(name: &str, value: &Value) -> bool {
     match value {
         Value::Null => false,

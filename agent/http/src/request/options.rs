@@ -1,8 +1,6 @@
-//! The parameters that most endpoints share.
+//! Parses the parameters shared by most endpoints: [`ReadOptions`] for consistency and blocking, and the partition.
 //!
-//! Owns: [`ReadOptions`] for consistency and blocking, and the check of `dc` and the partition.
-//! Never: waits or reads.
-//! Source: Consul HTTP API, "Consistency modes", "Blocking queries".
+//! See the Consul HTTP API, "Consistency modes" and "Blocking queries".
 
 use std::time::Duration;
 
@@ -17,13 +15,13 @@ use super::query::QueryString;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReadOptions {
     pub(crate) consistency: ReadConsistency,
-    /// `max_stale`: maximum staleness of this server; beyond it, the leader is read.
+    /// The `max_stale` parameter. If this server is staler than this bound, the read falls back to the leader.
     pub(crate) max_stale: Option<Duration>,
-    /// `cached`, with the freshness that `Cache-Control` requires.
+    /// Freshness requirements from `Cache-Control`. Set only if the request has the `cached` parameter.
     pub(crate) cached: Option<CacheControl>,
-    /// `index`; 0: respond immediately.
+    /// The `index` parameter. If 0, the request does not block.
     pub(crate) index: u64,
-    /// `wait`; zero if absent.
+    /// The `wait` parameter, or zero if absent.
     pub(crate) wait: Duration,
 }
 
@@ -31,14 +29,14 @@ pub(crate) struct ReadOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CacheControl {
     pub(crate) max_age: Option<Duration>,
-    /// `must-revalidate` or `no-cache`: the response must be current.
+    /// True if `must-revalidate` or `no-cache` is set, which requires an up-to-date response.
     pub(crate) must_revalidate: bool,
     /// Maximum age of a response while no server can be reached.
     pub(crate) stale_if_error: Option<Duration>,
 }
 
 impl ReadOptions {
-    /// Parses the parameters. The error texts are Consul's.
+    /// Parses the parameters. Error messages match Consul's.
     pub(crate) fn parse(query: &QueryString, headers: &HeaderMap) -> Result<Self, ApiError> {
         let consistent = query.has("consistent");
         let cached = query.has("cached");
@@ -85,7 +83,7 @@ fn index(query: &QueryString) -> Result<u64, ApiError> {
     }
 }
 
-/// The `wait` parameter; zero when absent.
+/// Parses the `wait` parameter. Returns zero if the parameter is absent.
 pub(crate) fn wait(query: &QueryString) -> Result<Duration, ApiError> {
     match query.get("wait") {
         None | Some("") => Ok(Duration::ZERO),
@@ -95,7 +93,8 @@ pub(crate) fn wait(query: &QueryString) -> Result<Duration, ApiError> {
     }
 }
 
-/// Consul takes such a duration as absent. Clients send one when they subtract from a deadline that has passed.
+/// Returns `true` for a negative duration, which Consul treats as absent. Clients send negative durations when they
+/// compute the time remaining until a deadline that has already passed.
 fn is_negative(text: &str) -> bool {
     duration::parse_nanos(text).is_ok_and(|nanos| nanos < 0)
 }
@@ -123,13 +122,13 @@ fn cache_control(headers: &HeaderMap) -> CacheControl {
     control
 }
 
-/// Refuses requests for a partition.
+/// Rejects requests with a `partition` parameter other than `default`.
 pub(crate) fn check_scope(query: &QueryString) -> Result<(), ApiError> {
     let name = "partition";
     refuse_enterprise_scope(query.get(name), "query parameter", name, "Partitions are")
 }
 
-/// Refuses requests whose headers name a partition.
+/// Rejects requests with an `X-Consul-Partition` header other than `default`.
 pub(crate) fn check_scope_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     let name = "X-Consul-Partition";
     headers.get_all(name).iter().try_for_each(|value| {
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_modes_get_consuls_error_text() {
+    fn invalid_read_options_return_consul_error_messages() {
         for (text, refusal) in [
             (
                 "stale&consistent",
@@ -198,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_default_partition_exists() {
+    fn non_default_partition_is_rejected() {
         let check = |text: &str| check_scope(&QueryString::parse(text).unwrap());
         assert_eq!(check("dc=dc9&ns=default&partition="), Ok(()));
         assert_eq!(

@@ -1,6 +1,6 @@
-//! Query parameters that several routes accept.
+//! Lists of query parameter names that several routes in [`crate::table`] share.
 //!
-//! Owns: lists of names for [`crate::table`]. Never: parses a parameter; [`super::options`] and the handlers do.
+//! The parameters are parsed by [`super::options`] and by the handlers.
 
 pub(crate) const NONE: &[&str] = &[];
 pub(crate) const CONSISTENCY: &[&str] = &["stale", "consistent", "max_stale"];

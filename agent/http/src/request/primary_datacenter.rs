@@ -1,8 +1,8 @@
-//! Changes of what all datacenters share: a server of a secondary datacenter sends them to the primary one.
+//! Forwards writes to globally shared data from a secondary datacenter to the primary datacenter.
 //!
-//! Owns: which changes these are.
-//! Never: checks a permission, as the primary datacenter does, with the request's token; changes a response.
-//! Source: Consul docs, `primary_datacenter`; Consul HTTP API, "ACLs" and "Config".
+//! The primary datacenter checks the permissions of the request's token, and its response is returned unchanged.
+//!
+//! See the Consul docs, `primary_datacenter`, and the Consul HTTP API, "ACLs" and "Config".
 
 use std::net::IpAddr;
 
@@ -30,7 +30,7 @@ use crate::endpoints::config::proxy_wait::requested_wait;
 use crate::route::ApiRoute;
 use crate::transport::body_timeout::PacedBody;
 
-/// Paths whose changes all belong to the primary datacenter.
+/// Paths for which all writes are forwarded to the primary datacenter.
 const SHARED: [&str; 19] = [
     "/v1/acl/bootstrap",
     "/v1/acl/policy",
@@ -52,7 +52,7 @@ const SHARED: [&str; 19] = [
     "/v1/operator/ca/retire/",
     "/v1/operator/ca/rotate",
 ];
-/// Paths of which only some changes do: it depends on the body, or on a row of this datacenter.
+/// Paths for which only some writes are forwarded to the primary datacenter, depending on the body or on local state.
 const PARTLY_SHARED: [&str; 13] = [
     "/v1/acl/auth-method",
     "/v1/acl/auth-method/",
@@ -69,16 +69,16 @@ const PARTLY_SHARED: [&str; 13] = [
     "/v1/txn/config",
 ];
 
-/// What became of a request for data that another cluster may own.
+/// Result of trying to forward a request for data that another cluster may own.
 pub(crate) enum ForwardOutcome {
-    /// That cluster has answered.
+    /// The request was forwarded, and this is the other cluster's response.
     Answered(ApiReply),
-    /// This server answers.
+    /// The request must be handled locally. Contains the request body.
     BelongsHere(RelayBody),
 }
 
 impl HttpApi {
-    /// Sends a request, which is no GET, to the primary datacenter if it changes what all datacenters share.
+    /// Forwards a non-GET request to the primary datacenter if the request modifies data shared by all datacenters.
     pub(crate) async fn forward_to_primary(
         &self,
         primary: &dyn RequestRelay,
@@ -97,7 +97,7 @@ impl HttpApi {
             let name = percent_decode(route.raw_name(head.uri.path()).as_bytes());
             let name = name.unwrap_or_default();
             let name = String::from_utf8_lossy(&name);
-            // The handler refuses an invalid body.
+            // Ignore parse errors here, because the handler rejects an invalid body.
             let content = decode::parse(&body).unwrap_or_default();
             let change = RequestedChange {
                 path: route.path,
@@ -122,7 +122,7 @@ impl HttpApi {
         if let Ok(datacenter) = HeaderValue::from_str(&info.datacenter) {
             head.headers.insert(ORIGIN_DATACENTER, datacenter);
         }
-        // Another agent has added its own.
+        // If the request was forwarded, the forwarding agent has already added its own default token.
         let has_token = is_forwarded || !sent_token(query, &head.headers).is_empty();
         if let Some(token) = self.default_token().filter(|_| !has_token) {
             add_default_token(&mut head.headers, &token);
@@ -142,7 +142,7 @@ impl HttpApi {
         Ok(ForwardOutcome::Answered(ApiReply::relayed(answer)))
     }
 
-    /// The refusal of a request from a datacenter that takes this secondary one for the primary one.
+    /// Builds the error for a request from a datacenter that mistakes this secondary datacenter for the primary.
     pub(crate) fn not_primary(&self) -> ApiError {
         let text = format!(
             "{:?} is not the primary datacenter: set the same primary_datacenter everywhere",
@@ -151,7 +151,7 @@ impl HttpApi {
         ApiError::internal("dc.primary", text)
     }
 
-    /// Reads a body of at most `max` bytes before there is an [`ApiCall`].
+    /// Reads a body of at most `max` bytes. For use before an [`ApiCall`] has been created.
     pub(crate) async fn read_whole(&self, body: RelayBody, max: u64) -> Result<Bytes, ApiError> {
         let body = match body {
             RelayBody::Whole(whole) => return Ok(whole),
@@ -174,13 +174,13 @@ impl HttpApi {
 }
 
 impl ApiCall {
-    /// The secondary datacenter from which the request comes, if it belongs to one.
+    /// Returns the secondary datacenter that forwarded this request, if any.
     pub(crate) fn origin_datacenter(&self) -> Option<&str> {
         origin_datacenter(&self.head.headers)
     }
 }
 
-/// The address without the parameter `dc`, which would lead the request back here.
+/// Removes the `dc` parameter from `uri`, because that parameter would route the request back to this datacenter.
 fn without_datacenter(uri: &Uri) -> Uri {
     let is_other = |pair: &&str| pair.split('=').next() != Some("dc");
     let pairs: Vec<_> = uri
@@ -193,7 +193,7 @@ fn without_datacenter(uri: &Uri) -> Uri {
         return uri.clone();
     }
     let path = format!("{}?{}", uri.path(), others.join("&"));
-    // Parts of a valid address are valid.
+    // Parsing cannot fail, because the string consists of parts of a valid URI.
     path.parse().unwrap_or_else(|_| uri.clone())
 }
 
@@ -201,7 +201,7 @@ fn origin_datacenter(headers: &HeaderMap) -> Option<&str> {
     headers.get(ORIGIN_DATACENTER)?.to_str().ok()
 }
 
-/// A change at one of the paths in [`PARTLY_SHARED`].
+/// A write request to one of the paths in [`PARTLY_SHARED`].
 struct RequestedChange<'a> {
     path: &'static str,
     /// The name in the path.
@@ -212,7 +212,8 @@ struct RequestedChange<'a> {
 }
 
 impl RequestedChange<'_> {
-    /// Whether all datacenters share what is changed. Rows that are not known here belong to the primary one.
+    /// Returns `true` if the request modifies data shared by all datacenters. Records that do not exist locally are
+    /// assumed to belong to the primary datacenter.
     fn is_shared(&self, state: &CatalogState) -> bool {
         let trace = ReadTrace::off();
         let reader = state.read(&trace);
@@ -255,7 +256,7 @@ impl RequestedChange<'_> {
                     "" => text("Name"),
                     name => name.to_owned(),
                 };
-                // A new auth method makes local tokens unless `TokenLocality` is `global`.
+                // A new auth method issues local tokens unless `TokenLocality` is `global`.
                 let is_known = reader.acl_auth_method(&name).rows.is_some();
                 text("TokenLocality") == "global" || (is_known && !is_local_method(&name))
             }
@@ -263,7 +264,7 @@ impl RequestedChange<'_> {
                 let rule = reader.acl_binding_rule(self.name).rows;
                 rule.is_none_or(|rule| !is_local_method(&rule.auth_method))
             }
-            // Binding rules and logins.
+            // The remaining paths are binding rules and logins, which follow the locality of their auth method.
             _ => !is_local_method(&text("AuthMethod")),
         }
     }
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_is_a_route_that_changes_something() {
+    fn every_shared_path_has_write_route() {
         for path in SHARED.iter().chain(&PARTLY_SHARED) {
             let mut routes = crate::routes();
             let found = routes.any(|route| route.path == *path && route.method != Method::GET);
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_primary_datacenter_does_not_send_a_change_back() {
+    fn dc_parameter_is_removed_before_forwarding_to_primary() {
         for (uri, expected) in [
             ("/v1/config?dc=dc2&cas=3", "/v1/config?cas=3"),
             ("/v1/config?dc=dc2", "/v1/config?"),
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn local_things_are_changed_here() {
+    fn changes_are_classified_as_shared_or_local() {
         let state = CatalogState::default();
         for (path, name, body, is_shared) in [
             ("/v1/config", "", json!({"Kind": "service-defaults"}), true),

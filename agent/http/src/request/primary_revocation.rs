@@ -1,5 +1,7 @@
-//! The requests with which a secondary datacenter extends the revocation of one of its machines to the primary datacenter,
-//! from which all others copy cut-offs and global tokens. Both requests can be repeated.
+//! Propagates the revocation of a machine from a secondary datacenter to the primary datacenter.
+//!
+//! All other datacenters replicate certificate cut-offs and global tokens from the primary. Both requests in this
+//! module are idempotent.
 
 use bytes::Bytes;
 use http::request::Builder;
@@ -9,28 +11,31 @@ use weft_cluster::{NODE_HEADER, RelayBody, RelayCall, RelayTimeout, RequestRelay
 use super::query::percent_encode;
 use crate::auth::request_token::TOKEN;
 
-/// Datacenter whose server has sent a change to the primary one.
+/// Header that names the datacenter that forwarded a write to the primary datacenter.
 pub(super) const ORIGIN_DATACENTER: HeaderName =
     HeaderName::from_static("x-weft-origin-datacenter");
-/// The time of a cut-off in Unix milliseconds. A primary datacenter of an earlier version ignores it, and uses its own clock.
+/// Header with the certificate cut-off time in Unix milliseconds. A primary datacenter that runs an older version
+/// ignores the header and uses its own clock.
 pub(crate) const CUT_OFF_TIME: HeaderName = HeaderName::from_static("x-weft-cut-off-time");
-/// Maximum size of an error text from the primary datacenter.
+/// Maximum size of an error message from the primary datacenter.
 const ERROR_BYTES_MAX: usize = 4_096;
 
-/// Sends the requests. Errors are texts for the operator.
+/// Sends revocation requests to the primary datacenter. Errors are human-readable messages for the operator.
 pub struct PrimaryRevocation<'a> {
     pub primary: &'a dyn RequestRelay,
-    /// The node of this server.
+    /// Node name of this server.
     pub node: &'a str,
     /// Secret of a token with `operator:write` and `acl:write` in the primary datacenter.
     pub token: &'a str,
 }
 
 impl PrimaryRevocation<'_> {
-    /// Cuts off the leaf certificates that `service` of `datacenter` got until `time_millis`; 0: until now.
+    /// Revokes the leaf certificates issued to `service` in `datacenter` up to `time_millis`, or up to now if
+    /// `time_millis` is 0.
     ///
     /// # Errors
-    /// The primary datacenter is unreachable, or refuses.
+    ///
+    /// Fails if the primary datacenter is unreachable or rejects the request.
     pub async fn cut_off(
         &self,
         datacenter: &str,
@@ -47,7 +52,8 @@ impl PrimaryRevocation<'_> {
     /// Deletes a global token.
     ///
     /// # Errors
-    /// The primary datacenter is unreachable, or refuses.
+    ///
+    /// Fails if the primary datacenter is unreachable or rejects the request.
     pub async fn delete_token(&self, accessor_id: &str) -> Result<(), String> {
         let request = Request::delete(format!("/v1/acl/token/{accessor_id}"));
         self.send(request, &[StatusCode::OK, StatusCode::NOT_FOUND])

@@ -1,36 +1,37 @@
-//! Query strings and percent-encoding as in Go's `net/url`.
+//! Query string parsing and percent-encoding, compatible with Go's `net/url`.
 //!
-//! Owns: [`QueryString`], a parsed query string: repeated names, names without a value, `+` as a space.
-//! Never: interprets a parameter; [`super::options`] and the handlers do.
-//! Source: Go documentation, `url.ParseQuery`.
+//! [`QueryString`] supports repeated names, names without a value, and `+` as a space. The parameters are interpreted
+//! by [`super::options`] and by the handlers.
+//!
+//! See the Go documentation of `url.ParseQuery`.
 
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Maximum number of parameters of a request; users need only a fraction of it.
+/// Maximum number of query parameters per request. Legitimate requests use far fewer.
 pub(crate) const PARAMETERS_MAX: usize = 512;
 
-/// Maximum length of an invalid pair in an error.
+/// Maximum number of characters of an invalid name-value pair to include in an error.
 const PAIR_SHOWN: usize = 80;
 
-/// A parsed query string, in the order written.
+/// A parsed query string that preserves the order of the parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryString {
     pairs: Vec<(String, String)>,
 }
 
-/// Why a query string was refused.
+/// Error returned when parsing a query string fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum QueryStringError {
     /// More parameters than [`PARAMETERS_MAX`].
     TooMany,
-    /// A pair with a broken escape or a semicolon. If it were ignored, a filter could be lost.
+    /// A pair contains an invalid escape or a semicolon. Skipping the pair could silently drop a filter.
     Broken(String),
 }
 
 impl QueryString {
-    /// Parses a query string. Refuses the same pairs as Go's parser.
+    /// Parses a query string. Rejects the same pairs as Go's parser.
     pub(crate) fn parse(text: &str) -> Result<Self, QueryStringError> {
         let mut pairs = Vec::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -50,7 +51,7 @@ impl QueryString {
         Ok(Self { pairs })
     }
 
-    /// First value of a parameter; empty if it has none.
+    /// Returns the first value of a parameter. A parameter without a value yields an empty string.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.pairs
             .iter()
@@ -58,12 +59,13 @@ impl QueryString {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Whether a parameter is present, with or without a value.
+    /// Returns `true` if the parameter is present, with or without a value.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    /// The parameters sorted by name and escaped again, for error texts. A token is left out, because they are logged.
+    /// Encodes the parameters, sorted by name, for use in error messages. Omits `token`, because error messages are
+    /// logged.
     pub(crate) fn encode(&self) -> String {
         let shown = self.pairs.iter().filter(|(name, _)| name != "token");
         let mut pairs: Vec<_> = shown.collect();
@@ -74,7 +76,7 @@ impl QueryString {
         encoded.collect::<Vec<_>>().join("&")
     }
 
-    /// All values of a repeatable parameter.
+    /// Returns all values of a repeatable parameter.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.pairs
             .iter()
@@ -100,7 +102,8 @@ fn unescape(text: &str) -> Option<String> {
     )
 }
 
-/// Escapes all characters except RFC 3986's unreserved ones, and slashes if `path` is set.
+/// Percent-encodes all characters except the unreserved characters of RFC 3986. If `path` is true, slashes are also
+/// left unescaped.
 #[must_use]
 pub fn percent_encode(text: &str, path: bool) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -112,7 +115,7 @@ pub fn percent_encode(text: &str, path: bool) -> String {
     utf8_percent_encode(text, if path { ESCAPED_IN_PATH } else { ESCAPED }).to_string()
 }
 
-/// Decodes `%xx` once. Returns `None` if an escape is broken.
+/// Decodes `%xx` escapes in a single pass. Returns `None` if an escape is invalid.
 pub(crate) fn percent_decode(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !bytes.contains(&b'%') {
         return Some(Cow::Borrowed(bytes));
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn names_repeat_and_stand_alone() {
+    fn parses_repeated_and_valueless_parameters() {
         let query = QueryString::parse("recurse&tag=a&tag=b%20c&x=1+2&&separator=/").unwrap();
         assert!(query.has("recurse"));
         assert_eq!(query.get("recurse"), Some(""));
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_that_cannot_be_read_is_refused_with_its_text() {
+    fn malformed_pair_is_rejected_and_included_in_error() {
         for (text, pair) in [
             ("a=1&bad=%zz", "bad=%zz"),
             ("%=1&a", "%=1"),
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_written_by_name() {
+    fn encode_sorts_parameters_by_name_and_omits_token() {
         assert_eq!(
             QueryString::parse("b=x/y&a&token=t&c=1+2")
                 .unwrap()
@@ -195,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_bounded() {
+    fn too_many_parameters_are_rejected() {
         assert_eq!(
             QueryString::parse(&"a&".repeat(PARAMETERS_MAX + 1)),
             Err(QueryStringError::TooMany)
@@ -215,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_parsed_without_panic(text: String) {
+        fn parser_does_not_panic_on_arbitrary_input(text: String) {
             let _ = QueryString::parse(&text);
             let _ = percent_decode(text.as_bytes());
         }

@@ -1,7 +1,7 @@
 //! Forwards requests from a client agent to a server.
 //!
-//! Owns: which headers are forwarded, and this agent's default token for requests without one.
-//! Never: selects a server or retries ([`RequestRelay`] does); changes a response.
+//! Filters the request headers, and adds this agent's default token if the request has no token. Responses are passed
+//! through unchanged. Server selection and retries are handled by [`RequestRelay`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,10 +35,10 @@ use crate::transport::body_timeout::PacedBody;
 /// Bodies up to this size are read completely before they are forwarded, so that the request can be retried.
 const GATHERED_MAX_BYTES: u64 = 64 * 1024;
 
-/// Path of the stream of events.
+/// Path of the event stream endpoint.
 const EVENTS: &str = "/v1/internal/ui/events";
 
-/// Headers that concern a single connection and are not forwarded (RFC 9110 §7.6.1).
+/// Hop-by-hop headers, which are not forwarded (RFC 9110 §7.6.1).
 const HOP_BY_HOP: [HeaderName; 11] = [
     CONNECTION,
     HOST,
@@ -54,8 +54,8 @@ const HOP_BY_HOP: [HeaderName; 11] = [
 ];
 
 impl HttpApi {
-    /// Forwards the request to a server. `client` and `node`: address of the client, and node of the agent that has
-    /// forwarded the request already, if any.
+    /// Forwards the request to a server. `client` is the client's address. `node` is the node name of the agent that
+    /// already forwarded the request, if any.
     pub(crate) async fn forward_to_server(
         self: &Arc<Self>,
         relay: &dyn RequestRelay,
@@ -64,7 +64,7 @@ impl HttpApi {
         (client, node): (Option<IpAddr>, Option<&str>),
     ) -> Result<ApiReply, ApiError> {
         self.may_relay(client)?;
-        // The server refuses invalid parameters.
+        // Ignore parse errors here, because the server rejects invalid parameters.
         let options = ReadOptions::parse(query, &head.headers).ok();
         let waits = options.filter(|options| options.index > 0);
         let proxy_wait = requested_wait(query).ok().flatten();
@@ -77,14 +77,14 @@ impl HttpApi {
         let limit = match (&waits, proxy_wait) {
             (Some(options), _) => RelayTimeout::Blocking(self.longest_wait(options.wait)),
             (None, Some(wait)) => RelayTimeout::Blocking(wait),
-            // Snapshots have no timeout: they contain the whole state.
+            // Snapshot requests have no timeout, because they transfer the entire state.
             _ if head.uri.path() == "/v1/snapshot" => RelayTimeout::Unlimited,
             _ => RelayTimeout::Ordinary,
         };
         let body = match body {
             RelayBody::Whole(bytes) => RelayBody::Whole(bytes),
             RelayBody::Streamed(body) if body.is_end_stream() => RelayBody::Whole(Bytes::new()),
-            // Boxed, because it is large, and reads have no body.
+            // Box the future, because it is large and read requests have no body.
             RelayBody::Streamed(body) => {
                 Box::pin(self.buffer_small_body(&head.headers, body)).await?
             }
@@ -112,7 +112,7 @@ impl HttpApi {
         Ok(reply)
     }
 
-    /// The head for a server, with this agent's default token if the client sent none.
+    /// Builds the request head to send to a server, adding this agent's default token if the client sent no token.
     pub(crate) fn forwarded_head(
         &self,
         head: Parts,
@@ -129,7 +129,7 @@ impl HttpApi {
             }
             return head;
         };
-        // The agent at `node` has added its own default token, and marked it.
+        // Preserve the header with which the agent at `node` marked that it added its default token.
         let mark = head.headers.get(DEFAULT_TOKEN_ADDED).cloned();
         let mut head = forwarded_head(head, client, node);
         if let Some(mark) = mark {
@@ -138,8 +138,8 @@ impl HttpApi {
         head
     }
 
-    /// Maximum wait for the response to a blocking query, even if the server's defaults are longer than those of the
-    /// request.
+    /// Returns the timeout for a forwarded blocking query. The timeout allows for the server waiting longer than
+    /// `requested` because of its defaults.
     pub(crate) fn longest_wait(&self, requested: Duration) -> Duration {
         let most = self
             .config
@@ -168,7 +168,8 @@ impl HttpApi {
     }
 }
 
-/// Forwards a response without an end until this agent stops, whose shutdown it would delay otherwise.
+/// Forwards an unbounded streaming response, and ends the stream when this agent stops so that it does not delay the
+/// shutdown.
 fn until_stopped(
     mut body: RelayedBody,
     stopping: CancellationToken,
@@ -178,7 +179,7 @@ fn until_stopped(
     let client = sender.clone();
     let forwarding = async move {
         while let Some(frame) = body.frame().await {
-            // A stream of events has no trailers.
+            // Event streams have no trailers, so only data frames matter.
             let piece = frame.map(|frame| frame.into_data().unwrap_or_default());
             if sender.send(piece).await.is_err() {
                 return;
@@ -199,7 +200,7 @@ fn until_stopped(
 
 pub(crate) fn forwarded_head(mut head: Parts, client: Option<IpAddr>, node: &str) -> Parts {
     let headers = &mut head.headers;
-    // `Connection` names further headers that concern this connection only.
+    // The `Connection` header can list additional hop-by-hop headers.
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -227,9 +228,9 @@ pub(crate) fn forwarded_head(mut head: Parts, client: Option<IpAddr>, node: &str
     head
 }
 
-/// Adds this agent's default token to a request without one. The server then checks its permissions.
+/// Adds this agent's default token to a request that has no token. The server checks the token's permissions.
 pub(crate) fn add_default_token(headers: &mut HeaderMap, token: &str) {
-    // A token that no header can carry is not valid, so the request stays anonymous.
+    // A token that is not a valid header value cannot be a valid token, so the request remains anonymous.
     if let Ok(mut token) = HeaderValue::from_str(token) {
         token.set_sensitive(true);
         headers.insert(TOKEN, token);
@@ -254,7 +255,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_endless_response_ends_with_the_agent() {
+    async fn forwarded_stream_ends_when_agent_stops() {
         let (pieces, mut source) = mpsc::channel::<Result<Frame<Bytes>, std::io::Error>>(1);
         let body = futures::stream::poll_fn(move |cx| source.poll_recv(cx));
         let body = StreamBody::new(body).boxed_unsync();
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_token_is_marked_and_no_client_can_do_that() {
+    fn default_token_marker_cannot_be_forged_by_client() {
         let request = http::Request::builder()
             .uri("/v1/kv/a")
             .header("x-weft-default-token", "true");
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_concerns_the_server_is_passed_on() {
+    fn forwarding_strips_hop_by_hop_headers_and_adds_origin() {
         let request = http::Request::builder()
             .uri("/v1/kv/a?index=7")
             .header("connection", "close, X-Mine")

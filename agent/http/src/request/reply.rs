@@ -1,7 +1,6 @@
-//! Responses of the handlers, and their encoding.
+//! Defines [`ApiReply`], the response type of handlers, and encodes responses with optional pretty-printing and gzip.
 //!
-//! Owns: [`ApiReply`], and the last steps of every response: indentation and gzip.
-//! Never: chooses a status for an error; [`super::error`] does.
+//! Status codes for errors are chosen in [`super::error`].
 
 use std::io::{Read as _, Write as _};
 use std::sync::{Arc, OnceLock};
@@ -21,12 +20,12 @@ use weft_cluster::RelayedBody;
 use crate::auth::permission_check::RowFiltering;
 use crate::overload::response_memory::holding;
 
-/// Response header with the index from which a blocking query goes on.
+/// Response header with the index that the client passes to its next blocking query.
 pub(crate) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 /// Response header that shows whether this agent had the response in its cache: `HIT` or `MISS`.
 pub(crate) const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 
-/// Smaller bodies are not compressed: they fit into one packet anyway (as in Consul).
+/// Minimum body size for compression, as in Consul. Smaller bodies fit into a single packet anyway.
 const GZIP_MIN_BYTES: usize = 1_400;
 
 /// A JSON body that identical responses share. It is compressed at most once.
@@ -34,7 +33,7 @@ const GZIP_MIN_BYTES: usize = 1_400;
 pub(crate) struct SharedBody {
     plain: Bytes,
     gzip: OnceLock<Bytes>,
-    /// Effect of the permissions for which the body was rendered.
+    /// Outcome of the ACL filtering that was applied when the body was rendered.
     filtering: RowFiltering,
 }
 
@@ -65,7 +64,7 @@ impl SharedBody {
 pub(crate) enum BodyKind {
     Json,
     Text,
-    /// Anything else; the handler sets the content type.
+    /// Any other content. The handler sets the content type.
     Bytes,
 }
 
@@ -79,7 +78,7 @@ pub(crate) enum ReplyContent {
     Shared(Arc<SharedBody>),
     /// A complete body that was compressed at build time.
     Packed(&'static [u8]),
-    /// A body that is still being produced. An error closes the connection without the final chunk.
+    /// A streaming body. An error closes the connection without sending the final chunk.
     Stream(mpsc::Receiver<Result<Bytes, std::io::Error>>),
     /// The unchanged body of a server's response.
     Relayed(RelayedBody),
@@ -91,7 +90,7 @@ pub(crate) struct ApiReply {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) content: ReplyContent,
-    /// Its share of the memory for large responses.
+    /// Permit for this response's share of the large-response memory budget.
     pub(crate) memory: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
@@ -105,51 +104,51 @@ impl ApiReply {
         }
     }
 
-    /// 200 without a body.
+    /// Creates a 200 response without a body.
     pub(crate) fn empty() -> Self {
         Self::of(ReplyContent::Empty)
     }
 
-    /// 200 with JSON.
+    /// Creates a 200 response with a JSON body.
     pub(crate) fn json(body: impl Into<Bytes>) -> Self {
         Self::of(ReplyContent::Whole(BodyKind::Json, body.into()))
     }
 
-    /// 200 with `true` or `false`.
+    /// Creates a 200 response with the JSON body `true` or `false`.
     pub(crate) fn json_bool(value: bool) -> Self {
         Self::json(Bytes::from_static(if value { b"true" } else { b"false" }))
     }
 
-    /// 200 with JSON that `write` produces.
+    /// Creates a 200 response with the JSON that `write` produces.
     pub(crate) fn json_from(write: impl FnOnce(&mut weft_proto::json::JsonWriter)) -> Self {
         let mut json = weft_proto::json::JsonWriter::with_capacity(512);
         write(&mut json);
         Self::json(json.into_bytes())
     }
 
-    /// 200 with a shared JSON body.
+    /// Creates a 200 response with a shared JSON body.
     pub(crate) fn shared(body: Arc<SharedBody>) -> Self {
         Self::of(ReplyContent::Shared(body))
     }
 
-    /// 200 with plain text.
+    /// Creates a 200 response with a plain text body.
     pub(crate) fn text(body: impl Into<Bytes>) -> Self {
         Self::of(ReplyContent::Whole(BodyKind::Text, body.into()))
     }
 
-    /// 200 with bytes of another content type.
+    /// Creates a 200 response with the given content type and body.
     pub(crate) fn bytes(content_type: &'static str, body: Bytes) -> Self {
         Self::of(ReplyContent::Whole(BodyKind::Bytes, body))
             .with(CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// 200 with bytes that were compressed with gzip at build time.
+    /// Creates a 200 response from a body that was gzip-compressed at build time.
     pub(crate) fn packed(content_type: &'static str, gzip: &'static [u8]) -> Self {
         Self::of(ReplyContent::Packed(gzip))
             .with(CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// 200 with a body that is still being produced. Handlers use [`super::call::ApiCall::stream`].
+    /// Creates a 200 response with a streaming body. Handlers should use [`super::call::ApiCall::stream`] instead.
     pub(crate) fn stream(
         content_type: &'static str,
         stream: mpsc::Receiver<Result<Bytes, std::io::Error>>,
@@ -158,7 +157,7 @@ impl ApiReply {
             .with(CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// The unchanged response of a server.
+    /// Wraps a response from a server without modifying it.
     pub(crate) fn relayed(answer: Response<RelayedBody>) -> Self {
         let (head, body) = answer.into_parts();
         Self {
@@ -181,7 +180,7 @@ impl ApiReply {
         self
     }
 
-    /// Adds the index, and whether this agent had the response in its cache.
+    /// Sets the `X-Consul-Index` header, and the `X-Cache` header to `HIT` or `MISS`.
     pub(crate) fn indexed(self, index: u64, was_known: bool) -> Self {
         let hit = if was_known { "HIT" } else { "MISS" };
         self.with(INDEX, HeaderValue::from(index.max(1)))
@@ -262,7 +261,7 @@ fn gzip(plain: &[u8]) -> Bytes {
     encoder.finish().expect("a Vec takes every byte").into()
 }
 
-/// The content of a body that was compressed at build time.
+/// Decompresses a body that was compressed at build time.
 pub(crate) fn unpack(gzip: &'static [u8]) -> Bytes {
     let mut plain = Vec::with_capacity(gzip.len() * 4);
     let mut decoder = GzDecoder::new(gzip);

@@ -1,8 +1,7 @@
-//! Checks that apply to the requests of all routes.
+//! Checks that apply to requests on all routes.
 //!
-//! Owns: the limits on the size of a head and on the rate of requests, the networks that may write, blocked endpoints,
-//! and the parameters that all routes accept.
-//! Never: checks permissions; [`super::call::RouteAuthorization`] does.
+//! Covers the header size limit, rate limits, the networks that may write, blocked endpoints and the common query
+//! parameters. Permissions are checked by [`super::call::RouteAuthorization`].
 
 use std::net::IpAddr;
 
@@ -18,18 +17,19 @@ use crate::api::HttpApi;
 use crate::overload::rates::ExceededLimit;
 use crate::route::{ApiRoute, is_local};
 
-/// Kinds of optional headers in a request, found in one pass: looking up each of them costs more than the pass.
+/// Records which kinds of optional headers a request contains. A single pass over the headers is cheaper than looking
+/// up each header separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeadSummary {
-    /// `X-Consul-Namespace`, `X-Consul-Partition` or another one of Consul's.
+    /// True if the request has any `X-Consul-*` header, such as `X-Consul-Namespace` or `X-Consul-Partition`.
     pub(crate) has_consul_headers: bool,
-    /// `Origin` or `Sec-Fetch-…`, which only browsers send.
+    /// True if the request has an `Origin` or `Sec-Fetch-*` header, which only browsers send.
     pub(crate) has_browser_headers: bool,
 }
 
 impl HttpApi {
-    /// Enforces `http_config.max_header_bytes`. hyper's own limit is twice as large, so that this refusal can have a
-    /// reason id.
+    /// Enforces `http_config.max_header_bytes`. hyper's own limit is set twice as high, so that this check can reject
+    /// the request with a reason id.
     pub(crate) fn check_head_size(&self, head: &Parts) -> Result<HeadSummary, ApiError> {
         let max = self.limits().max_header_bytes;
         let target = head
@@ -57,8 +57,8 @@ impl HttpApi {
         ))
     }
 
-    /// Enforces `http_config.allow_write_http_from`. Clients of unix sockets may always write: access to them is
-    /// controlled by the file mode.
+    /// Enforces `http_config.allow_write_http_from`. Unix socket clients may always write, because the socket's file
+    /// mode controls access.
     pub(crate) fn may_write(&self, head: &Parts, client: Option<IpAddr>) -> Result<(), ApiError> {
         let networks = &self.config.allow_write_from;
         let writes = matches!(head.method, Method::PUT | Method::POST | Method::DELETE);
@@ -83,8 +83,8 @@ impl HttpApi {
         if self.config.block_endpoints.is_empty() {
             return Ok(());
         }
-        // Compare the decoded path, as the handler uses it: `%73` is an `s`. The handler refuses paths that cannot be
-        // decoded.
+        // Compare the decoded path, as the handler does, so that an escape such as `%73` for `s` cannot bypass the
+        // block. The handler rejects paths that cannot be decoded.
         let decoded = percent_decode(path.as_bytes()).unwrap_or_default();
         if self
             .config
@@ -152,8 +152,8 @@ impl HttpApi {
         Err(beyond.failure(leads))
     }
 
-    /// Applies `limits.source_limits` to this agent's own clients, and `limits.request_limits` to all requests that a
-    /// server answers. `is_forwarded`: another agent forwarded the request.
+    /// Applies `limits.source_limits` to this agent's direct clients, and `limits.request_limits` to all requests that
+    /// a server handles. `is_forwarded` is true if another agent forwarded the request.
     pub(crate) fn enforce_rate_limits(
         &self,
         head: &Parts,
@@ -182,8 +182,8 @@ impl HttpApi {
     }
 }
 
-/// Name of a query parameter that cannot be parsed, for the error text. The value is left out: it may be a token, and
-/// error texts are logged.
+/// Returns the name of a malformed query parameter for the error message. The value is omitted, because it may be a
+/// token and error messages are logged.
 fn parameter_name(pair: &str) -> &str {
     pair.split(['=', ';']).next().unwrap_or_default()
 }
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_parameter_that_cannot_be_read_only_the_name_is_shown() {
+    fn malformed_parameter_is_reported_without_its_value() {
         for (pair, shown) in [
             ("token=0a1b;x", "token"),
             ("passing;token=0a1b", "passing"),

@@ -1,7 +1,7 @@
-//! Selects the rows of a response.
+//! Filters response rows with [`RowSelection`], based on the `node-meta`, `tag` and `filter` parameters, and builds the
+//! cache keys for rendered bodies.
 //!
-//! Owns: [`RowSelection`], from the parameters `node-meta`, `tag` and `filter`; and the cache key of a rendered body.
-//! Never: changes an index: rows are selected after it is known, as in Consul.
+//! As in Consul, rows are filtered after the index has been determined, so filtering never changes the index.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub(crate) const NOT_CONTENT: [&str; 8] = [
     "hash",
 ];
 
-/// Conditions on rows, from the query parameters.
+/// Row filters parsed from the query parameters.
 #[derive(Debug)]
 pub(crate) struct RowSelection {
     node_meta: Vec<(String, String)>,
@@ -45,7 +45,7 @@ impl RowSelection {
             .query
             .all("node-meta")
             .map(|pair| pair.split_once(':').unwrap_or((pair, "")));
-        // If a key is repeated, its last value counts, as in Consul.
+        // If a key is repeated, the last value wins, as in Consul.
         let node_meta: BTreeMap<_, _> = pairs
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
@@ -56,45 +56,47 @@ impl RowSelection {
         })
     }
 
-    /// Removes the conditions on nodes from a read of a single node, where `node-meta` has no effect, as in Consul.
+    /// Clears the `node-meta` filter. As in Consul, this filter has no effect when reading a single node.
     pub(crate) fn of_one_node(mut self) -> Self {
         self.node_meta.clear();
         self
     }
 
-    /// Whether there are conditions on nodes.
+    /// Returns `true` if a `node-meta` filter is set.
     pub(crate) fn by_node(&self) -> bool {
         !self.node_meta.is_empty()
     }
 
-    /// Whether the row matches `filter`. Its type must be the one given to [`RowSelection::parse`].
+    /// Returns `true` if the row matches `filter`. The row must have the type that was passed to
+    /// [`RowSelection::parse`].
     pub(crate) fn matches_filter(&self, row: &impl Selectable) -> bool {
         self.filter
             .as_ref()
             .is_none_or(|filter| filter.matches(row))
     }
 
-    /// Whether `filter` was given.
+    /// Returns `true` if the `filter` parameter is set.
     pub(crate) fn has_filter(&self) -> bool {
         self.filter.is_some()
     }
 
-    /// Whether the node has all requested pairs of metadata.
+    /// Returns `true` if the node has all requested metadata pairs.
     pub(crate) fn matches_node(&self, node: &v1::Node) -> bool {
         self.node_meta
             .iter()
             .all(|(key, value)| node.meta.get(key) == Some(value))
     }
 
-    /// Whether the node and the tags match. The case of tags is ignored, as in Consul.
+    /// Returns `true` if the instance matches the node metadata and tag filters. Tags are compared case-insensitively,
+    /// as in Consul.
     pub(crate) fn matches_instance(&self, node: &v1::Node, service: &v1::Service) -> bool {
         let has = |tag: &String| service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
         self.matches_node(node) && self.tags.iter().all(has)
     }
 }
 
-/// Parses `filter` and checks it against the type of the rows, so that an invalid expression is refused even if there
-/// are no rows.
+/// Parses `filter` and validates it against the row type, so that an invalid expression is rejected even if there are
+/// no rows.
 fn parse_filter<Row: Selectable>(call: &ApiCall) -> Result<Option<RecordFilter>, ApiError> {
     let Some(expression) = call.query.get("filter").filter(|text| !text.is_empty()) else {
         return Ok(None);
@@ -111,14 +113,14 @@ fn parse_filter<Row: Selectable>(call: &ApiCall) -> Result<Option<RecordFilter>,
 }
 
 impl ApiCall {
-    /// The peered cluster whose imported services are read (`?peer=`); `None`: this cluster's own.
+    /// Returns the peer selected with `?peer=`, or `None` if the request reads the local cluster's services.
     pub(crate) fn peer(&self) -> Option<&str> {
         let peer = self.query.get("peer").filter(|peer| !peer.is_empty())?;
-        // Other routes ignore the parameter.
+        // Routes that do not declare the `peer` parameter ignore it.
         self.route.parameters.contains(&"peer").then_some(peer)
     }
 
-    /// The node from which distances are measured, if the rows are to be sorted by distance.
+    /// Returns the node from which to measure distances, or `None` if the rows should not be sorted by distance.
     pub(crate) fn near(&self) -> Option<&str> {
         match self.query.get("near")? {
             "" => None,
@@ -141,14 +143,16 @@ impl ApiCall {
         rows
     }
 
-    /// The body of this response at `version`, rendered or from the cache. `key`: see [`Self::cache_key`].
+    /// Returns the response body at `version` from the cache, rendering the body on a miss. `key` is the result of
+    /// [`Self::cache_key`].
     pub(crate) fn cached_body(
         &self,
         key: &str,
         version: BodyVersion,
         render: impl FnOnce() -> Vec<u8>,
     ) -> Arc<SharedBody> {
-        // The key has the permissions with which the request began. They may have changed while it waited.
+        // `key` reflects the permissions at the start of the request. Extend the key if the permissions changed while
+        // the request was waiting.
         let key = match self.guard.renewed_fingerprint() {
             None => Cow::Borrowed(key),
             Some(permissions) => Cow::Owned(format!("{key}\0now={permissions:x}")),
@@ -161,8 +165,8 @@ impl ApiCall {
         body
     }
 
-    /// Cache key of a response: the route, the name, the parameters that affect the content, and the caller's
-    /// permissions. Equal keys at equal indexes mean equal bodies.
+    /// Builds the cache key for a response from the route, the name, the parameters that affect the content, and the
+    /// caller's permissions. Responses with the same key and index have identical bodies.
     pub(crate) fn cache_key(&self, tail: &str) -> String {
         let mut name = String::with_capacity(64 + tail.len());
         let _ = write!(

@@ -1,7 +1,8 @@
-//! Shows nodes and services of other datacenters with their WAN addresses (`translate_wan_addrs`).
+//! Replaces the addresses of nodes and services in other datacenters with their WAN addresses (`translate_wan_addrs`).
 //!
-//! The setting is that of the agent that a client calls, so it is applied to the finished response.
-//! Source: Consul docs, "Agent configuration reference", `translate_wan_addrs`.
+//! The setting belongs to the agent that the client calls, so the translation is applied to the finished response.
+//!
+//! See the Consul docs, "Agent configuration reference", `translate_wan_addrs`.
 
 use http::HeaderName;
 use http::header::CONTENT_LENGTH;
@@ -11,11 +12,11 @@ use serde_json::Value;
 use super::error::ApiError;
 use super::reply::{ApiReply, BodyKind, ReplyContent};
 
-/// Response header of an agent that translates addresses.
+/// Response header that indicates that this agent translates addresses.
 pub(crate) const TRANSLATES: HeaderName = HeaderName::from_static("x-consul-translate-addresses");
 const BODY_MAX_BYTES: usize = 256 << 20;
 
-/// Whether the response to this request may have addresses of another datacenter.
+/// Returns `true` if the response to this request may contain addresses from another datacenter.
 pub(crate) fn is_concerned(uri: &http::Uri) -> bool {
     let names_datacenter = uri
         .query()
@@ -28,12 +29,13 @@ pub(crate) fn is_concerned(uri: &http::Uri) -> bool {
         "/v1/health/connect/",
         "/v1/health/ingress/",
     ];
-    // A prepared query can fail over.
+    // A prepared query can fail over to another datacenter even without the `dc` parameter.
     uri.path().ends_with("/execute") && uri.path().starts_with("/v1/query/")
         || names_datacenter && paths.iter().any(|path| uri.path().starts_with(path))
 }
 
-/// `here`: the agent's own datacenter. The body must not be compressed.
+/// Replaces remote addresses in `reply` with WAN addresses. `here` is the name of the local datacenter. The body must
+/// not be compressed.
 pub(crate) async fn translated(mut reply: ApiReply, here: &str) -> Result<ApiReply, ApiError> {
     let body = match &mut reply.content {
         _ if !reply.status.is_success() => return Ok(reply),

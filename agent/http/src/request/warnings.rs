@@ -1,22 +1,23 @@
-//! The response header `X-Weft-Warnings`.
+//! Adds warnings to responses in the `X-Weft-Warnings` header.
 
 use http::header::{HeaderName, HeaderValue};
 
 use super::reply::ApiReply;
 
-/// Response header with a warning, one for each field or setting that has no effect.
+/// Response header that carries one warning. Repeated for each field or setting that has no effect.
 const WARNINGS: HeaderName = HeaderName::from_static("x-weft-warnings");
-/// Maximum number of warnings that are added at once. One more header gives the number of the others.
+/// Maximum number of warnings added per call. One additional header reports how many warnings were omitted.
 const WARNINGS_MAX: usize = 24;
 /// Maximum length of a warning.
 const WARNING_CHARS_MAX: usize = 400;
 
-/// Adds a header for each warning that the response does not have yet. A response from another datacenter can have it.
+/// Adds a header for each warning. Skips duplicates, because a response forwarded from another datacenter may already
+/// contain the same warning.
 pub(crate) fn with_warnings(mut reply: ApiReply, warnings: Vec<String>) -> ApiReply {
     let more = warnings.len().saturating_sub(WARNINGS_MAX);
     let last = (more > 0).then(|| format!("and {more} more"));
     for warning in warnings.into_iter().take(WARNINGS_MAX).chain(last) {
-        // Headers are limited to ASCII, names in warnings are not.
+        // Escape non-ASCII characters, which may occur in names but are not allowed in headers.
         let letters = warning.chars().flat_map(printable);
         let text: String = letters.take(WARNING_CHARS_MAX).collect();
         let is_new = !reply

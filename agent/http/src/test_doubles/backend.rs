@@ -1,4 +1,4 @@
-//! A catalog in this process.
+//! An in-process catalog backend for tests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,16 +15,16 @@ use weft_cluster::{
 use weft_proto::ids::LogIndex;
 use weft_proto::v1;
 
-/// The catalog without Raft: every write is applied and published at once.
+/// A catalog backend without Raft, which applies and publishes every write immediately.
 pub(crate) struct TestBackend {
     catalog: Mutex<(Catalog, u64)>,
     state: ArcSwap<CatalogState>,
     hub: WatchHub,
-    /// Concurrent write that is applied just before the next one.
+    /// Simulated concurrent write, applied just before the next write.
     pub(crate) overtaking: Mutex<Option<v1::stamped::Command>>,
     pub(crate) leaderless: AtomicBool,
     pub(crate) barriers: AtomicU64,
-    /// The leader's term while it has a lease; 0: none.
+    /// The leader's term while it holds a lease, or 0 if there is no lease.
     pub(crate) lease_term: AtomicU64,
     pub(crate) last_contact_millis: AtomicU64,
 }
@@ -34,7 +34,7 @@ impl TestBackend {
         Self::with_catalog(Catalog::new(), 0)
     }
 
-    /// Continues after `writes` earlier writes, of which `catalog` is the result.
+    /// Creates a backend from an existing `catalog` to which `writes` writes have already been applied.
     pub(crate) fn with_catalog(mut catalog: Catalog, writes: u64) -> Self {
         let (state, _) = catalog.publish();
         Self {
@@ -59,7 +59,7 @@ impl TestBackend {
             command: Some(command),
             ..Default::default()
         };
-        // openraft counts entries from 0.
+        // openraft log indexes start at 0.
         let outcome = guard
             .0
             .apply(LogIndex(index - 1), &stamped)
@@ -78,7 +78,7 @@ impl TestBackend {
         usize::try_from(self.hub.stats().watches).expect("a test has few watches")
     }
 
-    /// Number of watches that writes have woken so far. A write is counted before its response is sent.
+    /// Returns the total number of watches woken by writes. The count is updated before the write's response is sent.
     pub(crate) fn wakes(&self) -> u64 {
         self.hub.stats().wakes_total
     }
@@ -114,7 +114,8 @@ impl Backend for TestBackend {
         Some(self.lease_term.load(Ordering::Relaxed)).filter(|term| *term != 0)
     }
 
-    /// A write that overtakes the read is one of the next leader.
+    /// Ends a lease read. A pending concurrent write is treated as a write by a new leader, which invalidates the
+    /// lease.
     fn end_lease_read(&self, term: u64) -> bool {
         if let Some(command) = self.overtaking.lock().take() {
             self.apply(command);

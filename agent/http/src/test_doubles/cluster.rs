@@ -1,4 +1,4 @@
-//! Servers, gossip pool and the agent's process, with fixed answers.
+//! Stubs for the servers, the gossip pool and the agent process, with canned responses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -88,7 +88,7 @@ impl ClusterOperator for TestCluster {
         let (sender, stream) = tokio::sync::mpsc::channel(2);
         tokio::spawn(async move {
             for piece in ["arch", "ive"] {
-                // The client may have left.
+                // Ignore send errors, because the client may have disconnected.
                 let _ = sender.send(Ok(Bytes::from_static(piece.as_bytes()))).await;
             }
         });

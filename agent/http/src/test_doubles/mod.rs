@@ -1,4 +1,4 @@
-//! Replacements for the dependencies of the API, which its tests and its fuzz target share.
+//! Test doubles for the API's dependencies, shared by the tests and the fuzz target.
 #![cfg_attr(
     fuzzing,
     allow(dead_code, unused_imports, reason = "the tests use the rest")
@@ -24,7 +24,7 @@ pub(crate) use self::observer::{TestObserver, report};
 use self::peerings::TestPeerings;
 use crate::{AgentInfo, HttpDependencies};
 
-/// Dependencies of the server `n1` without ACLs. Its health checks do not run.
+/// Builds the dependencies for a server named `n1`, with ACLs disabled. Health checks are not run.
 pub(crate) fn deps(backend: &Arc<TestBackend>, cluster: &Arc<TestCluster>) -> HttpDependencies {
     deps_with_clock(backend, cluster, Arc::new(SystemClock::new()))
 }

@@ -1,11 +1,11 @@
-//! Observations of agents for tests.
+//! Test double that supplies agent observations.
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use weft_cluster::{ChangePage, ChangeQuery, ClusterObservations, ClusterObserver};
 use weft_proto::v1;
 
-/// Returns the observations that a test has set, and keeps the requests for them.
+/// Observer that returns the observations set by a test and records the requests it receives.
 #[derive(Default)]
 pub(crate) struct TestObserver {
     pub(crate) found: Mutex<ClusterObservations>,
@@ -39,7 +39,7 @@ impl ClusterObserver for TestObserver {
     }
 }
 
-/// The report of a node without observations.
+/// Builds an empty report for `node`.
 pub(crate) fn report(node: &str) -> v1::NodeReport {
     v1::NodeReport {
         node_name: node.to_owned(),

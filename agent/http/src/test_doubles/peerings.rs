@@ -1,4 +1,4 @@
-//! Peered clusters, with fixed answers.
+//! Stub for cluster peering, with canned responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use weft_cluster::{
     PeeringTokenRequest,
 };
 
-/// Knows one token, and has a connection to `east`.
+/// Peering stub that accepts only the token `good` and reports a connection to the peer `east`.
 pub(super) struct TestPeerings;
 
 #[async_trait]

@@ -1,4 +1,4 @@
-//! `/v1/acl/*` with tokens, policies and roles in a real catalog.
+//! Tests for `/v1/acl/*`, with tokens, policies and roles stored in a real catalog.
 
 mod narrowing_fields;
 
@@ -23,9 +23,9 @@ use crate::{HttpApiConfig, HttpDependencies, HttpServer, ListenAddress};
 
 /// Secret of a management token.
 const ROOT: &str = "11111111-1111-4111-8111-111111111111";
-/// Secret of the agent's `default` token, where a test sets one.
+/// Secret of the agent's `default` token, in tests that configure this token.
 const DEFAULT: &str = "22222222-2222-4222-8222-222222222222";
-/// An id that nothing has.
+/// An id that does not belong to any record.
 const NOTHING: &str = "33333333-3333-4333-8333-333333333333";
 
 /// The API of a server with ACLs and `default_policy = "deny"`.
@@ -37,7 +37,7 @@ struct AclWorld {
 }
 
 impl AclWorld {
-    /// A cluster that was set up with the token [`ROOT`].
+    /// Starts a cluster that is bootstrapped with the management token [`ROOT`].
     async fn start() -> Self {
         let root = v1::AclToken {
             accessor_id: "11111111-0000-4000-8000-000000000000".to_owned(),
@@ -96,7 +96,7 @@ impl AclWorld {
         }
     }
 
-    /// Sends a request with a token; an empty one is left out.
+    /// Sends a request with `token`. If `token` is empty, the token header is omitted.
     async fn ask(&self, token: &str, request: &str, body: &Value) -> Answer {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let header = match token {
@@ -129,7 +129,7 @@ impl AclWorld {
         (text("AccessorID"), text("SecretID"))
     }
 
-    /// Sends requests with the management token and compares status and text.
+    /// Sends each request with the management token and asserts the expected status and error message.
     async fn refuses(&self, cases: &[(&str, Value, u16, &str)]) {
         for (request, body, status, text) in cases {
             let answer = self.ask(ROOT, request, body).await;
@@ -156,7 +156,7 @@ fn apply(backend: &TestBackend, op: Op) {
 }
 
 #[tokio::test]
-async fn while_acls_are_disabled_every_endpoint_reports_it() {
+async fn acl_endpoints_return_401_when_acls_are_disabled() {
     let world = World::start().await;
     let mut request_count = 0;
     for route in crate::routes() {
@@ -183,7 +183,7 @@ async fn while_acls_are_disabled_every_endpoint_reports_it() {
 }
 
 #[tokio::test]
-async fn the_first_management_token_is_made_once_unless_the_reset_file_allows_another() {
+async fn bootstrap_succeeds_only_once_without_reset_file() {
     let folder = tempfile::tempdir().unwrap();
     let reset_file = folder.path().join("acl-bootstrap-reset");
     let path = reset_file.clone();
@@ -223,7 +223,7 @@ async fn the_first_management_token_is_made_once_unless_the_reset_file_allows_an
 }
 
 #[tokio::test]
-async fn a_secret_is_shown_to_its_creator_and_to_itself_only() {
+async fn token_secret_is_returned_only_on_create_and_self_read() {
     let world = AclWorld::start().await;
     let policy = world
         .policy("kv-ro", r#"key_prefix "" { policy = "read" }"#)
@@ -296,7 +296,7 @@ async fn a_secret_is_shown_to_its_creator_and_to_itself_only() {
 }
 
 #[tokio::test]
-async fn an_expanded_token_contains_its_policies_and_roles() {
+async fn expanded_token_includes_policies_and_roles() {
     let world = AclWorld::start().await;
     world.policy("ops", r#"operator = "read""#).await;
     let role = json!({"Name": "admin", "Policies": [{"Name": "ops"}]});
@@ -315,7 +315,7 @@ async fn an_expanded_token_contains_its_policies_and_roles() {
 }
 
 #[tokio::test]
-async fn invalid_changes_get_consuls_error_texts() {
+async fn invalid_acl_changes_return_consul_error_messages() {
     let world = AclWorld::start().await;
     let policy = world
         .policy("kv-ro", r#"key_prefix "" { policy = "read" }"#)
@@ -479,7 +479,7 @@ async fn invalid_changes_get_consuls_error_texts() {
 }
 
 #[tokio::test]
-async fn a_renamed_policy_stays_linked() {
+async fn role_remains_linked_to_renamed_policy() {
     let world = AclWorld::start().await;
     let policy = world.policy("old", r#"operator = "read""#).await;
     let role = json!({"Name": "ops", "Policies": [{"Name": "old"}]});
@@ -500,7 +500,7 @@ async fn a_renamed_policy_stays_linked() {
 }
 
 #[tokio::test]
-async fn a_token_learns_what_it_may_do() {
+async fn authorize_endpoint_reports_token_permissions() {
     let world = AclWorld::start().await;
     world
         .policy("app", r#"key_prefix "app/" { policy = "write" }"#)
@@ -532,7 +532,7 @@ async fn a_token_learns_what_it_may_do() {
 }
 
 #[tokio::test]
-async fn the_agents_own_tokens_can_be_set_with_agent_write() {
+async fn setting_agent_tokens_requires_agent_write() {
     let world = AclWorld::start().await;
     let body = json!({"Token": DEFAULT});
     for (token, slot, status) in [
@@ -552,7 +552,7 @@ async fn the_agents_own_tokens_can_be_set_with_agent_write() {
 }
 
 #[tokio::test]
-async fn nothing_is_written_until_all_servers_can_apply_it() {
+async fn acl_bootstrap_fails_until_cluster_version_supports_acls() {
     let world = AclWorld::with(Vec::new(), 2, |_, _| {}).await;
     let answer = world.ask("", "PUT /v1/acl/bootstrap", &Value::Null).await;
     assert_eq!(answer.status, 500);
@@ -565,7 +565,7 @@ async fn nothing_is_written_until_all_servers_can_apply_it() {
 }
 
 #[tokio::test]
-async fn why_names_the_cause_of_common_confusions() {
+async fn why_endpoint_explains_common_policy_mistakes() {
     let world = AclWorld::start().await;
     for (name, rules) in [
         ("exact", r#"key "app/" { policy = "write" }"#),
@@ -658,7 +658,7 @@ async fn why_names_the_cause_of_common_confusions() {
             answer["Fix"].as_str().unwrap().contains(fix),
             "{question}: {answer}"
         );
-        // Another token may ask only with acl:read.
+        // Querying the permissions of a different token requires `acl:read`.
         let other = format!("{question}&accessor={accessor}");
         assert_eq!(world.ask(ROOT, &other, &Value::Null).await.json(), answer);
         assert_eq!(world.ask(&secret, &other, &Value::Null).await.status, 403);
@@ -667,7 +667,7 @@ async fn why_names_the_cause_of_common_confusions() {
 }
 
 #[tokio::test]
-async fn why_names_a_missing_expired_or_unknown_token() {
+async fn why_endpoint_reports_missing_expired_or_unknown_token() {
     let world = AclWorld::start().await;
     let expired = v1::AclToken {
         accessor_id: "44444444-4444-4444-8444-444444444444".to_owned(),
@@ -695,7 +695,7 @@ async fn why_names_a_missing_expired_or_unknown_token() {
 }
 
 #[tokio::test]
-async fn why_recognizes_the_agents_default_token() {
+async fn why_endpoint_reports_use_of_agent_default_token() {
     let default = v1::AclToken {
         accessor_id: "22222222-0000-4000-8000-000000000000".to_owned(),
         secret_hash: secret_hash(DEFAULT).to_vec().into(),

@@ -1,9 +1,9 @@
-//! The local agent.
+//! Tests for the local agent endpoints.
 
 use super::world::World;
 
 #[tokio::test]
-async fn the_agent_describes_itself() {
+async fn agent_endpoints_report_local_state_and_run_commands() {
     let world = World::start().await;
     let about = world.get("/v1/agent/self").await.json();
     assert_eq!(about["Config"]["Datacenter"], "dc1");
@@ -80,7 +80,7 @@ async fn the_agent_describes_itself() {
 }
 
 #[tokio::test]
-async fn services_are_registered_shown_and_removed() {
+async fn services_can_be_registered_read_and_deregistered() {
     let world = World::start().await;
     let body = r#"{"name":"web","id":"web-1","Tags":["v2"],"port":8080,"check":{"ttl":"15s","status":"passing"}}"#;
     world
@@ -202,7 +202,7 @@ async fn services_are_registered_shown_and_removed() {
 }
 
 #[tokio::test]
-async fn a_service_is_waited_for_by_its_hash() {
+async fn service_read_blocks_until_content_hash_changes() {
     let world = World::start().await;
     let register = |port: u16| format!(r#"{{"Name":"web","Port":{port}}}"#);
     world
@@ -228,7 +228,7 @@ async fn a_service_is_waited_for_by_its_hash() {
 }
 
 #[tokio::test]
-async fn checks_are_registered_and_removed() {
+async fn checks_can_be_registered_and_deregistered() {
     let world = World::start().await;
     world
         .check(&[
@@ -269,7 +269,7 @@ async fn checks_are_registered_and_removed() {
 }
 
 #[tokio::test]
-async fn metrics_come_in_both_forms() {
+async fn metrics_are_served_as_prometheus_text_and_json() {
     let world = World::start().await;
     world.get("/v1/kv/a").await;
     let text = world.get("/v1/agent/metrics?format=prometheus").await;
@@ -296,7 +296,7 @@ async fn metrics_come_in_both_forms() {
 }
 
 #[tokio::test]
-async fn the_machine_is_shown_in_consuls_shape() {
+async fn host_endpoint_matches_consul_json_format() {
     let world = World::start().await;
     let host = world.get("/v1/agent/host").await.json();
     let keys: Vec<_> = host.as_object().unwrap().keys().cloned().collect();
@@ -313,7 +313,7 @@ async fn the_machine_is_shown_in_consuls_shape() {
 }
 
 #[tokio::test]
-async fn metrics_have_consuls_names_beside_our_own() {
+async fn metrics_include_consul_names_and_weft_names() {
     let world = World::start().await;
     world.get("/v1/kv/a").await;
     let text = world
@@ -333,7 +333,7 @@ async fn metrics_have_consuls_names_beside_our_own() {
             "{line} is missing:\n{text}"
         );
     }
-    // Prometheus asks for OpenMetrics first.
+    // Prometheus prefers OpenMetrics in its `Accept` header.
     let accept = "Accept: application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3\r\n";
     let text = world
         .send("GET /v1/agent/metrics", b"", accept)
@@ -371,7 +371,7 @@ async fn metrics_have_consuls_names_beside_our_own() {
 }
 
 #[tokio::test]
-async fn gossip_keys_have_consuls_form_and_texts() {
+async fn keyring_endpoints_match_consul_format_and_errors() {
     let world = World::start().await;
     let listed = world.get("/v1/operator/keyring").await.json();
     assert_eq!(
@@ -423,7 +423,7 @@ async fn gossip_keys_have_consuls_form_and_texts() {
 }
 
 #[tokio::test]
-async fn a_sidecar_has_the_central_settings_and_its_hash_follows_them() {
+async fn sidecar_config_and_hash_reflect_service_defaults() {
     let world = World::start().await;
     let web = r#"{"Name":"web","Port":1,"Connect":{"SidecarService":{"Port":2}}}"#;
     world.ask("PUT /v1/agent/service/register", web).await;
@@ -436,7 +436,8 @@ async fn a_sidecar_has_the_central_settings_and_its_hash_follows_them() {
     let defaults = r#"{"Kind":"service-defaults","Name":"web","Protocol":"http"}"#;
     let (changed, _) = tokio::join!(world.get(&waiting), world.ask("PUT /v1/config", defaults));
     assert_eq!(changed.json()["Proxy"]["Config"]["protocol"], "http");
-    // Nomad registers a service again if this list differs from what it wrote.
+    // The list must not include central config, because Nomad re-registers a service that differs from the definition
+    // it submitted.
     let listed = world.get("/v1/agent/services").await.json();
     assert!(listed["web-sidecar-proxy"]["Proxy"]["Config"].is_null());
     world.stop().await;

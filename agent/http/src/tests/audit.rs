@@ -1,4 +1,4 @@
-//! What the audit log receives.
+//! Tests for the events recorded in the audit log.
 
 use std::sync::atomic::Ordering;
 
@@ -7,7 +7,7 @@ use super::permissions::{DENY, ROOT};
 use super::world::World;
 
 #[tokio::test]
-async fn changes_and_refusals_are_recorded_and_reads_are_not() {
+async fn audit_log_records_writes_and_denials_but_not_allowed_reads() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     world.tokens.grant("t", "");
@@ -51,7 +51,7 @@ async fn changes_and_refusals_are_recorded_and_reads_are_not() {
 }
 
 #[tokio::test]
-async fn nothing_changes_while_the_log_is_full() {
+async fn writes_are_rejected_while_audit_log_is_full() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     world.audit.is_full.store(true, Ordering::Relaxed);
@@ -66,7 +66,7 @@ async fn nothing_changes_while_the_log_is_full() {
 }
 
 #[tokio::test]
-async fn a_service_is_recorded_with_its_namespace() {
+async fn audit_log_records_service_with_namespace() {
     let world = World::with_acls(DENY).await;
     let all = format!(r#"{ROOT} namespace_prefix "" {{ policy = "write" }}"#);
     world.tokens.grant("root", &all);

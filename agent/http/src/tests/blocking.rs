@@ -8,7 +8,7 @@ use weft_proto::v1;
 
 use super::world::World;
 
-/// Waits until a condition holds, with a timeout.
+/// Waits until `condition` returns `true`, and panics on timeout.
 pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
     for _ in 0..2_000 {
         if condition() {
@@ -20,14 +20,14 @@ pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_write_to_the_key_wakes_and_others_do_not() {
+async fn blocking_query_wakes_only_on_write_to_watched_key() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/a", "1").await;
     let index = world.get("/v1/kv/a").await.index();
     let path = format!("/v1/kv/a?index={index}&wait=60s");
     let (answer, ()) = tokio::join!(world.get(&path), async {
         until("the watch", || world.backend.watches() == 1).await;
-        // Counts wakes, because a query that was woken for nothing waits again.
+        // Check the wakeup counter, because a spuriously woken query would go back to waiting unnoticed.
         let before = world.backend.wakes();
         world.ask("PUT /v1/kv/b", "x").await;
         assert_eq!(
@@ -45,7 +45,7 @@ async fn a_write_to_the_key_wakes_and_others_do_not() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_wait_answers_with_the_same_index() {
+async fn blocking_query_returns_same_index_on_timeout() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/b", "0").await;
     world.ask("PUT /v1/kv/a", "1").await;
@@ -67,7 +67,7 @@ async fn the_end_of_the_wait_answers_with_the_same_index() {
 }
 
 #[tokio::test]
-async fn health_wakes_for_its_service_and_for_a_missing_one() {
+async fn health_query_wakes_when_watched_service_is_added_or_removed() {
     let world = World::start().await;
     let index = world.get("/v1/health/service/web").await.index();
     let path = format!("/v1/health/service/web?index={index}&wait=60s");
@@ -97,7 +97,7 @@ async fn health_wakes_for_its_service_and_for_a_missing_one() {
 }
 
 #[tokio::test]
-async fn checks_chosen_by_node_meta_wake_when_the_meta_changes() {
+async fn query_filtered_by_node_meta_wakes_when_meta_changes() {
     let world = World::start().await;
     let node = |rack: &str, check: &str| {
         format!(r#"{{"Node":"n2","Address":"10.0.0.2","NodeMeta":{{"rack":"{rack}"}}{check}}}"#)
@@ -116,14 +116,14 @@ async fn checks_chosen_by_node_meta_wake_when_the_meta_changes() {
     });
     assert_eq!(answer.json()[0]["CheckID"], "c");
     assert!(answer.index() > before.index());
-    // A query that does not filter by metadata is not woken by a change of it.
+    // A metadata change does not advance the index of a query that does not filter by metadata.
     let all = world.get("/v1/health/state/any").await.index();
     assert!(all < answer.index());
     world.stop().await;
 }
 
 #[tokio::test]
-async fn an_unchanged_list_keeps_waiting_while_its_table_moves() {
+async fn blocking_list_keeps_waiting_when_unrelated_rows_change() {
     let world = World::start().await;
     for node in ["n1", "n2"] {
         world
@@ -148,7 +148,7 @@ async fn an_unchanged_list_keeps_waiting_while_its_table_moves() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_frees_its_watch() {
+async fn watch_is_released_when_client_disconnects() {
     let world = World::start().await;
     let index = world.get("/v1/kv/a").await.index();
     let request =
@@ -162,7 +162,7 @@ async fn a_client_that_goes_frees_its_watch() {
 }
 
 #[tokio::test]
-async fn waiting_is_bounded_and_ends_with_the_server() {
+async fn blocking_queries_are_limited_and_return_on_shutdown() {
     let world = World::with(|config| config.limits.max_blocking_queries = 1).await;
     let address = world.address;
     let index = world.get("/v1/kv/a").await.index();
@@ -181,7 +181,7 @@ async fn waiting_is_bounded_and_ends_with_the_server() {
 }
 
 #[tokio::test]
-async fn many_waiters_wake_by_one_write_and_share_the_body() {
+async fn single_write_wakes_all_blocking_queries() {
     let world = World::start().await;
     let register = |port: u16| {
         format!(
@@ -203,7 +203,7 @@ async fn many_waiters_wake_by_one_write_and_share_the_body() {
 }
 
 #[tokio::test]
-async fn a_read_by_lease_is_repeated_if_there_may_have_been_another_leader() {
+async fn lease_read_is_retried_when_lease_is_lost_during_read() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/a", "1").await;
     let backend = &world.backend;
@@ -231,7 +231,7 @@ async fn a_read_by_lease_is_repeated_if_there_may_have_been_another_leader() {
 }
 
 #[tokio::test]
-async fn no_publish_is_missed_between_reading_and_registering() {
+async fn blocking_query_does_not_miss_concurrent_writes() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/n", "0").await;
     let backend = world.backend.clone();

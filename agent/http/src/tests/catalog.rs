@@ -1,4 +1,4 @@
-//! Catalog, health and operator.
+//! Tests for the catalog, health and operator endpoints.
 
 use super::world::World;
 
@@ -132,7 +132,7 @@ async fn registered_nodes_and_services_can_be_read() {
 }
 
 #[tokio::test]
-async fn deregistering_removes_and_is_repeatable() {
+async fn deregister_removes_records_and_is_idempotent() {
     let world = with_pg().await;
     world
         .check(&[
@@ -162,7 +162,7 @@ async fn deregistering_removes_and_is_repeatable() {
 }
 
 #[tokio::test]
-async fn bad_registrations_change_nothing() {
+async fn malformed_registrations_leave_catalog_unchanged() {
     let world = World::start().await;
     world
         .check(&[
@@ -216,7 +216,7 @@ async fn bad_registrations_change_nothing() {
 }
 
 #[tokio::test]
-async fn operators_see_and_change_raft_and_autopilot() {
+async fn operator_endpoints_read_and_update_raft_and_autopilot() {
     let world = World::start().await;
     world
         .check(&[
@@ -240,7 +240,7 @@ async fn operators_see_and_change_raft_and_autopilot() {
 }
 
 #[tokio::test]
-async fn snapshots_stream_out_and_in() {
+async fn snapshot_save_and_restore_are_streamed() {
     let world = World::start().await;
     let saved = world.get("/v1/snapshot").await;
     assert_eq!(
@@ -266,7 +266,7 @@ async fn snapshots_stream_out_and_in() {
 }
 
 #[tokio::test]
-async fn dashboards_see_the_catalog_summed_up() {
+async fn ui_endpoints_return_catalog_summaries() {
     let world = with_pg().await;
     let proxy = r#"{"Node":"ext-2","Address":"10.9.0.2","Service":{"ID":"pg-proxy","Service":"pg-proxy","Kind":"connect-proxy","Port":81,
         "Meta":{"external-source":"nomad"},"Proxy":{"DestinationServiceName":"pg"}}}"#;
@@ -303,7 +303,7 @@ async fn dashboards_see_the_catalog_summed_up() {
 }
 
 #[tokio::test]
-async fn invalid_registrations_are_refused() {
+async fn registration_with_invalid_meta_or_check_node_is_rejected() {
     let world = World::start().await;
     let meta =
         r#"{"Node":"a","Address":"10.0.0.1","Service":{"Service":"s","Meta":{"bad key":"v"}}}"#;
@@ -322,7 +322,7 @@ async fn invalid_registrations_are_refused() {
 }
 
 #[tokio::test]
-async fn usage_has_the_headers_of_a_read() {
+async fn usage_response_includes_query_metadata() {
     let world = with_pg().await;
     world
         .backend
@@ -340,7 +340,7 @@ async fn usage_has_the_headers_of_a_read() {
 }
 
 #[tokio::test]
-async fn a_node_is_found_by_the_beginning_of_its_id() {
+async fn node_lookup_by_id_ignores_case_and_dashes() {
     let world = World::start().await;
     for (name, last) in [("n1", "a"), ("n2", "b")] {
         let node = format!(
@@ -370,7 +370,7 @@ async fn a_node_is_found_by_the_beginning_of_its_id() {
 }
 
 #[tokio::test]
-async fn a_node_has_a_locality() {
+async fn node_locality_is_validated_and_returned() {
     let world = World::start().await;
     let node = |locality: &str| {
         format!(

@@ -1,4 +1,4 @@
-//! Changes of the catalog: the list of recent ones, and the stream of events about new ones.
+//! Tests for the list of recent catalog changes and for the change event stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn change(index: u64, kind: ChangedKind, name: &str, node: &str) -> Arc<CatalogC
     })
 }
 
-/// One change of each kind, newest first.
+/// Returns one change of each kind, newest first.
 fn changes() -> Vec<Arc<CatalogChange>> {
     vec![
         change(9, ChangedKind::Ca, "", ""),
@@ -51,7 +51,7 @@ fn indexes(answer: &super::world::Answer) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_change_names_its_author() {
+async fn change_list_includes_author_token() {
     let world = World::start().await;
     let version = v1::ClusterVersion { version: 3 };
     world.backend.apply(Command::ClusterVersion(version));
@@ -100,7 +100,7 @@ async fn a_change_names_its_author() {
 }
 
 #[tokio::test]
-async fn only_changes_of_readable_records_are_listed() {
+async fn change_list_is_filtered_by_token_permissions() {
     let world = World::with_acls(DENY).await;
     world.observer.changes.lock().changes = changes();
     for (rules, expected) in [
@@ -122,14 +122,14 @@ async fn only_changes_of_readable_records_are_listed() {
         let hidden = (9 - expected.len()).to_string();
         assert_eq!(answer.header("X-Weft-Filtered"), hidden, "{rules}");
     }
-    // A hidden change does not use up the limit.
+    // Changes hidden by ACLs do not count towards the limit.
     world.tokens.grant("t", "");
     let one = world.ask_as("t", "GET /v1/internal/ui/changes?limit=1", "");
     assert_eq!(indexes(&one.await), [7]);
     world.stop().await;
 }
 
-/// A stream of events, and what was received of it.
+/// An event stream client, with the text it has received.
 struct EventClient {
     stream: TcpStream,
     text: String,
@@ -148,7 +148,7 @@ impl EventClient {
         client
     }
 
-    /// Reads until the text contains `end`, or the stream has ended; returns whether it contains it.
+    /// Reads until the received text contains `end`. Returns `false` if the stream closes first.
     async fn until(&mut self, end: &str) -> bool {
         let reading = async {
             while !self.text.contains(end) {
@@ -166,7 +166,7 @@ impl EventClient {
 }
 
 #[tokio::test]
-async fn subscribers_learn_which_topics_have_changed() {
+async fn event_stream_reports_changes_to_subscribed_topics() {
     let world = World::start().await;
     let mut client = EventClient::connect(&world, "topic=kv&topic=config&topic=kv", "").await;
     assert!(client.text.contains("Content-Type: text/event-stream"));
@@ -197,7 +197,7 @@ async fn subscribers_learn_which_topics_have_changed() {
 }
 
 #[tokio::test]
-async fn observations_are_renewed_for_subscribers() {
+async fn event_stream_polls_observations_for_subscribers() {
     let world = World::start().await;
     world.observer.found.lock().reply.now_millis = 55;
     let mut client = EventClient::connect(&world, "topic=traffic&topic=leader", "").await;
@@ -211,7 +211,7 @@ async fn observations_are_renewed_for_subscribers() {
 }
 
 #[tokio::test]
-async fn a_lost_permission_ends_the_stream() {
+async fn event_stream_closes_when_permission_is_revoked() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     world.tokens.grant("t", r#"acl = "read""#);

@@ -1,4 +1,4 @@
-//! Config entries, and proxies merged with them.
+//! Tests for config entries, and for merging them into proxy registrations.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ fn parsed(answer: &Answer) -> Value {
 }
 
 #[tokio::test]
-async fn entries_are_written_read_and_deleted() {
+async fn config_entries_can_be_written_read_and_deleted() {
     let world = World::start().await;
     world
         .check(&[
@@ -79,7 +79,7 @@ async fn entries_are_written_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn an_entry_is_shown_as_consul_shows_it() {
+async fn config_entry_json_matches_consul_format() {
     let world = World::start().await;
     let body = r#"{"Kind":"service-defaults","Name":"web","Protocol":"http","Meta":{"team":"a"}}"#;
     world.ask("PUT /v1/config", body).await;
@@ -140,7 +140,7 @@ async fn an_entry_is_shown_as_consul_shows_it() {
 }
 
 #[tokio::test]
-async fn an_invalid_entry_gets_its_error() {
+async fn invalid_config_entry_is_rejected_with_specific_error() {
     let world = World::start().await;
     for (request, body, status, reason, words) in [
         (
@@ -250,7 +250,7 @@ async fn an_invalid_entry_gets_its_error() {
 
 /// A blocking query for a missing entry ignores other entries of the kind, and returns once the entry is created.
 #[tokio::test]
-async fn a_watch_of_one_entry_sleeps_over_the_others() {
+async fn blocking_query_for_entry_ignores_other_entries() {
     let world = Arc::new(World::start().await);
     world
         .ask(
@@ -292,7 +292,7 @@ async fn a_watch_of_one_entry_sleeps_over_the_others() {
 }
 
 #[tokio::test]
-async fn a_gateway_is_shown_with_its_status_and_routes() {
+async fn api_gateway_response_includes_status_and_bound_routes() {
     let world = World::start().await;
     let route = |name: &str, gateway: &str| json!({"Kind": "tcp-route", "Name": name, "Parents": [{"Name": gateway}], "Services": [{"Name": "db"}]});
     let gateway = json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "db", "Port": 5432, "Protocol": "tcp"}]});
@@ -313,7 +313,7 @@ async fn a_gateway_is_shown_with_its_status_and_routes() {
     let missing = world.get("/v1/config/bound-api-gateway/none").await;
     assert_eq!(missing.status, 404);
 
-    // A route of another gateway does not end the wait, and a second one for the port does.
+    // A route for another gateway must not wake the query, but a second route for the same port must wake it.
     let index = world.get("/v1/config/api-gateway/edge").await.index();
     let path = format!("/v1/config/api-gateway/edge?index={index}&wait=60s");
     let (answer, ()) = tokio::join!(world.get(&path), async {
@@ -327,7 +327,7 @@ async fn a_gateway_is_shown_with_its_status_and_routes() {
     });
     let conflict = answer.text().contains("RouteConflict");
     assert!(conflict && answer.index() > index, "{}", answer.text());
-    // What was read can be written again.
+    // The returned entry can be written back unmodified.
     let written = world.ask("PUT /v1/config", &answer.text()).await;
     assert_eq!(written.text(), "true");
     world.stop().await;
@@ -337,7 +337,7 @@ async fn a_gateway_is_shown_with_its_status_and_routes() {
 const WEBS: &str = r#"service_prefix "web" { policy = "read" intentions = "deny" }"#;
 
 #[tokio::test]
-async fn the_required_permission_depends_on_the_kind() {
+async fn required_permission_depends_on_config_entry_kind() {
     let world = World::with_rules(WEBS).await;
     let entry = |text: &str| {
         let entry = weft_catalog::config_entry::ParsedConfigEntry::parse(
@@ -372,7 +372,7 @@ async fn the_required_permission_depends_on_the_kind() {
             403,
         ),
         ("PUT /v1/config", r#"{"Kind":"mesh"}"#, 403),
-        // No pattern is compiled for a caller without the right.
+        // The permission check fails before the invalid regex is compiled.
         (
             "PUT /v1/config",
             r#"{"Kind":"service-router","Name":"web","Routes":[{"Match":{"HTTP":{"PathRegex":"("}}}]}"#,
@@ -400,7 +400,7 @@ async fn the_required_permission_depends_on_the_kind() {
 const SIDECAR: &str = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Kind":"connect-proxy","Service":"web-sidecar-proxy","ID":"p1","Port":21000,"Proxy":{"DestinationServiceName":"web","Config":{"local_connect_timeout_ms":77},"Upstreams":[{"DestinationName":"db","LocalBindPort":9191},{"DestinationName":"api","LocalBindPort":9192,"Config":{"protocol":"grpc"}}]}}}"#;
 
 #[tokio::test]
-async fn a_proxy_is_merged_with_its_entries() {
+async fn merge_central_config_merges_entries_into_proxy() {
     let world = World::start().await;
     assert_eq!(
         world.ask("PUT /v1/catalog/register", SIDECAR).await.status,
@@ -501,8 +501,8 @@ async fn a_proxy_is_merged_with_its_entries() {
 }
 
 #[tokio::test]
-async fn a_protection_that_an_older_agent_would_ignore_is_refused_with_its_name() {
-    // Its member `n1` has the gossip tags of version 4.
+async fn ext_authz_is_rejected_when_proxy_runs_on_outdated_agent() {
+    // In the test cluster, the member `n1` advertises version 4 in its gossip tags.
     let world = World::start().await;
     let sidecar = json!({"Service": "db-proxy", "Kind": "connect-proxy", "Port": 21_000, "Proxy": {"DestinationServiceName": "db"}});
     let registration = json!({"Node": "n1", "Address": "10.0.0.1", "Service": sidecar});

@@ -1,4 +1,4 @@
-//! Dry runs of config entries.
+//! Tests for dry runs of config entry changes.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::permissions::{DENY, ROOT};
 use super::world::World;
 use crate::test_doubles::report;
 
-/// A world in which `web` has `db` as upstream. All requests have the token `root`.
+/// Registers `db`, and a proxy for `web` that has `db` as an upstream. All setup requests use the token `root`.
 async fn with_web_and_db(world: World) -> World {
     world.tokens.grant("root", ROOT);
     for body in [
@@ -32,7 +32,7 @@ async fn with_web_and_db(world: World) -> World {
 const ROUTER: &str = r#"{"Kind":"service-router","Name":"db","Routes":[{"Match":{"HTTP":{"PathPrefix":"/a"}},"Destination":{"Service":"other"}}]}"#;
 
 #[tokio::test]
-async fn a_plan_shows_the_routes_and_writes_nothing() {
+async fn dry_run_shows_route_changes_without_writing() {
     let world = with_web_and_db(World::start().await).await;
     let plan = world.ask("PUT /v1/config?dry-run", ROUTER).await.json();
     assert_eq!(plan["Valid"], true);
@@ -46,7 +46,7 @@ async fn a_plan_shows_the_routes_and_writes_nothing() {
     assert_eq!(routes[0]["After"][0]["Shares"][0]["Percent"], 100.0);
     let path = "/v1/config/service-router/db";
     assert_eq!(world.get(path).await.status, 404);
-    // As clients send it, for servers that ignore `dry-run`.
+    // Clients add a `cas` index that never matches, so that a server that ignores `dry-run` still writes nothing.
     let never = "cas=18446744073709551615";
     let same = world
         .ask(&format!("PUT /v1/config?dry-run&{never}"), ROUTER)
@@ -71,7 +71,7 @@ async fn a_plan_shows_the_routes_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn an_entry_is_refused_as_without_a_dry_run() {
+async fn dry_run_returns_same_errors_as_real_write() {
     let world = with_web_and_db(World::start().await).await;
     for entry in [
         "",
@@ -101,7 +101,7 @@ async fn an_entry_is_refused_as_without_a_dry_run() {
         (400, "config.dry_run")
     );
     assert_eq!(world.get("/v1/config/service-router/db").await.status, 404);
-    // The plan is still useful after a lost race.
+    // A dry run with a stale `cas` index is reported as invalid, but still includes the route changes.
     let late = world
         .ask("PUT /v1/config?dry-run&cas=7", ROUTER)
         .await
@@ -118,7 +118,7 @@ async fn an_entry_is_refused_as_without_a_dry_run() {
 }
 
 #[tokio::test]
-async fn a_plan_shows_which_calls_would_be_decided_otherwise() {
+async fn dry_run_shows_changed_intention_decisions() {
     let world = with_web_and_db(World::with_acls(DENY).await).await;
     let deny =
         r#"{"Kind":"service-intentions","Name":"db","Sources":[{"Name":"web","Action":"deny"}]}"#;
@@ -140,7 +140,7 @@ async fn a_plan_shows_which_calls_would_be_decided_otherwise() {
 }
 
 #[tokio::test]
-async fn routes_that_are_too_large_are_left_out_and_named() {
+async fn oversized_routes_are_omitted_with_warning() {
     let world = with_web_and_db(World::start().await).await;
     let sidecar = json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"ID": "x".repeat(100_000),
         "Service": "db-proxy", "Kind": "connect-proxy", "Port": 21_001, "Proxy": {"DestinationServiceName": "db"}}});
@@ -167,7 +167,7 @@ async fn routes_that_are_too_large_are_left_out_and_named() {
 }
 
 #[tokio::test]
-async fn a_plan_warns_of_a_chain_with_too_many_endpoints() {
+async fn dry_run_warns_when_chain_has_too_many_endpoints() {
     let world = with_web_and_db(World::start().await).await;
     for port in 22_000..22_100 {
         let sidecar = json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"ID": format!("db-proxy-{port}"),

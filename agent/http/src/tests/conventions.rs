@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::world::World;
 
 #[tokio::test]
-async fn headers_are_spelled_as_go_spells_them() {
+async fn header_names_use_go_canonical_case() {
     let world = World::start().await;
     let answer = world.get("/v1/kv/absent").await;
     for name in [
@@ -42,7 +42,7 @@ async fn headers_are_spelled_as_go_spells_them() {
 }
 
 #[tokio::test]
-async fn wrong_paths_and_methods_get_consuls_error_texts() {
+async fn unknown_paths_and_methods_return_consul_error_messages() {
     let world = World::start().await;
     world
         .check(&[
@@ -133,7 +133,7 @@ async fn wrong_paths_and_methods_get_consuls_error_texts() {
 }
 
 #[tokio::test]
-async fn answers_are_indented_and_compressed_on_demand() {
+async fn responses_are_pretty_printed_and_gzipped_on_request() {
     let world = World::start().await;
     world
         .check(&[(
@@ -188,7 +188,7 @@ async fn answers_are_indented_and_compressed_on_demand() {
 }
 
 #[tokio::test]
-async fn discovery_reads_are_as_stale_as_the_configuration_lets_them() {
+async fn discovery_reads_honor_discovery_max_stale() {
     let world = World::with(|config| {
         config.discovery_max_stale = std::time::Duration::from_secs(5);
     })
@@ -232,7 +232,7 @@ async fn discovery_reads_are_as_stale_as_the_configuration_lets_them() {
 }
 
 #[tokio::test]
-async fn without_a_leader_only_stale_reads_are_answered() {
+async fn only_stale_reads_succeed_without_leader() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/a", "x").await;
     world.backend.leaderless.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Coordinates over HTTP, and reads sorted by them.
+//! Tests for the network coordinate endpoints and for sorting by distance.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::world::World;
 
-/// Nodes on a line: `n1` at 0, `near` at 1 ms, `far` at 9 ms. `lost` has no coordinate.
+/// Starts a cluster with nodes placed on a line: `n1` at 0, `near` at 1 ms and `far` at 9 ms. The node `lost` has no
+/// coordinate.
 async fn world() -> World {
     let world = World::start().await;
     for (node, name) in [
@@ -56,7 +57,7 @@ async fn order(world: &World, path: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn coordinates_are_reported_and_read() {
+async fn coordinates_can_be_updated_and_read() {
     let world = world().await;
     let all = world.get("/v1/coordinate/nodes").await;
     assert_eq!(all.json().as_array().unwrap().len(), 3);
@@ -81,7 +82,7 @@ async fn coordinates_are_reported_and_read() {
 }
 
 #[tokio::test]
-async fn a_report_that_is_none_is_refused_with_the_reason() {
+async fn invalid_coordinate_update_is_rejected_with_reason() {
     let world = World::start().await;
     let refused = |body: &'static str| world.ask("PUT /v1/coordinate/update", body);
     for body in [
@@ -125,7 +126,7 @@ async fn a_report_that_is_none_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn near_sorts_by_distance_and_the_lost_come_last() {
+async fn near_sorts_by_distance_with_unknown_coordinates_last() {
     let world = world().await;
     let query = json!({"Name": "q", "Service": {"Service": "web"}}).to_string();
     assert_eq!(world.ask("POST /v1/query", &query).await.status, 200);
@@ -157,7 +158,7 @@ async fn near_sorts_by_distance_and_the_lost_come_last() {
             }
         }
     }
-    // The order follows the coordinates although nothing else has changed.
+    // A coordinate update changes the order even though the response index is unchanged.
     let before = world.get("/v1/catalog/service/web?near=n1").await.index();
     report(&world, "near", "1").await;
     let path = "/v1/catalog/service/web?near=n1";
@@ -167,7 +168,7 @@ async fn near_sorts_by_distance_and_the_lost_come_last() {
 }
 
 #[tokio::test]
-async fn coordinates_wake_only_their_own_watchers() {
+async fn coordinate_update_wakes_only_coordinate_queries() {
     let world = world().await;
     let nodes = world.get("/v1/coordinate/nodes").await.index();
     let web = world.get("/v1/health/service/web").await.index();

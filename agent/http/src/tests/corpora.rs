@@ -5,6 +5,6 @@
 mod replay;
 
 #[test]
-fn requests() {
+fn replays_api_request_fuzz_corpus() {
     replay::replay("api_requests", crate::fuzz_checks::requests);
 }

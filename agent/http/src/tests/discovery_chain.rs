@@ -1,4 +1,4 @@
-//! Compiled discovery chains, with Consul's names and shapes.
+//! Tests that compiled discovery chains match Consul's names and JSON format.
 
 use serde_json::{Value, json};
 use weft_proto::v1::{self, stamped::Command};
@@ -7,7 +7,7 @@ use super::blocking::until;
 use super::permissions::{DENY, ROOT};
 use super::world::World;
 
-/// A cluster whose mesh has a CA.
+/// Starts a cluster with a mesh CA.
 async fn mesh() -> World {
     let world = World::start().await;
     create_ca(&world);
@@ -52,7 +52,7 @@ fn target(service: &str, subset: &str, definition: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_chain_has_a_node_for_each_step() {
+async fn chain_contains_router_splitter_and_resolver_nodes() {
     let world = mesh().await;
     let v1 = json!({"Filter": "Service.Meta.version == v1"});
     for entry in [
@@ -111,7 +111,7 @@ async fn a_chain_has_a_node_for_each_step() {
 }
 
 #[tokio::test]
-async fn targets_in_other_datacenters_are_shown() {
+async fn chain_includes_failover_targets_in_other_datacenters() {
     let world = mesh().await;
     let default = world.get("/v1/discovery-chain/web").await.json();
     assert_eq!(default["Chain"]["Default"], true, "{default}");
@@ -143,7 +143,7 @@ async fn targets_in_other_datacenters_are_shown() {
 }
 
 #[tokio::test]
-async fn a_query_waits_for_a_change_of_the_chain() {
+async fn blocking_query_returns_when_chain_changes() {
     let world = mesh().await;
     let index = world.get("/v1/discovery-chain/web").await.index();
     let path = format!("GET /v1/discovery-chain/web?index={index}&wait=60s");
@@ -166,7 +166,7 @@ async fn a_query_waits_for_a_change_of_the_chain() {
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused() {
+async fn invalid_or_unauthorized_chain_requests_are_rejected() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let early = world
@@ -204,7 +204,7 @@ async fn bad_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn excess_failover_targets_are_left_out_with_a_warning() {
+async fn excess_failover_targets_are_omitted_with_warning() {
     let world = mesh().await;
     for (count, kept, is_warned) in [(128, 128, false), (129, 128, true), (40_000, 128, true)] {
         let datacenters: Vec<_> = (0..count).map(|n| format!("d{n}")).collect();

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::world::World;
 
 #[tokio::test]
-async fn an_event_is_fired_and_listed() {
+async fn fired_event_appears_in_event_list() {
     let world = World::start().await;
     world.check(&[("GET /v1/event/list", "", 200, "[]")]).await;
     assert_eq!(world.get("/v1/event/list").await.index(), 1);
@@ -32,7 +32,7 @@ async fn an_event_is_fired_and_listed() {
 }
 
 #[tokio::test]
-async fn lists_are_narrowed_by_name_alone() {
+async fn event_list_is_filtered_only_by_name() {
     let world = World::start().await;
     for path in ["one?node=n1", "two?node=n.", "two", "elsewhere?node=n2"] {
         let fired = world.ask(&format!("PUT /v1/event/fire/{path}"), "").await;
@@ -57,7 +57,7 @@ async fn lists_are_narrowed_by_name_alone() {
 }
 
 #[tokio::test]
-async fn an_invalid_event_gets_its_error() {
+async fn invalid_event_requests_are_rejected_with_specific_error() {
     let world = World::start().await;
     let large = "x".repeat(600);
     world
@@ -88,12 +88,13 @@ async fn an_invalid_event_gets_its_error() {
 }
 
 #[tokio::test]
-async fn a_waiting_list_is_woken_by_an_event_of_its_name_only() {
+async fn blocking_event_list_wakes_only_for_matching_name() {
     let world = World::start().await;
     let waited = {
         let wait = world.get("/v1/event/list?name=go&index=1&wait=60s");
         let fire = async {
-            // Fired while the list waits; a pause makes that likely, and the test holds either way.
+            // Sleep so that the events are likely fired while the list request is blocked. The test is valid in either
+            // order.
             tokio::time::sleep(Duration::from_millis(50)).await;
             world.ask("PUT /v1/event/fire/other", "").await;
             world.ask("PUT /v1/event/fire/go", "x").await

@@ -1,4 +1,4 @@
-//! Explanations of locks and routes.
+//! Tests for the endpoints that explain locks and routes.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::permissions::{DENY, ROOT};
 use super::world::World;
 
 #[tokio::test]
-async fn a_lock_is_explained_as_far_as_the_token_may_see_it() {
+async fn lock_explanation_is_filtered_by_token_permissions() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let check = json!({"Name": "alive", "CheckID": "serfHealth", "Status": "passing"});
@@ -26,7 +26,7 @@ async fn a_lock_is_explained_as_far_as_the_token_may_see_it() {
     let key = r#"key_prefix "app/" { policy = "read" }"#;
     let sessions = format!(r#"{key} session "n2" {{ policy = "read" }}"#);
     let all = format!(r#"{sessions} node "n2" {{ policy = "read" }}"#);
-    // Name of the session, and health of its node.
+    // `shown` indicates whether the session name and the node's health are expected in the response.
     for (rules, shown) in [
         (key, [false; 2]),
         (&sessions, [true, false]),
@@ -52,7 +52,7 @@ async fn a_lock_is_explained_as_far_as_the_token_may_see_it() {
 }
 
 #[tokio::test]
-async fn only_a_service_that_something_names_has_routes() {
+async fn chain_endpoint_returns_404_for_unknown_service() {
     let world = World::with_acls(DENY).await;
     let intentions = r#"service "called" { policy = "read" intentions = "write" }"#;
     world.tokens.grant("root", &format!("{ROOT}{intentions}"));

@@ -1,11 +1,11 @@
-//! Keys, sessions and transactions.
+//! Tests for the KV, session and transaction endpoints.
 
 use weft_proto::v1::{self, stamped::Command};
 
 use super::world::World;
 
 #[tokio::test]
-async fn keys_are_written_read_and_deleted() {
+async fn keys_can_be_written_read_and_deleted() {
     let world = World::start().await;
     world
         .check(&[
@@ -36,7 +36,7 @@ async fn keys_are_written_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn bad_key_requests_get_consuls_error_texts() {
+async fn invalid_kv_requests_return_consul_error_messages() {
     let world = World::start().await;
     world
         .check(&[
@@ -111,7 +111,7 @@ async fn bad_key_requests_get_consuls_error_texts() {
 }
 
 #[tokio::test]
-async fn values_are_limited_by_the_bytes_that_arrive() {
+async fn value_size_limit_applies_to_plain_and_chunked_bodies() {
     let world = World::with(|config| config.limits.kv_max_value_bytes = 100).await;
     assert_eq!(
         world.ask("PUT /v1/kv/a", &"x".repeat(100)).await.text(),
@@ -142,9 +142,10 @@ async fn values_are_limited_by_the_bytes_that_arrive() {
 
 /// Python's and Go's clients read the response only after they have sent the whole body.
 #[tokio::test]
-async fn a_client_with_an_oversized_value_receives_the_refusal() {
+async fn client_receives_413_after_sending_oversized_value() {
     let world = World::with(|config| config.limits.kv_max_value_bytes = 100).await;
-    // More than the sockets' buffers hold: unread, it would reset the connection.
+    // The body is larger than the socket buffers, so the connection would be reset if the server did not drain the
+    // body.
     let large = vec![b'x'; 16 * 1024 * 1024];
     let mut stream = tokio::net::TcpStream::connect(world.address).await.unwrap();
     let head = format!(
@@ -160,7 +161,7 @@ async fn a_client_with_an_oversized_value_receives_the_refusal() {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
-    // A client that expects `100 Continue` is refused before it sends the body.
+    // A client that expects `100 Continue` is rejected before it sends the body.
     let stream = tokio::net::TcpStream::connect(world.address).await.unwrap();
     let refused = raw(
         stream,
@@ -173,7 +174,7 @@ async fn a_client_with_an_oversized_value_receives_the_refusal() {
 }
 
 #[tokio::test]
-async fn doubled_slashes_are_redirected_unless_a_key_has_them() {
+async fn repeated_slashes_are_redirected_unless_key_exists() {
     let world = World::start().await;
     world.ask("PUT /v1/kv/a//b", "1").await;
     world.ask("PUT /v1/kv/c", "2").await;
@@ -302,7 +303,7 @@ async fn sessions_hold_locks() {
 }
 
 #[tokio::test]
-async fn transactions_run_whole_or_not_at_all() {
+async fn transactions_are_atomic() {
     let world = World::start().await;
     let set =
         r#"[{"KV":{"Verb":"set","Key":"t/a","Value":"aGk="}},{"KV":{"Verb":"get","Key":"t/a"}}]"#;
@@ -351,7 +352,8 @@ async fn transactions_run_whole_or_not_at_all() {
     world.stop().await;
 }
 
-/// Allows writing nodes, services, sessions and queries named `mine…`, and reading all of them.
+/// ACL rules that grant read access to all nodes, services, sessions and queries, and write access to names that start
+/// with `mine`.
 pub(super) const ONLY_MINE: &str = r#"
     node_prefix "" { policy = "read" }
     node_prefix "mine" { policy = "write" }
@@ -364,7 +366,7 @@ pub(super) const ONLY_MINE: &str = r#"
 "#;
 
 #[tokio::test]
-async fn a_transaction_needs_the_right_to_what_it_touches_not_to_what_it_claims() {
+async fn transaction_checks_acls_against_stored_names_not_request_names() {
     let world = World::with_rules(ONLY_MINE).await;
     let id = "0f0c0000-0000-4000-8000-00000000000a";
     for name in ["theirs", "mine"] {
@@ -422,7 +424,7 @@ async fn a_transaction_needs_the_right_to_what_it_touches_not_to_what_it_claims(
     };
     let claims = r#","ServiceID":"s1","ServiceName":"mine""#;
     for denied in [
-        // Selected by id, with a name that the caller may write.
+        // These operations select another owner's record by id, while passing a name that the caller may write.
         node("delete", "mine", id),
         node("set", "mine-now", id),
         service("delete", "theirs", "mine-service"),
@@ -455,7 +457,7 @@ async fn a_transaction_needs_the_right_to_what_it_touches_not_to_what_it_claims(
 }
 
 #[tokio::test]
-async fn keys_are_taken_as_they_are_when_they_are_not_validated() {
+async fn unusual_keys_are_accepted_when_key_validation_is_disabled() {
     let world = World::with(|config| config.validate_kv_keys = false).await;
     world
         .check(&[
@@ -474,7 +476,7 @@ async fn keys_are_taken_as_they_are_when_they_are_not_validated() {
 }
 
 #[tokio::test]
-async fn a_list_can_omit_unchanged_keys() {
+async fn list_with_since_omits_unchanged_keys() {
     let world = World::start().await;
     let mut indexes = Vec::new();
     for key in ["a", "b"] {

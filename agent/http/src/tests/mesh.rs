@@ -19,7 +19,8 @@ fn proxy(id: &str, destination: &str) -> Value {
         "Proxy": {"DestinationServiceName": destination, "Mode": "transparent"}})
 }
 
-/// A service with a sidecar proxy, a mesh-native instance, an ingress and a terminating gateway.
+/// Starts a cluster with a service that has a sidecar proxy and a mesh-native instance, plus an ingress gateway and a
+/// terminating gateway.
 async fn mesh() -> World {
     let world = World::start().await;
     register(&world, "n1", json!({"Service": "web", "Port": 80})).await;
@@ -57,7 +58,7 @@ async fn ids(world: &World, path: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn instances_that_stand_for_a_service_are_listed_and_chosen() {
+async fn proxies_and_gateways_of_service_are_listed_and_filtered() {
     let world = mesh().await;
     for (path, expected) in [
         ("/v1/health/connect/web", &["web-proxy", "own"][..]),
@@ -106,7 +107,7 @@ async fn instances_that_stand_for_a_service_are_listed_and_chosen() {
 }
 
 #[tokio::test]
-async fn a_wait_for_the_mesh_ends_with_a_change_of_it_alone() {
+async fn blocking_connect_query_ignores_unrelated_changes() {
     let world = mesh().await;
     let index = world.get("/v1/health/connect/web").await.index();
     let path = format!("/v1/health/connect/web?index={index}&wait=60s");
@@ -114,7 +115,7 @@ async fn a_wait_for_the_mesh_ends_with_a_change_of_it_alone() {
         while world.backend.watches() == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // Changes that do not matter: of the service itself, of another service's proxy, of another gateway's entry.
+        // Changes to the service itself or to another service's proxy must not wake the query.
         register(&world, "n1", json!({"Service": "web", "Port": 81})).await;
         register(&world, "n1", proxy("db-proxy", "db")).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -127,7 +128,7 @@ async fn a_wait_for_the_mesh_ends_with_a_change_of_it_alone() {
 }
 
 #[tokio::test]
-async fn dashboards_see_proxies_and_gateways_as_they_are() {
+async fn ui_service_list_reports_proxy_and_gateway_details() {
     let world = mesh().await;
     let services = world.get("/v1/internal/ui/services").await.json();
     let shown = |name: &str| {

@@ -1,4 +1,4 @@
-//! The whole API by real HTTP over loopback; cases are data.
+//! Table-driven tests of the whole API, using real HTTP over loopback.
 
 mod acl;
 mod agent;

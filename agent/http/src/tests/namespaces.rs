@@ -1,4 +1,4 @@
-//! Namespaces: their records, Consul's forms, and that one does not affect another.
+//! Tests for namespace records, Consul-compatible response formats, and isolation between namespaces.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub(super) fn instance(name: &str, port: u16) -> String {
     json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"Service": name, "Port": port}, "Check": check}).to_string()
 }
 
-/// Status and reason id of each request.
+/// Sends each request and asserts the expected status and reason id.
 async fn check(world: &World, cases: &[(&str, &str, u16, &str)]) {
     for (request, body, status, reason) in cases {
         let answer = world.ask(request, body).await;
@@ -43,7 +43,7 @@ async fn check(world: &World, cases: &[(&str, &str, u16, &str)]) {
 }
 
 #[tokio::test]
-async fn an_instance_has_a_short_name_and_its_namespace() {
+async fn instance_is_returned_with_unqualified_name_and_namespace() {
     let world = with_namespaces(World::start().await, "").await;
     for (namespace, port) in NAMESPACES.into_iter().zip(1..) {
         let request = format!("PUT /v1/catalog/register?ns={namespace}");
@@ -111,7 +111,7 @@ async fn an_instance_has_a_short_name_and_its_namespace() {
 }
 
 #[tokio::test]
-async fn a_namespace_in_use_is_not_deleted() {
+async fn namespace_cannot_be_deleted_while_in_use() {
     let world = with_namespaces(World::start().await, "").await;
     let entry = r#"{"Kind":"service-defaults","Name":"db"}"#;
     let removal = r#"{"Node":"n2","ServiceID":"db"}"#;
@@ -147,7 +147,7 @@ async fn a_namespace_in_use_is_not_deleted() {
 }
 
 #[tokio::test]
-async fn a_name_with_a_slash_stays_in_default_and_never_reaches_a_namespace() {
+async fn name_with_slash_in_default_cannot_access_other_namespace() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant(
         "all",
@@ -196,7 +196,7 @@ async fn a_name_with_a_slash_stays_in_default_and_never_reaches_a_namespace() {
 }
 
 #[tokio::test]
-async fn a_client_that_always_sends_a_namespace_reads_what_all_share() {
+async fn namespace_is_ignored_when_reading_cluster_wide_resources() {
     let world = with_namespaces(World::start().await, "").await;
     world
         .ask("PUT /v1/catalog/register", &instance("db", 1))
@@ -247,7 +247,7 @@ async fn a_client_that_always_sends_a_namespace_reads_what_all_share() {
     }
 }
 
-/// A request and its body, without a namespace.
+/// Generates a write request and its body, without a namespace.
 fn any_change() -> impl Strategy<Value = (String, Value)> {
     let name = || prop::sample::select(&SERVICES[..]);
     let side = || prop::sample::select(&["web", "db", "*"][..]);
@@ -277,7 +277,7 @@ fn any_change() -> impl Strategy<Value = (String, Value)> {
     ]
 }
 
-/// The answers, routes and decisions in a namespace.
+/// Collects the catalog, discovery chain and intention responses for a namespace.
 async fn observe(world: &World, namespace: &str) -> Vec<String> {
     let lists = [
         "catalog/services",
@@ -317,14 +317,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn a_change_in_one_namespace_changes_nothing_in_another(
+    fn write_in_one_namespace_does_not_affect_other_namespaces(
         changes in prop::collection::vec((0..NAMESPACES.len(), any_change()), 10..30),
         watched in 0..NAMESPACES.len(),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let world = with_namespaces(World::start().await, "").await;
-            // Nodes belong to all namespaces.
+            // Register the node up front, because nodes are shared by all namespaces.
             world.ask("PUT /v1/catalog/register", r#"{"Node":"n2","Address":"10.0.0.2"}"#).await;
             let mut before = observe(&world, NAMESPACES[watched]).await;
             for (namespace, (request, body)) in changes {

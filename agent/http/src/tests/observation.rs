@@ -1,4 +1,4 @@
-//! Observations of all agents.
+//! Tests for the endpoints that aggregate observations from all agents.
 
 use serde_json::{Value, json};
 use weft_proto::v1;
@@ -18,7 +18,7 @@ async fn with_sidecar(world: &World, node: &str, service: &str) {
     assert_eq!(answer.text(), "true");
 }
 
-/// Calls of `source` to `destination` in the step 100: requests, failures, refusals.
+/// Builds a series of calls from `source` to `destination`, with the given counts in time step 100.
 fn calls(
     source: &str,
     destination: &str,
@@ -45,11 +45,11 @@ fn calls(
     }
 }
 
-/// The window that ends with the step 103.
+/// Path of a traffic query for the window that ends with time step 103.
 const WINDOW: &str = "/v1/internal/ui/traffic?until=1560000";
 
 #[tokio::test]
-async fn traffic_is_shown_by_call_and_step() {
+async fn traffic_is_grouped_by_service_pair_and_time_step() {
     let world = World::start().await;
     let empty = world.get(WINDOW).await.json();
     assert_eq!(
@@ -95,7 +95,7 @@ async fn traffic_is_shown_by_call_and_step() {
 }
 
 #[tokio::test]
-async fn parameters_that_cannot_be_used_are_refused() {
+async fn invalid_parameters_are_rejected() {
     let world = World::start().await;
     for (path, named) in [
         ("traffic?window=16m", "15 minutes"),
@@ -123,7 +123,7 @@ async fn parameters_that_cannot_be_used_are_refused() {
 }
 
 #[tokio::test]
-async fn a_name_that_may_not_be_read_is_hidden() {
+async fn unreadable_service_names_are_redacted() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     world
@@ -137,7 +137,7 @@ async fn a_name_that_may_not_be_read_is_hidden() {
     let answer = world.ask_as("t", &format!("GET {WINDOW}"), "").await;
     assert_eq!(answer.header("X-Consul-Results-Filtered-By-Acls"), "true");
     let shown = answer.json()["Calls"].clone();
-    // Two services that the caller may not read are one.
+    // The two services that the caller may not read are merged into a single `hidden` row.
     assert_eq!(shown.as_array().unwrap().len(), 1, "{shown}");
     assert_eq!(
         [
@@ -154,7 +154,7 @@ async fn a_name_that_may_not_be_read_is_hidden() {
 }
 
 #[tokio::test]
-async fn responses_for_the_web_ui_mark_omitted_rows() {
+async fn ui_responses_set_header_when_filtered_by_acls() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     with_sidecar(&world, "n2", "web").await;
@@ -173,7 +173,8 @@ async fn responses_for_the_web_ui_mark_omitted_rows() {
         "services",
         "traffic",
     ];
-    // Without a token, a filter must not show what exists. So the header depends only on the permissions.
+    // For anonymous requests, the header depends only on the permissions, so that it does not reveal whether hidden
+    // rows exist.
     for list in lists {
         let answer = world.get(&format!("/v1/internal/ui/{list}")).await;
         assert_eq!(headers(&answer), ["true", ""], "{list}");
@@ -185,7 +186,7 @@ async fn responses_for_the_web_ui_mark_omitted_rows() {
     world.tokens.grant("", &all);
     let answer = world.get("/v1/internal/ui/traffic").await;
     assert_eq!(headers(&answer), ["", ""]);
-    // The instances of a route are rows, too.
+    // The header is also set when the instances in a route are filtered.
     world.tokens.grant("t", services);
     let chain = world.ask_as("t", "GET /v1/internal/ui/chain/web", "").await;
     assert_eq!(headers(&chain), ["true", ""], "{}", chain.text());
@@ -193,7 +194,7 @@ async fn responses_for_the_web_ui_mark_omitted_rows() {
 }
 
 #[tokio::test]
-async fn the_first_request_waits_for_the_agents() {
+async fn first_request_waits_for_agent_reports() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     with_sidecar(&world, "n2", "web").await;
@@ -208,7 +209,7 @@ async fn the_first_request_waits_for_the_agents() {
     });
     let nodes = json!({"Expected": 2, "Reported": 2, "Missing": []});
     assert_eq!(answer.json()["Nodes"], nodes);
-    // A node that stays away delays the first response, and no other one.
+    // A node that never reports delays only the first response.
     world.observer.report(vec![report("n2")]);
     let nodes = json!({"Expected": 2, "Reported": 1, "Missing": ["n3"]});
     let answer = world.ask_as("root", request, "").await;
@@ -226,7 +227,7 @@ async fn the_first_request_waits_for_the_agents() {
 }
 
 #[tokio::test]
-async fn proxies_that_lag_behind_come_first() {
+async fn lagging_proxies_are_listed_first() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let proxy = |service: &str, applied_index| v1::ObservedProxy {
@@ -288,7 +289,7 @@ async fn proxies_that_lag_behind_come_first() {
     world.stop().await;
 }
 
-/// A request of `web` to `db`, as the proxy of one side has seen it.
+/// Builds a request from `web` to `db`, as observed by the outbound or the inbound proxy.
 fn request(id: &str, at: u64, outbound: bool) -> v1::ObservedRequest {
     v1::ObservedRequest {
         began_millis: at,
@@ -307,7 +308,7 @@ fn request(id: &str, at: u64, outbound: bool) -> v1::ObservedRequest {
 }
 
 #[tokio::test]
-async fn a_refusal_is_shown_once_and_by_the_side_that_knows_the_reason() {
+async fn denied_request_is_listed_once_using_inbound_proxy_report() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let caller = vec![request("r1", 5, true), request("", 9, true)];
@@ -362,7 +363,7 @@ async fn a_refusal_is_shown_once_and_by_the_side_that_knows_the_reason() {
 }
 
 #[tokio::test]
-async fn findings_of_all_agents_begin_with_failures() {
+async fn diagnostics_list_critical_findings_first() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("t", r#"node "n1" { policy = "read" }"#);
     let finding = |id: &str, status: &str| v1::ObservedFinding {
@@ -396,7 +397,7 @@ async fn findings_of_all_agents_begin_with_failures() {
 }
 
 #[tokio::test]
-async fn calls_are_judged_by_the_intentions() {
+async fn observed_calls_are_evaluated_against_intentions() {
     let world = World::start().await;
     let allow = "PUT /v1/connect/intentions/exact?source=web&destination=db";
     world.ask(allow, r#"{"Action":"allow"}"#).await;
@@ -443,7 +444,7 @@ async fn calls_are_judged_by_the_intentions() {
         answer["Outside"],
         json!([{"Source": "web", "Host": "api.example.com", "Port": 443, "Passed": 2, "Denied": 4, "SinceMillis": 7}])
     );
-    // Since now, there were no calls.
+    // With `since` set to the current time, the list is empty.
     let now = weft_proto::clock::Clock::wall(&weft_proto::clock::SystemClock::new());
     let path = format!("/v1/internal/ui/calls?since={}", now.get());
     assert_eq!(world.get(&path).await.json()["Calls"], json!([]));
@@ -453,7 +454,7 @@ async fn calls_are_judged_by_the_intentions() {
 }
 
 #[tokio::test]
-async fn recorded_requests_need_write_access_to_one_end() {
+async fn tap_requires_write_access_to_source_or_destination() {
     let world = World::with_acls(DENY).await;
     let mut other = request("r2", 8, false);
     other.tap = "of another client".to_owned();

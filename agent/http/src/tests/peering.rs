@@ -1,4 +1,4 @@
-//! Peered clusters: the API of peerings, and reads of what is imported.
+//! Tests for the peering API and for reads of imported services.
 
 use serde_json::{Value, json};
 use weft_proto::v1::peering_command::Change;
@@ -56,7 +56,7 @@ fn import(world: &World, port: u32) {
     apply(world, Change::Import(import));
 }
 
-/// An API whose cluster has imported a service from `east`.
+/// Starts the API on a cluster that has imported a service from the peer `east`.
 async fn with_east() -> World {
     let world = World::start().await;
     let east = v1::Peering {
@@ -74,7 +74,7 @@ async fn with_east() -> World {
 }
 
 #[tokio::test]
-async fn reads_of_a_peer_return_only_what_is_imported_from_it() {
+async fn peer_parameter_selects_only_data_imported_from_that_peer() {
     let world = with_east().await;
     for path in [
         "/v1/catalog/nodes",
@@ -119,7 +119,7 @@ async fn reads_of_a_peer_return_only_what_is_imported_from_it() {
 }
 
 #[tokio::test]
-async fn an_import_wakes_queries_for_the_peer() {
+async fn import_wakes_blocking_queries_for_peer() {
     let world = with_east().await;
     let path = "/v1/health/service/orders?peer=east";
     let index = world.get(path).await.index();
@@ -134,7 +134,7 @@ async fn an_import_wakes_queries_for_the_peer() {
 }
 
 #[tokio::test]
-async fn peerings_are_shown_without_their_secrets() {
+async fn peering_responses_omit_secrets() {
     let world = with_east().await;
     let east = world.get("/v1/peering/east").await;
     assert!(!east.text().contains("hidden"), "{}", east.text());
@@ -203,7 +203,7 @@ async fn peerings_are_shown_without_their_secrets() {
 }
 
 #[tokio::test]
-async fn exports_are_listed_with_their_peers() {
+async fn exported_services_are_listed_with_consumer_peers() {
     let world = World::start().await;
     let web = r#"{"Node":"n2","Address":"10.0.0.2","Service":{"Service":"web"}}"#;
     world.ask("PUT /v1/catalog/register", web).await;

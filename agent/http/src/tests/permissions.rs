@@ -1,4 +1,4 @@
-//! Permissions of tokens: every family of routes, filtered lists, and the texts of refusals.
+//! Tests for ACL enforcement: required permissions per route group, list filtering, and denial messages.
 
 mod blocking;
 
@@ -12,7 +12,7 @@ pub(super) const DENY: AclDefaults = AclDefaults {
     key_list_policy: false,
 };
 
-/// May do everything that these tests prepare.
+/// ACL rules that allow all setup operations in these tests.
 pub(super) const ROOT: &str = r#"
     acl = "write"
     operator = "write"
@@ -161,7 +161,7 @@ const REQUIRED_RULES: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn every_family_needs_one_permission_and_no_other() {
+async fn each_route_group_requires_only_its_own_permission() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("none", "");
     for (request, body, rules) in REQUIRED_RULES {
@@ -179,7 +179,7 @@ async fn every_family_needs_one_permission_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_refusal_names_what_is_missing_and_what_helps() {
+async fn denial_names_missing_permission_and_suggests_fix() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant(
         "t",
@@ -221,14 +221,14 @@ async fn a_refusal_names_what_is_missing_and_what_helps() {
         (403, "acl.token.unknown")
     );
     assert!(unknown.text().ends_with("ACL not found"));
-    // What needs no permission needs no token either.
+    // Public endpoints succeed even with an unknown token.
     let leader = world.ask_as("nobody", "GET /v1/status/leader", "").await;
     assert_eq!(leader.status, 200);
     world.stop().await;
 }
 
 #[tokio::test]
-async fn the_agents_default_token_stands_in_for_a_missing_one() {
+async fn default_token_is_used_when_request_has_no_token() {
     let world = World::with_acls(DENY).await;
     world
         .tokens
@@ -263,12 +263,13 @@ async fn the_agents_default_token_stands_in_for_a_missing_one() {
 }
 
 #[tokio::test]
-async fn lists_hide_rows_and_mark_that_for_callers_with_a_token() {
+async fn filtered_lists_set_acl_header_only_for_callers_with_token() {
     let world = with_services(DENY).await;
     let nodes = r#"node_prefix "" { policy = "read" }"#;
     let narrow = format!(r#"{nodes} service "web" {{ policy = "read" }}"#);
     world.tokens.grant("narrow", &narrow);
-    // Only a list of everything has the number: that of a selection would say what is hidden.
+    // Only lists of all records report the number of hidden rows. For a narrower query, the count would reveal
+    // information about the hidden rows.
     for (path, shown, count) in [
         ("/v1/catalog/services", r#"{"web":[]}"#, "1"),
         ("/v1/health/service/db", "[]", ""),
@@ -308,7 +309,7 @@ async fn with_keys(defaults: AclDefaults) -> World {
 }
 
 #[tokio::test]
-async fn a_folder_is_listed_for_one_readable_key_in_it() {
+async fn folder_is_listed_if_it_contains_readable_key() {
     let world = with_keys(DENY).await;
     world
         .tokens
@@ -324,7 +325,7 @@ async fn a_folder_is_listed_for_one_readable_key_in_it() {
 }
 
 #[tokio::test]
-async fn with_the_list_policy_reading_keys_is_not_enough_to_list_them() {
+async fn key_list_policy_requires_list_permission_to_list_keys() {
     let world = with_keys(AclDefaults {
         allow: false,
         key_list_policy: true,
@@ -343,7 +344,7 @@ async fn with_the_list_policy_reading_keys_is_not_enough_to_list_them() {
 }
 
 #[tokio::test]
-async fn a_service_is_registered_with_rights_on_it_and_on_its_destination() {
+async fn registration_requires_write_on_service_and_proxy_destination() {
     let world = with_services(DENY).await;
     world
         .tokens
@@ -385,7 +386,7 @@ async fn a_service_is_registered_with_rights_on_it_and_on_its_destination() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_refused_by_operation_and_its_results_are_filtered() {
+async fn transaction_reports_denied_operations_and_filters_results() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     world
@@ -425,7 +426,7 @@ async fn a_transaction_is_refused_by_operation_and_its_results_are_filtered() {
 }
 
 #[tokio::test]
-async fn a_query_runs_with_its_own_token_and_does_not_show_it() {
+async fn prepared_query_uses_stored_token_without_revealing_it() {
     let world = with_services(DENY).await;
     let query = r#"{"Name":"find-db","Token":"root","Service":{"Service":"db"}}"#;
     let made = world.ask_as("root", "POST /v1/query", query).await;
@@ -447,7 +448,7 @@ async fn a_query_runs_with_its_own_token_and_does_not_show_it() {
 }
 
 #[tokio::test]
-async fn an_ended_session_is_unknown_and_not_forbidden() {
+async fn renewing_unknown_session_returns_404_not_403() {
     let world = World::with_acls(DENY).await;
     world
         .tokens
@@ -459,7 +460,7 @@ async fn an_ended_session_is_unknown_and_not_forbidden() {
 }
 
 #[tokio::test]
-async fn calls_allowed_only_by_the_default_policy_are_reported_for_every_token() {
+async fn access_granted_by_default_policy_is_reported_per_token() {
     let world = with_services(AclDefaults {
         allow: true,
         key_list_policy: false,
@@ -467,7 +468,7 @@ async fn calls_allowed_only_by_the_default_policy_are_reported_for_every_token()
     .await;
     for token in ["a", "b"] {
         world.tokens.grant(token, "");
-        // For the second token, the body is in the cache.
+        // The request with the second token is served from the body cache.
         let answer = world.ask_as(token, "GET /v1/health/service/web", "").await;
         assert_eq!(answer.json().as_array().unwrap().len(), 1);
         assert_eq!(answer.header("X-Consul-Default-Acl-Policy"), "allow");

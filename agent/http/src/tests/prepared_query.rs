@@ -32,7 +32,7 @@ async fn name(world: &World) -> String {
 }
 
 #[tokio::test]
-async fn rights_are_judged_by_the_name_the_query_has_when_it_is_changed() {
+async fn query_permissions_are_rechecked_after_concurrent_rename() {
     let path = format!("/v1/query/{ID}");
     for (request, body) in [
         (format!("DELETE {path}"), ""),
@@ -43,7 +43,7 @@ async fn rights_are_judged_by_the_name_the_query_has_when_it_is_changed() {
     ] {
         let world = World::with_rules(ONLY_MINE).await;
         world.backend.apply(called(Verb::Create, "mine"));
-        // Renamed between the permission check and the write, to a name that the caller may not write.
+        // Between the permission check and the write, rename the query to a name that the caller may not write.
         *world.backend.overtaking.lock() = Some(called(Verb::Update, "theirs"));
         let before = world.backend.barriers.load(Ordering::Relaxed);
         assert_eq!(world.ask(&request, body).await.status, 403, "{request}");
@@ -60,7 +60,7 @@ async fn rights_are_judged_by_the_name_the_query_has_when_it_is_changed() {
 }
 
 #[tokio::test]
-async fn near_ip_is_the_client_or_the_forwarded_address() {
+async fn near_ip_uses_client_address_or_x_forwarded_for() {
     let world = World::start().await;
     for n in 0..6 {
         let body =
@@ -92,8 +92,8 @@ async fn near_ip_is_the_client_or_the_forwarded_address() {
     world.stop().await;
 }
 
-/// `db` has the port 1 in `default` and 2 in `shop`, and `team/api` in `default` has 3. The tokens `default` and `shop` read
-/// the services of that namespace.
+/// Starts a cluster with `db` in `default` (port 1), `db` in `shop` (port 2) and `team/api` in `default` (port 3). The
+/// tokens `default` and `shop` may each read the services in the namespace of the same name.
 async fn with_two_dbs() -> World {
     let world = World::with_acls(DENY).await;
     let nodes = r#"node_prefix "" { policy = "read" }"#;
@@ -138,7 +138,7 @@ async fn create(world: &World, parameters: &str, query: Value) {
 }
 
 #[tokio::test]
-async fn a_query_has_the_name_and_the_namespace_of_its_service_in_two_fields() {
+async fn query_stores_service_name_and_namespace_separately() {
     let world = with_two_dbs().await;
     let template = json!({"Type": "name_prefix_match", "Regexp": "^in-(.*)-(.*)$"});
     let variables = json!({"Namespace": "${match(1)}", "Service": "${match(2)}"});
@@ -220,7 +220,7 @@ async fn a_query_has_the_name_and_the_namespace_of_its_service_in_two_fields() {
 }
 
 #[tokio::test]
-async fn a_query_finds_only_what_its_token_reads_in_the_namespace_of_its_service() {
+async fn query_results_require_read_access_in_service_namespace() {
     let world = with_two_dbs().await;
     let ports = async |token: &str, name: &str| {
         let request = format!("GET /v1/query/{name}/execute");

@@ -1,4 +1,4 @@
-//! Writes that wait for the proxies.
+//! Tests for writes with the `wait-for-proxies` parameter.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::permissions::{DENY, ROOT};
 use super::world::World;
 use crate::test_doubles::report;
 
-/// Registers a sidecar of `db` on `n2` and one of `web` on `n3`, and returns the catalog index.
+/// Registers a sidecar for `db` on `n2` and a sidecar for `web` on `n3`, and returns the catalog index.
 async fn with_sidecars(world: &World) -> u64 {
     for (node, service) in [("n2", "db"), ("n3", "web")] {
         let body = json!({"Node": node, "Address": "10.0.0.2", "Service": {"Service": format!("{service}-proxy"),
@@ -31,7 +31,7 @@ fn settled(node: &str, settled_index: u64) -> v1::NodeReport {
 const ENTRY: &str = r#"{"Kind":"service-defaults","Name":"db","Protocol":"http"}"#;
 
 #[tokio::test]
-async fn a_write_responds_when_the_proxies_work_by_it() {
+async fn write_returns_once_proxies_have_applied_change() {
     let world = World::start().await;
     let index = with_sidecars(&world).await + 1;
     world
@@ -84,7 +84,7 @@ async fn a_write_responds_when_the_proxies_work_by_it() {
 }
 
 #[tokio::test]
-async fn proxies_that_stay_behind_are_named() {
+async fn response_lists_lagging_proxies_after_timeout() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     with_sidecars(&world).await;
@@ -107,7 +107,7 @@ async fn proxies_that_stay_behind_are_named() {
 }
 
 #[tokio::test]
-async fn a_wait_that_is_refused_prevents_the_write() {
+async fn invalid_wait_for_proxies_value_prevents_write() {
     let world = World::start().await;
     for wait in ["6m", "10", "soon"] {
         for request in [
@@ -125,7 +125,7 @@ async fn a_wait_that_is_refused_prevents_the_write() {
 }
 
 #[tokio::test]
-async fn the_agent_of_a_node_reports_for_the_proxies_of_its_pods() {
+async fn node_agent_reports_on_behalf_of_pod_proxies() {
     let world = World::start().await;
     for service in [
         json!({"Service": "db-proxy", "Kind": "connect-proxy", "Port": 80, "Proxy": {"DestinationServiceName": "db"}}),

@@ -1,4 +1,4 @@
-//! A server of a secondary datacenter that others take for the primary one.
+//! Tests for a server in a secondary datacenter that other datacenters mistake for the primary.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::world::exchange;
 use crate::test_doubles::{TestBackend, TestCluster, deps};
 use crate::{HttpApiConfig, HttpDependencies, HttpServer, ListenAddress};
 
-/// A primary datacenter that is away.
+/// A primary datacenter that is unreachable.
 struct AwayPrimary;
 
 #[async_trait]
@@ -22,7 +22,7 @@ impl RequestRelay for AwayPrimary {
 }
 
 #[tokio::test]
-async fn a_secondary_datacenter_serves_no_followers_and_forwards_nothing_twice() {
+async fn secondary_rejects_replication_and_already_forwarded_writes() {
     let backend = Arc::new(TestBackend::new());
     let deps = HttpDependencies {
         primary: Some(Arc::new(AwayPrimary)),

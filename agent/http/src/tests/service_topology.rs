@@ -1,4 +1,4 @@
-//! Which services call which, with Consul's names.
+//! Tests for the Consul-compatible service topology endpoint.
 
 use serde_json::{Value, json};
 use weft_catalog::intention::DefaultPolicy;
@@ -21,7 +21,8 @@ async fn write(world: &World, entry: &Value) {
     assert_eq!(answer.text(), "true", "{entry}");
 }
 
-/// `web` has the upstream `db`, `api` is transparent, and an ingress gateway leads to `web`.
+/// Registers the test topology: `web` has the upstream `db`, `api` uses a transparent proxy, and an ingress gateway
+/// routes to `web`.
 async fn fill(world: &World) {
     for name in ["web", "db", "api", "cron"] {
         register(world, json!({"Service": name, "Port": 80})).await;
@@ -53,7 +54,7 @@ async fn fill(world: &World) {
     }
 }
 
-/// The services of a list with their sources and whether they are allowed.
+/// Formats each service in a topology list as its name, its `Source` and whether intentions allow the connection.
 fn connected(services: &Value) -> Vec<String> {
     let services = services.as_array().unwrap().iter();
     let texts = services.map(|service| {
@@ -65,7 +66,7 @@ fn connected(services: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn services_are_connected_by_upstreams_gateways_and_intentions() {
+async fn topology_is_derived_from_upstreams_gateways_and_intentions() {
     let world = World::with(|config| config.default_intention_policy = DefaultPolicy::Deny).await;
     fill(&world).await;
     for (path, upstreams, downstreams) in [
@@ -82,7 +83,7 @@ async fn services_are_connected_by_upstreams_gateways_and_intentions() {
             &["web proxy-registration false"],
             &[],
         ),
-        // Nothing is known about it but who calls it.
+        // The service `none` is not registered, and appears only as an upstream of `web`.
         ("none?kind=", &[], &["web proxy-registration false"]),
     ] {
         let path = format!("/v1/internal/ui/service-topology/{path}");
@@ -146,7 +147,7 @@ async fn services_are_connected_by_upstreams_gateways_and_intentions() {
 }
 
 #[tokio::test]
-async fn services_that_the_token_may_not_read_are_left_out() {
+async fn topology_omits_services_that_token_may_not_read() {
     let world = World::with_acls(DENY).await;
     let rule = |name| format!(r#"service "{name}" {{ policy = "write" intentions = "write" }}"#);
     let rules = format!("{ROOT}{}{}", rule("db"), rule("cron"));

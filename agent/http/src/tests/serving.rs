@@ -7,7 +7,7 @@ use super::world::{World, exchange};
 use crate::ListenAddress;
 
 #[tokio::test]
-async fn a_connection_carries_many_requests() {
+async fn connection_is_reused_for_multiple_requests() {
     let world = World::start().await;
     let mut stream = TcpStream::connect(world.address).await.unwrap();
     for _ in 0..3 {
@@ -23,7 +23,7 @@ async fn a_connection_carries_many_requests() {
 }
 
 #[tokio::test]
-async fn a_client_that_pipelines_requests_lets_other_tasks_run() {
+async fn pipelining_client_does_not_starve_other_tasks() {
     use std::io::{Read as _, Write as _};
     const REQUESTS: usize = 64;
     let directory = tempfile::tempdir().unwrap();
@@ -39,7 +39,7 @@ async fn a_client_that_pipelines_requests_lets_other_tasks_run() {
         .write_all(request.repeat(REQUESTS).as_bytes())
         .unwrap();
     stream.set_nonblocking(true).unwrap();
-    // This task shares a thread with the server, and counts the responses between two of its turns.
+    // This task shares a thread with the server, and counts the responses that arrive between consecutive polls.
     let turns = tokio::spawn(async move {
         let mut turns = Vec::new();
         let mut buffer = vec![0; 64 << 10];
@@ -54,13 +54,13 @@ async fn a_client_that_pipelines_requests_lets_other_tasks_run() {
         turns
     });
     let turns = turns.await.unwrap();
-    // Four in a turn, and the server may have two turns in a row.
+    // The server yields after four responses, but may be polled twice in a row.
     assert!(turns.iter().all(|responses| *responses <= 8), "{turns:?}");
     world.stop().await;
 }
 
 #[tokio::test]
-async fn a_unix_socket_is_served_and_a_left_over_one_replaced() {
+async fn unix_socket_is_served_and_stale_socket_file_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("http.sock");
     for _ in 0..2 {
@@ -82,7 +82,7 @@ async fn a_unix_socket_is_served_and_a_left_over_one_replaced() {
 }
 
 #[tokio::test]
-async fn only_the_named_networks_may_write() {
+async fn writes_are_accepted_only_from_allowed_networks() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("http.sock");
     let world = World::with(|config| {
@@ -128,7 +128,7 @@ async fn only_the_named_networks_may_write() {
 }
 
 #[tokio::test]
-async fn one_client_has_a_bounded_number_of_connections() {
+async fn connections_per_client_are_limited() {
     let world = World::with(|config| config.limits.max_conns_per_client = 2).await;
     let mut held = Vec::new();
     for _ in 0..2 {
@@ -175,7 +175,7 @@ async fn try_get(world: &World) -> Result<u16, ()> {
 }
 
 #[tokio::test]
-async fn a_head_in_pieces_has_little_time_and_an_idle_connection_all_it_wants() {
+async fn header_timeout_closes_slow_request_but_not_idle_connection() {
     let timeout = std::time::Duration::from_millis(60);
     let world = World::with(|config| config.limits.header_timeout = timeout).await;
     let request = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n";
@@ -207,7 +207,8 @@ async fn impatient() -> World {
     World::with(|config| config.limits.stall_timeout = STALL).await
 }
 
-/// Announces 4,000 bytes and sends 400 of them `pieces` times, at intervals of a third of the timeout.
+/// Declares a `Content-Length` of 4,000 bytes and sends `pieces` chunks of 400 bytes, pausing for a third of the stall
+/// timeout after each chunk.
 async fn upload(world: &World, request: &str, pieces: usize) -> (u16, String) {
     let mut stream = TcpStream::connect(world.address).await.unwrap();
     let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4000\r\n\r\n");
@@ -224,7 +225,7 @@ async fn upload(world: &World, request: &str, pieces: usize) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
+async fn stalled_body_times_out_but_slow_body_is_accepted() {
     let world = impatient().await;
     for request in [
         "PUT /v1/kv/slow",
@@ -262,7 +263,7 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_releases_its_permit() {
+async fn connection_that_sends_no_data_is_closed() {
     let world = impatient().await;
     let mut silent = TcpStream::connect(world.address).await.unwrap();
     let mut nothing = Vec::new();
@@ -273,7 +274,7 @@ async fn a_silent_connection_releases_its_permit() {
 }
 
 #[tokio::test]
-async fn a_huge_head_is_refused_and_the_server_keeps_running() {
+async fn oversized_headers_are_rejected_and_server_keeps_running() {
     let world = World::start().await;
     let answer = world
         .send(
@@ -299,7 +300,7 @@ async fn a_huge_head_is_refused_and_the_server_keeps_running() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_named() {
+async fn bind_error_names_address_in_use() {
     let world = World::start().await;
     let address = world.address;
     let config = crate::HttpApiConfig {

@@ -15,7 +15,7 @@ use weft_config::acl_rules;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-/// The tokens of a cluster, by the hash of their secret. The hash of the anonymous token is empty.
+/// In-memory ACL tokens, keyed by the hash of their secret. The anonymous token has an empty hash.
 #[derive(Default)]
 pub(super) struct TestTokens {
     tokens: Mutex<HashMap<Vec<u8>, v1::AclResolvedToken>>,
@@ -48,7 +48,7 @@ impl TestTokens {
         self.index.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Access control that resolves these tokens.
+    /// Creates an `AccessControl` that resolves these tokens.
     pub(super) fn access(
         self: &Arc<Self>,
         defaults: AclDefaults,
@@ -93,7 +93,7 @@ impl TokenDirectory for TestTokens {
     }
 }
 
-/// Keeps the events that it receives.
+/// Audit sink that stores events in memory.
 #[derive(Default)]
 pub(super) struct TestAuditLog {
     pub(super) events: Mutex<Vec<AuditEvent>>,

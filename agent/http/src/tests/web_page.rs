@@ -1,4 +1,4 @@
-//! Requests that browsers send for web pages.
+//! Tests for requests that browsers send on behalf of web pages.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -7,7 +7,7 @@ use super::permissions::DENY;
 use super::world::World;
 
 #[tokio::test]
-async fn pages_of_other_origins_may_not_use_the_api() {
+async fn cross_origin_browser_requests_are_rejected() {
     let world = World::start().await;
     let cross = "Sec-Fetch-Site: cross-site\r\nOrigin: http://evil.example\r\n";
     for request in ["PUT /v1/kv/a", "GET /v1/kv/a", "PUT /v1/agent/leave"] {
@@ -45,7 +45,7 @@ async fn pages_of_other_origins_may_not_use_the_api() {
 }
 
 #[tokio::test]
-async fn on_loopback_the_host_must_be_a_name_of_this_agent() {
+async fn loopback_listener_rejects_unknown_host_header() {
     let world = World::with(|config| config.allowed_hosts.push("weft.example".to_owned())).await;
     for (host, status) in [
         ("localhost", 200),
@@ -74,7 +74,7 @@ async fn on_loopback_the_host_must_be_a_name_of_this_agent() {
     stream.read_to_string(&mut answer).await.unwrap();
     assert_eq!(answer.split(' ').nth(1), Some("200"), "{answer}");
     world.stop().await;
-    // With ACLs, a page has no token.
+    // With ACLs enabled, the `Host` check is skipped, because a malicious page has no token.
     let closed = World::with_acls(DENY).await;
     let answer = closed.get("http://evil.example/v1/status/leader").await;
     assert_eq!(answer.status, 200);

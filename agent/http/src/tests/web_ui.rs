@@ -1,4 +1,4 @@
-//! The pages of the web UI.
+//! Tests for serving the web UI.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -28,7 +28,7 @@ async fn with_ui(content_path: &str, dir: Option<PathBuf>) -> World {
     .await
 }
 
-/// The settings in a page.
+/// Extracts the settings JSON that is embedded in a page.
 fn settings(page: &Answer) -> Value {
     let text = page.text();
     let (_, rest) = text.split_once(r#"<meta name="weft" content=""#).unwrap();
@@ -47,7 +47,7 @@ fn settings(page: &Answer) -> Value {
 }
 
 #[tokio::test]
-async fn the_page_is_at_every_address_below_the_content_path() {
+async fn index_page_is_served_for_any_path_under_content_path() {
     let world = with_ui("/ui/", None).await;
     for path in ["/", "/ui"] {
         let answer = world.get(path).await;
@@ -88,7 +88,7 @@ async fn the_page_is_at_every_address_below_the_content_path() {
 }
 
 #[tokio::test]
-async fn files_are_sent_once_and_compressed_if_the_client_can_read_that() {
+async fn ui_files_support_gzip_and_etag_revalidation() {
     let world = with_ui("/console/", None).await;
     let page = world.get("/console/").await;
     let plain = world.get("/console/app.js").await;
@@ -120,7 +120,7 @@ async fn files_are_sent_once_and_compressed_if_the_client_can_read_that() {
 }
 
 #[tokio::test]
-async fn other_pages_can_link_to_it_but_not_load_it() {
+async fn other_sites_can_link_to_ui_but_not_embed_it() {
     let world = with_ui("/ui/", None).await;
     let link =
         "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate\r\nSec-Fetch-Dest: document\r\n";
@@ -139,7 +139,7 @@ async fn other_pages_can_link_to_it_but_not_load_it() {
         let answer = world.send(request, b"", headers).await;
         assert_eq!(answer.status, status, "{request} {headers}");
     }
-    // Requests that the page sends are those of its own origin.
+    // API requests from the UI page itself are same-origin, so they are allowed.
     let page = format!("{own}Origin: http://weft.example\r\n");
     let written = world.send("PUT http://weft.example/v1/kv/a", b"1", &page);
     assert_eq!(written.await.text(), "true");
@@ -147,7 +147,7 @@ async fn other_pages_can_link_to_it_but_not_load_it() {
 }
 
 #[tokio::test]
-async fn own_pages_replace_the_built_in_ones() {
+async fn custom_ui_directory_replaces_built_in_files() {
     let place = tempfile::tempdir().unwrap();
     let dir = place.path().join("pages");
     std::fs::create_dir(&dir).unwrap();
@@ -174,7 +174,7 @@ async fn own_pages_replace_the_built_in_ones() {
     for path in ["/../secret.txt", "/%2e%2e/secret.txt", "/..%2Fsecret.txt"] {
         assert_eq!(world.get(path).await.text(), page.text(), "{path}");
     }
-    // The API stays where it is.
+    // The API is still reachable when the UI is served at `/`.
     assert_eq!(world.get("/v1/status/leader").await.status, 200);
     assert_eq!(world.get("/v1/nothing").await.status, 404);
     assert_eq!(world.get("//v1/status/leader").await.status, 301);
@@ -182,7 +182,7 @@ async fn own_pages_replace_the_built_in_ones() {
 }
 
 #[tokio::test]
-async fn a_disabled_ui_names_the_setting() {
+async fn disabled_ui_error_names_setting_to_enable() {
     let world = World::start().await;
     let answer = world.get("/ui/dc1/services").await;
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Test environment: an agent's HTTP API on loopback, with a catalog in this process.
+//! Test environment that serves an agent's HTTP API on loopback, backed by an in-process catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -39,7 +39,7 @@ impl World {
         Self::try_with(config).await.unwrap()
     }
 
-    /// Starts the API with ACLs and these rules for requests without a token. Everything else is denied.
+    /// Starts the API with ACLs enabled and `rules` granted to the anonymous token. Everything else is denied.
     pub(crate) async fn with_rules(rules: &str) -> Self {
         let world = Self::with_acls(AclDefaults {
             allow: false,
@@ -61,7 +61,7 @@ impl World {
         Self::open(config, None).await
     }
 
-    /// `acls`: `None` to disable them.
+    /// Starts the API. ACLs are disabled if `acls` is `None`.
     async fn open(
         config: HttpApiConfig,
         acls: Option<AclDefaults>,
@@ -98,7 +98,8 @@ impl World {
         })
     }
 
-    /// One request on a connection of its own: `PUT /v1/kv/a`, a body, more header lines.
+    /// Sends one request on a new connection. `request` is a method and path such as `PUT /v1/kv/a`, and `headers`
+    /// contains additional header lines.
     pub(crate) async fn send(&self, request: &str, body: &[u8], headers: &str) -> Answer {
         let stream = TcpStream::connect(self.address).await.unwrap();
         exchange(stream, request, body, headers).await
@@ -118,7 +119,7 @@ impl World {
         self.ask(&format!("GET {path}"), "").await
     }
 
-    /// Sends each request and compares status and body: `(request, body, status, answer)`.
+    /// Sends each request and asserts the response. Each case is `(request, body, expected status, expected body)`.
     pub(crate) async fn check(&self, cases: &[(&str, &str, u16, &str)]) {
         for (request, body, status, expected) in cases {
             let answer = self.ask(request, body).await;
@@ -136,7 +137,7 @@ impl World {
     }
 }
 
-/// Settings of an API on a free loopback port.
+/// Returns a configuration that listens on a free loopback port.
 fn loopback() -> HttpApiConfig {
     HttpApiConfig {
         addresses: vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())],
@@ -158,14 +159,14 @@ pub(crate) async fn exchange(
     )
     .into_bytes();
     bytes.extend_from_slice(body);
-    // The response to a refused upload may arrive before the whole body was sent.
+    // Ignore write errors, because the server may reject an upload before the whole body has been sent.
     let _ = stream.write_all(&bytes).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     Answer::parse(&answer)
 }
 
-/// A response, with the header names as they were spelled.
+/// A parsed response that preserves the case of header names.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,

@@ -1,8 +1,7 @@
-//! Minimum speed at which a client must send a request body.
+//! Enforces a minimum transfer rate for request bodies.
 //!
-//! Owns: [`PacedBody`], a request body that fails when the client sends it too slowly.
-//! Never: limits the size, or counts the time in which the body is not being read: a slow handler is not the client's
-//! fault.
+//! [`PacedBody`] fails when the client sends too slowly. Only time spent waiting for the client is counted, so a slow
+//! handler does not cause a timeout. Size limits are enforced by the caller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +14,14 @@ use weft_proto::clock::Clock;
 
 use crate::request::error::ApiError;
 
-/// Minimum speed on average, once the stall timeout is used up. Without it, a client could hold a connection forever by
-/// sending a byte now and then.
+/// Minimum average transfer rate, enforced after a grace period of one stall timeout. Without this minimum, a client
+/// could hold a connection open forever by sending an occasional byte.
 const BYTES_PER_SECOND_MIN: u64 = 1_024;
 
-/// Maximum number of bytes that are discarded of a refused body. Many clients read the response only after they have
-/// sent everything, and would lose it if the connection were closed before.
+/// Maximum number of bytes to drain from a rejected body. Many clients read the response only after sending the whole
+/// body, and would miss the response if the connection were closed earlier.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Maximum time for discarding a refused body.
+/// Maximum time to spend draining a rejected body.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A request body that the client must send without stalling.
@@ -33,7 +32,7 @@ pub(crate) struct PacedBody {
 }
 
 impl PacedBody {
-    /// `stall`: the longest wait for the next piece (`http_config.stall_timeout`).
+    /// Wraps a request body. `stall` is the maximum time to wait for the next chunk (`http_config.stall_timeout`).
     pub(crate) fn new(body: Incoming, clock: Arc<dyn Clock>, stall: Duration) -> Self {
         Self {
             body,
@@ -46,7 +45,7 @@ impl PacedBody {
         }
     }
 
-    /// Discards the rest of the body, within limits of bytes and time, so that the client can read the refusal.
+    /// Drains the rest of the body, subject to size and time limits, so that the client can read the error response.
     pub(crate) async fn discard(&mut self) {
         let from = self.budget.bytes;
         let rest = async {
@@ -56,13 +55,13 @@ impl PacedBody {
                 }
             }
         };
-        // The refusal follows in any case.
+        // Ignore a timeout, because the error response is sent either way.
         let _ = tokio::time::timeout(DISCARD_TIME_MAX, rest).await;
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     ///
-    /// Errors: 400 if the body ends early, 408 if the client sends too slowly.
+    /// Fails with status 400 if the body is truncated, or 408 if the client sends too slowly.
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, ApiError>> {
         loop {
             let from = self.clock.monotonic();
@@ -96,8 +95,8 @@ struct ReceiveBudget {
 }
 
 impl ReceiveBudget {
-    /// Time left for the next piece: the stall timeout, plus the time earned by the bytes received, minus the time
-    /// already waited; at most the stall timeout.
+    /// Returns the timeout for the next chunk: the stall timeout, plus a credit for the bytes received, minus the time
+    /// already waited. The result never exceeds the stall timeout.
     fn left(&self) -> Duration {
         let earned = Duration::from_millis(self.bytes.saturating_mul(1_000) / BYTES_PER_SECOND_MIN);
         self.stall
@@ -120,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_senders_have_all_the_time_and_tricklers_little() {
+    fn receive_budget_runs_out_only_below_minimum_rate() {
         let left = |waited, bytes| {
             let spent = ReceiveBudget {
                 stall: Duration::from_secs(30),

@@ -1,8 +1,8 @@
-//! Refuses the certificate of a revoked machine when a client presents it at an HTTPS or gRPC port.
+//! Rejects the client certificate of a revoked machine on the HTTPS and gRPC ports.
 //!
-//! Only the servers of the machine's datacenter have the record, so other agents send them a request. If these servers do not
-//! respond, only certificates that they have refused before are refused: the API must keep working during an outage, and
-//! requests still need their ACL token.
+//! Only the servers in the machine's datacenter store the revocation, so other agents query those servers. If the
+//! servers do not respond, only certificates that are already known to be revoked are rejected. This fails open because
+//! the API must keep working during an outage, and requests still need an ACL token.
 
 use std::time::Duration;
 
@@ -20,13 +20,14 @@ use crate::request::error::ApiError;
 use crate::request::query::percent_encode;
 use crate::request::reply::ApiReply;
 
-/// Longest wait for the servers before a connection is served.
+/// Timeout for the revocation query to the servers. On timeout, the connection is served.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two requests to the servers about an open connection.
+/// Interval between revocation queries for an open connection.
 const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 impl HttpApi {
-    /// `None`: the certificate is not from a join token, so it names no machine.
+    /// Extracts the machine identity from a client certificate. Returns `None` if the certificate was not issued for a
+    /// join token and therefore identifies no machine.
     pub(super) fn machine_certificate(
         &self,
         der: &CertificateDer<'_>,
@@ -95,7 +96,7 @@ impl HttpApi {
     }
 }
 
-/// `GET /v1/internal/machine-certificate/:node`: the status is 410 if the certificate is refused.
+/// Handles `GET /v1/internal/machine-certificate/:node`. Responds with 410 if the certificate was revoked or replaced.
 pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     let key_hash = call
         .query

@@ -1,10 +1,11 @@
-//! Timeouts of clients that stop while sending a request head or reading a response.
+//! Timeouts for clients that stall while sending a request head or reading a response.
 //!
-//! Owns: [`TimeoutStream`], a stream that fails a read when a new connection stays silent or a request head stays
-//! incomplete for too long, and a write when the client does not read the response.
-//! Never: closes an idle connection: clients keep those in pools, and the number of connections is limited anyway.
-//! (hyper's own header timeout includes idle time and creates a timer for each request; here one exists only while data
-//! is overdue.) Bodies are handled in [`super::body_timeout`].
+//! [`TimeoutStream`] fails a read if a new connection sends nothing or a request head remains incomplete for too long.
+//! It fails a write if the client does not read the response. Request bodies are handled in [`super::body_timeout`].
+//!
+//! Idle connections are never closed, because clients pool them and the number of connections is limited anyway.
+//! hyper's own header timeout is not used, because it includes idle time and creates a timer for every request. This
+//! module creates a timer only while it is waiting for expected data.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,12 +16,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Length of the preface that an HTTP/2 client sends first (RFC 9113 §3.4). Pings detect later silence.
+/// Length of the HTTP/2 client connection preface (RFC 9113 §3.4). After the preface, unresponsive clients are detected
+/// with pings.
 const PREFACE_BYTES: usize = 24;
-/// The parts of a response up to this size are copied together: the system call for one part is cheaper by more than that.
+/// Vectored writes up to this total size are copied into a single buffer, because the copy plus a plain write is
+/// cheaper than a vectored write.
 const JOINED_BYTES_MAX: usize = 1_024;
-/// Number of pipelined requests after which other connections have their turn. hyper's own 16 let thousands of pipelining
-/// clients delay all others for seconds, and reports to TTL checks among them.
+/// Number of pipelined requests after which a connection yields to other tasks. With hyper's own limit of 16, thousands
+/// of pipelining clients could delay all other requests, including TTL check updates, by seconds.
 const REQUESTS_PER_TURN: u64 = 4;
 
 tokio::task_local! {
@@ -28,18 +31,19 @@ tokio::task_local! {
     static PROGRESS: RequestProgress;
 }
 
-/// Drops the current request if its client has reset the connection. hyper notices that by itself, unless the client has
-/// sent further requests ahead: then it does not read.
+/// Cancels the current request if the client has reset the connection. hyper normally detects a reset itself, but not
+/// if the client has pipelined further requests, because hyper then stops reading.
 pub(crate) async fn end_if_client_is_gone() {
     let request =
         |progress: &RequestProgress| progress.0.wants_probe.store(true, Ordering::Relaxed);
     if PROGRESS.try_with(request).is_ok() {
-        // hyper flushes the stream whenever a request waits.
+        // Yield so that hyper flushes the stream, which runs the reset probe.
         tokio::task::yield_now().await;
     }
 }
 
-/// Number of requests begun, and whether one is being answered. Data that arrives meanwhile is not a request head.
+/// Tracks how many requests a connection has started and whether a request is in flight. Data that arrives during a
+/// request is not treated as a new request head.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestProgress(Arc<RequestCounters>);
 
@@ -49,12 +53,13 @@ struct RequestCounters {
     begun: AtomicU64,
     /// Value of `begun` when data was last received.
     begun_at_read: AtomicU64,
-    /// The next flush has to find out whether the connection was reset.
+    /// True if the next flush must check whether the connection was reset.
     wants_probe: AtomicBool,
 }
 
 impl RequestProgress {
-    /// Serves the connection, so that its requests can call [`end_if_client_is_gone`].
+    /// Runs `connection` with this tracker as the task-local value, so that its requests can call
+    /// [`end_if_client_is_gone`].
     pub(crate) fn scope<F: Future>(
         &self,
         connection: F,
@@ -62,7 +67,7 @@ impl RequestProgress {
         PROGRESS.scope(self.clone(), connection)
     }
 
-    /// Notes that a request head is complete. The request counts as being answered until the guard is dropped.
+    /// Records that a request head is complete. The request counts as in flight until the guard is dropped.
     pub(crate) fn begin(&self) -> RequestProgressGuard {
         self.0.busy.store(true, Ordering::Relaxed);
         self.0.begun.fetch_add(1, Ordering::Relaxed);
@@ -70,12 +75,13 @@ impl RequestProgress {
     }
 }
 
-/// Marks a request as being answered; see [`RequestProgress::begin`].
+/// Guard that marks a request as in flight; see [`RequestProgress::begin`].
 #[derive(Debug)]
 pub(crate) struct RequestProgressGuard(RequestProgress);
 
 impl RequestProgressGuard {
-    /// Whether the connection has used up its turn with requests that were received together.
+    /// Returns `true` if the connection should yield because it has handled `REQUESTS_PER_TURN` pipelined requests in a
+    /// row.
     pub(crate) fn has_to_yield(&self) -> bool {
         let counters = &self.0.0;
         let together =
@@ -93,18 +99,18 @@ impl Drop for RequestProgressGuard {
 /// Timeouts of a client connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientTimeouts {
-    /// From the first byte of a request head to its end.
+    /// Timeout for receiving a complete request head, measured from its first byte.
     pub(crate) head: Duration,
-    /// For the first byte of a connection, and between two pieces of a response.
+    /// Timeout for the first byte on a new connection, and for a stalled response write.
     pub(crate) stall: Duration,
 }
 
-/// Data that must arrive in time.
+/// The data that the read timeout applies to.
 #[derive(Debug)]
 enum ExpectedData {
     /// The head of each HTTP/1 request.
     Heads(RequestProgress),
-    /// The rest of the HTTP/2 preface, in bytes.
+    /// The HTTP/2 preface, with the number of bytes still missing.
     Preface(usize),
 }
 
@@ -114,23 +120,23 @@ pub(crate) struct TimeoutStream<S> {
     stream: S,
     wait: ExpectedData,
     timeouts: ClientTimeouts,
-    /// No data has arrived yet.
+    /// True until the first data arrives.
     silent: bool,
-    /// Part of a request head has arrived.
+    /// True while a request head has been partially received.
     in_head: bool,
-    /// Number of requests begun when `begun` was last reset.
+    /// Value of the `begun` counter when the head timeout was last reset.
     requests: u64,
     read_deadline: Option<Pin<Box<Sleep>>>,
     write_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> TimeoutStream<S> {
-    /// For an HTTP/1 connection.
+    /// Wraps the stream of an HTTP/1 connection.
     pub(crate) fn new(stream: S, answering: RequestProgress, timeouts: ClientTimeouts) -> Self {
         Self::waiting(stream, ExpectedData::Heads(answering), timeouts)
     }
 
-    /// For an HTTP/2 connection.
+    /// Wraps the stream of an HTTP/2 connection.
     pub(crate) fn preface(stream: S, timeouts: ClientTimeouts) -> Self {
         Self::waiting(stream, ExpectedData::Preface(PREFACE_BYTES), timeouts)
     }
@@ -148,7 +154,7 @@ impl<S> TimeoutStream<S> {
         }
     }
 
-    /// Stops the timeout of a request head that is complete, or while a request is being answered.
+    /// Cancels the head timeout if the request head is complete or a request is in flight.
     fn forget_finished_heads(&mut self) {
         let ExpectedData::Heads(answering) = &self.wait else {
             return;
@@ -161,7 +167,7 @@ impl<S> TimeoutStream<S> {
         }
     }
 
-    /// Notes that `bytes` have arrived; 0 is the end of the stream.
+    /// Records that `bytes` bytes were received. A value of 0 indicates the end of the stream.
     fn note_received(&mut self, bytes: usize) {
         if self.silent {
             self.silent = false;
@@ -196,7 +202,7 @@ impl<S> TimeoutStream<S> {
         expired(&mut self.read_deadline, timeout, text, cx)
     }
 
-    /// Fails a write during which the client has read nothing for too long.
+    /// Fails a pending write if the client has not read any data within the stall timeout.
     fn watch_write<T>(
         &mut self,
         result: Poll<std::io::Result<T>>,
@@ -211,7 +217,7 @@ impl<S> TimeoutStream<S> {
     }
 }
 
-/// Ready when `timeout` has passed since the first call, which creates the timer.
+/// Returns a timeout error once `timeout` has elapsed since the first call. The first call creates the timer.
 fn expired(
     deadline: &mut Option<Pin<Box<Sleep>>>,
     timeout: Duration,
@@ -261,7 +267,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
             && answering.0.wants_probe.load(Ordering::Relaxed)
         {
             answering.0.wants_probe.store(false, Ordering::Relaxed);
-            // Sends nothing, but fails after a reset. If it has to wait, the connection is open.
+            // An empty write sends nothing, but fails if the connection was reset. `Pending` means that the connection
+            // is still open.
             let _ = Pin::new(&mut this.stream).poll_write(cx, &[])?;
         }
         let result = Pin::new(&mut this.stream).poll_flush(cx);
@@ -316,7 +323,7 @@ mod tests {
     };
 
     #[tokio::test(start_paused = true)]
-    async fn an_unread_response_times_out_and_a_slow_reader_gets_all() {
+    async fn write_times_out_for_stalled_reader_but_not_slow_reader() {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
         let error = watched.write_all(&[0; 64]).await.unwrap_err();
@@ -338,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_head_answered_without_a_read_in_between_is_finished() {
+    async fn head_timeout_is_cancelled_when_request_completes_between_reads() {
         let (ours, mut theirs) = tokio::io::duplex(64);
         let answering = RequestProgress::default();
         let mut watched = TimeoutStream::new(ours, answering.clone(), TIMEOUTS);
@@ -350,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_arrive_in_order_whatever_their_size() {
+    async fn vectored_writes_preserve_order_for_all_sizes() {
         for size in [0, 1, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX - 3] {
             let (ours, mut theirs) = tokio::io::duplex(4 * JOINED_BYTES_MAX);
             let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
@@ -364,8 +371,8 @@ mod tests {
         }
     }
 
-    /// Whether the first of two pipelined requests goes on after a wait, during which its client may reset the
-    /// connection.
+    /// Returns `true` if the first of two pipelined requests continues after a wait. If `is_reset` is true, the client
+    /// resets the connection during the wait.
     async fn goes_on_after_waiting(is_reset: bool) -> bool {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
@@ -394,13 +401,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_ends_if_its_client_has_reset_the_connection() {
+    async fn request_is_cancelled_when_client_resets_connection() {
         assert!(goes_on_after_waiting(false).await);
         assert!(!goes_on_after_waiting(true).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_preface_is_not_waited_for() {
+    async fn incomplete_http2_preface_times_out() {
         let (ours, mut theirs) = tokio::io::duplex(64);
         let mut watched = TimeoutStream::preface(ours, TIMEOUTS);
         theirs.write_all(&[0; 20]).await.unwrap();

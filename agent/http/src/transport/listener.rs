@@ -1,7 +1,6 @@
-//! The listening sockets of the API.
+//! Binds or inherits the API's listening sockets, and sets the socket options for accepted connections.
 //!
-//! Owns: binding or inheriting them, and the options of their connections.
-//! Never: limits or serves a connection; [`super::serve`] does.
+//! Connections are limited and served by [`super::serve`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,13 +13,13 @@ use weft_base::platform::{self, AsyncFd, DisconnectWatch, register_readable};
 
 use crate::config::{ListenAddress, TlsSource};
 
-/// Idle time before the first TCP keep-alive probe. With the number and interval below, the connection of a host that
-/// has lost power is closed within a minute.
+/// Idle time before the first TCP keep-alive probe. Together with the probe count and interval, this closes the
+/// connection to a dead host within a minute.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 const PROBES: u32 = 3;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
-/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second, so
-/// bursts have to fit. A longer queue would admit more clients during an overload than can be answered before they give up.
+/// Length of the accept queue. The queue must absorb bursts, because a client retries only after a second if the queue
+/// is full. A longer queue would admit more clients during an overload than can be served before they time out.
 const BACKLOG: u32 = 1_024;
 
 pub(crate) enum HttpListener {
@@ -63,7 +62,8 @@ impl HttpListener {
     }
 }
 
-/// A TCP listener whose connections are not known to the runtime yet, which most deferred ones never need to be.
+/// A TCP listener that returns connections without registering them with the tokio runtime. Most deferred connections
+/// never need to be registered.
 pub(crate) struct TcpEndpoint {
     socket: AsyncFd<std::net::TcpListener>,
     pub(crate) disconnects: Arc<DisconnectWatch>,
@@ -77,7 +77,7 @@ impl TcpEndpoint {
         })
     }
 
-    /// Waits for a connection, and meanwhile watches the deferred ones.
+    /// Accepts the next connection. While waiting, also monitors deferred connections for disconnects.
     pub(crate) async fn accept(&self) -> std::io::Result<(std::net::TcpStream, SocketAddr)> {
         let accepting = self
             .socket
@@ -101,7 +101,7 @@ fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Sets the options of TCP connections on their listener, from which they inherit them.
+/// Sets the TCP options on the listener. Accepted connections inherit these options.
 fn tune(listener: &SockRef<'_>) -> std::io::Result<()> {
     listener.set_tcp_nodelay(true)?;
     let probes = socket2::TcpKeepalive::new()

@@ -1,8 +1,7 @@
-//! Connections of the API.
+//! Defines [`HttpServer`], which accepts connections on TCP, TLS and Unix sockets, limits their number, and shuts down
+//! gracefully.
 //!
-//! Owns: [`HttpServer`]: accepting connections on TCP, TLS and unix sockets, the limits on their number, and the
-//! graceful shutdown.
-//! Never: reads a request; hyper does, and [`crate::router`] responds.
+//! Requests are parsed by hyper and handled by [`crate::router`].
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,21 +34,21 @@ use crate::table;
 
 /// Smallest buffer that hyper accepts.
 const BUFFER_MIN_BYTES: usize = 8 * 1024;
-/// Buffer of a connection within the process, for each direction.
+/// Buffer size of an in-process connection, per direction.
 const IN_PROCESS_BYTES: usize = 64 * 1024;
-/// Time in which connections can finish their requests when the server stops.
+/// Grace period for connections to finish their requests when the server stops.
 const DRAIN: Duration = Duration::from_secs(5);
-/// Time in which a connection that was accepted just before the server stops can send its first request.
+/// Grace period for a connection that was accepted just before shutdown to send its first request.
 const FIRST_REQUEST: Duration = Duration::from_millis(500);
-/// Interval of pings on an idle HTTP/2 connection, and the timeout of their responses.
+/// Ping interval on idle HTTP/2 connections. Also used as the timeout for the ping response.
 const PING_AFTER: Duration = Duration::from_secs(20);
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Consul's text for too many connections from one client.
+/// Consul's error message for too many connections from one client.
 const TOO_MANY: &str =
     "Your IP is issuing too many concurrent connections, please rate limit your calls";
 
-/// Why the API could not be started.
+/// Error returned when the API fails to start.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpStartError {
     #[error(
@@ -69,14 +68,14 @@ pub struct HttpServer {
     in_process: InProcessApi,
 }
 
-/// Access to the API from within the process, independent of the listeners.
+/// Handle for in-process access to the API, independent of the listeners.
 #[derive(Clone)]
 pub struct InProcessApi(Arc<ConnectionAcceptor>);
 
 impl InProcessApi {
-    /// Opens an HTTP/1.1 connection. It is treated like one on a unix socket.
+    /// Opens an in-process HTTP/1.1 connection, which is treated like a Unix socket connection.
     ///
-    /// Errors: the text of the refusal, if there are too many connections.
+    /// Returns an error message if the connection limit is reached.
     pub fn connect(&self) -> Result<tokio::io::DuplexStream, String> {
         let permit = self.0.acquire_permit(ConnectionSource::default())?;
         let (ours, theirs) = tokio::io::duplex(IN_PROCESS_BYTES);
@@ -84,7 +83,8 @@ impl InProcessApi {
         Ok(ours)
     }
 
-    /// Lets the API show the findings of these diagnostics, as long as they exist. Call it once.
+    /// Attaches the diagnostics from which the API reports findings, for as long as the weak reference is alive. Must
+    /// be called only once.
     pub fn attach_diagnostics(
         &self,
         diagnostics: std::sync::Weak<dyn crate::config::AgentDiagnostics>,
@@ -92,13 +92,13 @@ impl InProcessApi {
         self.0.api.diagnostics.get_or_init(|| diagnostics);
     }
 
-    /// Lets the API show the containers that the agent follows.
+    /// Attaches a callback that reports the containers that the agent watches.
     pub fn attach_containers(&self, report: Box<dyn Fn() -> serde_json::Value + Send + Sync>) {
         self.0.api.containers.get_or_init(|| report);
     }
 
-    /// Checks a client certificate that another port of this agent has verified, in the same way as at the HTTPS port.
-    /// Returns `None` if its machine is revoked, and otherwise a future that resolves when the machine is revoked.
+    /// Applies the revocation check of the HTTPS port to a client certificate that another port has verified. Returns
+    /// `None` if the machine is already revoked. If not, returns a future that resolves when the machine is revoked.
     pub async fn admit_certificate(
         &self,
         certificate: &CertificateDer<'_>,
@@ -120,7 +120,7 @@ impl InProcessApi {
         })
     }
 
-    /// The metrics in Prometheus' text format. It checks no token.
+    /// Returns the metrics in the Prometheus text format, without checking an ACL token.
     pub async fn scrape_metrics(&self) -> hyper::Response<String> {
         crate::endpoints::agent::telemetry::scrape(&self.0.api).await
     }
@@ -130,7 +130,7 @@ impl InProcessApi {
         self.0.api.set_limits(limits, rates);
     }
 
-    /// Replaces prefix and filter of the metrics with Consul's names.
+    /// Replaces the name prefix and filter of the Consul-compatible metrics.
     pub fn set_naming(&self, naming: crate::ConsulMetricNaming) {
         self.0.api.set_naming(naming);
     }
@@ -152,9 +152,9 @@ impl std::fmt::Debug for InProcessApi {
 }
 
 impl HttpServer {
-    /// Listens on all addresses of `config` and serves until `shutdown` is cancelled.
+    /// Listens on all addresses in `config` and serves until `shutdown` is cancelled.
     ///
-    /// Errors: [`HttpStartError::Bind`]; all listeners are closed then.
+    /// Returns [`HttpStartError::Bind`] and closes all listeners if any address cannot be bound.
     pub async fn start(
         config: HttpApiConfig,
         deps: HttpDependencies,
@@ -191,19 +191,19 @@ impl HttpServer {
         })
     }
 
-    /// Access to this API from within the process.
+    /// Returns a handle for in-process access to the API.
     #[must_use]
     pub fn in_process(&self) -> InProcessApi {
         self.in_process.clone()
     }
 
-    /// The TCP addresses of the listeners, in the order of the configuration and with the actual ports.
+    /// Returns the bound TCP addresses, with the actual ports, in configuration order.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.bound
     }
 
-    /// Returns once every listener and connection has ended after the shutdown.
+    /// Waits until all listeners and connections have closed after shutdown.
     pub async fn stopped(self) {
         self.tasks.wait().await;
     }
@@ -223,16 +223,17 @@ struct ConnectionCounts {
     by_address: HashMap<IpAddr, ClientConnections>,
 }
 
-/// Numbers of connections from one address.
+/// Connection counts for one client address.
 #[derive(Default)]
 struct ClientConnections {
     open: usize,
-    /// Those among the open ones that are not read yet.
+    /// Number of open connections that are currently deferred.
     deferred: usize,
 }
 
 impl ClientConnections {
-    /// Counts the newest connection as deferred, unless few others are being read.
+    /// Marks the newest connection as deferred and returns `true` if the client has more than `UNDEFERRED_PER_CLIENT`
+    /// active connections.
     fn try_defer(&mut self) -> bool {
         let has_many = self.open - self.deferred > UNDEFERRED_PER_CLIENT;
         self.deferred += usize::from(has_many);
@@ -263,7 +264,8 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionAcceptor {
-    /// Not async, so that the server is compiled with this crate's optimization and not the caller's.
+    /// Spawns the accept loop for `listener`. This function is not async, so that the server code is compiled with this
+    /// crate's optimization level instead of the caller's.
     fn start(self: &Arc<Self>, listener: HttpListener) {
         self.tasks.spawn(Arc::clone(self).accept_all(listener));
     }
@@ -285,7 +287,7 @@ impl ConnectionAcceptor {
         }
     }
 
-    /// Accepts a connection. `is_loopback`: the listener has a loopback address.
+    /// Accepts a connection. `is_loopback` is true if the listener is bound to a loopback address.
     async fn accept(
         self: &Arc<Self>,
         listener: &HttpListener,
@@ -319,7 +321,7 @@ impl ConnectionAcceptor {
                         self.serve_tls(permit, TcpStream::from_std(stream)?, peer, tls());
                     }
                     (Err(refusal), None) => self.refuse(TcpStream::from_std(stream)?, refusal),
-                    // A TLS client could not read a refusal in clear text.
+                    // Close the connection without a response, because a TLS client could not read a plaintext error.
                     (Err(_), Some(_)) => {}
                 }
             }
@@ -327,7 +329,7 @@ impl ConnectionAcceptor {
         Ok(())
     }
 
-    /// Acquires a permit for a connection. The error is the text of the refusal.
+    /// Acquires a permit for a connection. If a limit is reached, returns the error message for the client.
     fn acquire_permit(
         self: &Arc<Self>,
         source: ConnectionSource,
@@ -474,7 +476,7 @@ impl ConnectionAcceptor {
     }
 }
 
-/// Serves a client that has the certificate of a machine, until that machine is revoked.
+/// Serves a client that presented a machine certificate, and closes the connection if that machine is revoked.
 async fn serve_machine(
     permit: ConnectionPermit,
     stream: Box<tokio_rustls::server::TlsStream<TcpStream>>,
@@ -504,8 +506,8 @@ fn log_revoked_client(certificate: &MachineCertificate, client: Option<IpAddr>) 
     tracing::warn!(reason = "rpc.revoked", node.name = %certificate.node, peer.addr = client.map(tracing::field::display), "closed a connection with the certificate of a revoked machine");
 }
 
-/// hyper's limit for request heads. It is twice the configured one, so that [`HttpApi`] can refuse most oversized heads
-/// with a reason id.
+/// Returns the request head size limit for hyper. The value is twice the configured limit, so that [`HttpApi`] can
+/// reject most oversized heads with a reason id.
 fn max_head_bytes(api: &HttpApi) -> usize {
     (2 * api.limits().max_header_bytes).max(BUFFER_MIN_BYTES)
 }
@@ -523,7 +525,8 @@ async fn serve_h1(
 ) {
     let api = &permit.acceptor.api;
     let router = permit.acceptor.router.for_connection(permit.source);
-    // It is polled with each request, and threads would compete for the lock of a shared one.
+    // Use a child token, because the token is polled on every request and threads would contend for the lock of a
+    // shared token.
     let stopping = api.stopping.child_token();
     let head_max = max_head_bytes(api);
     let answering = RequestProgress::default();
@@ -561,7 +564,8 @@ async fn serve_h1(
     tokio::pin!(connection);
     let draining = async {
         stopping.cancelled().await;
-        // hyper would close a connection without a request at once, although the first one may be on its way.
+        // Wait briefly for the first request, which may already be in transit. On shutdown, hyper immediately closes a
+        // connection that has not received a request.
         let _ = tokio::time::timeout(FIRST_REQUEST, first.notified()).await;
     };
     let result = tokio::select! {
@@ -578,14 +582,14 @@ async fn serve_h1(
     log_end(result);
 }
 
-/// Whether the servers could answer a request.
+/// Returns `true` if the request produced a response other than a server error.
 fn is_answer<B, E>(result: &Result<http::Response<B>, E>) -> bool {
     result
         .as_ref()
         .is_ok_and(|response| !response.status().is_server_error())
 }
 
-/// `head_max`: maximum bytes of a request's headers.
+/// Creates the HTTP/2 connection builder. `head_max` is the maximum size of a request's headers in bytes.
 fn h2_builder(head_max: usize) -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -596,7 +600,8 @@ fn h2_builder(head_max: usize) -> http2::Builder<TokioExecutor> {
     builder
 }
 
-/// The stream is boxed, so that HTTP/2 is compiled once for all kinds of listeners.
+/// Serves an HTTP/2 connection. The stream is boxed, so that the HTTP/2 code is compiled only once for all listener
+/// types.
 async fn serve_h2(permit: ConnectionPermit, stream: Box<dyn weft_client::ServerStream>) {
     let api = &permit.acceptor.api;
     let router = permit.acceptor.router.for_connection(permit.source);
@@ -633,7 +638,7 @@ mod tests {
     const PING: u8 = 6;
 
     #[tokio::test(start_paused = true)]
-    async fn an_http2_client_that_answers_no_ping_is_disconnected() {
+    async fn http2_client_is_disconnected_on_ping_timeout() {
         let (ours, mut theirs) = tokio::io::duplex(4_096);
         let service = service_fn(|_: http::Request<hyper::body::Incoming>| async {
             Ok::<_, std::convert::Infallible>(http::Response::new(String::new()))

@@ -1,18 +1,19 @@
-//! The time in which requests for observations arrive.
-//!
-//! Owns: whether a request may wait for missing reports. Never: waits.
+//! Tracks periods in which clients are requesting observations, to decide whether a request may wait for missing agent
+//! reports. The caller does the waiting.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Agents stop to report when no request has arrived for this time.
+/// Agents stop reporting once no observation request has arrived for this long.
 const DEMAND: Duration = Duration::from_secs(20);
-/// Time in which agents that begin to report send their first report.
+/// Time allowed for agents to send their first report after they start reporting.
 const FIRST_REPORTS: Duration = Duration::from_millis(1_500);
 
-/// The time in which requests for observations have arrived without a long pause. Only requests at its beginning wait for
-/// missing reports: later, a node without a report has none to send.
+/// A period in which observation requests have arrived without a long gap.
+///
+/// Only requests at the start of the period wait for missing reports. Later on, a node that has not reported is assumed
+/// to have nothing to report.
 #[derive(Debug, Default)]
 pub(crate) struct ObservationPeriod {
     /// Monotonic times of the first and the last request.
@@ -20,7 +21,7 @@ pub(crate) struct ObservationPeriod {
 }
 
 impl ObservationPeriod {
-    /// Notes a request. Returns the monotonic time until which it may wait for missing reports.
+    /// Records a request and returns the monotonic deadline until which the request may wait for missing reports.
     pub(crate) fn note_request(&self, now: Duration) -> Duration {
         let mut requests = self.requests.lock();
         let continued = requests.filter(|(_, last)| now.saturating_sub(*last) < DEMAND);
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_requests_wait_for_reports() {
+    fn report_deadline_is_reset_only_after_idle_period() {
         let period = ObservationPeriod::default();
         let s = Duration::from_secs;
         assert_eq!(period.note_request(s(100)), s(100) + FIRST_REPORTS);

@@ -1,8 +1,6 @@
-//! How services depend on each other: by the config entries that route their requests, and by the upstreams of their
-//! proxies.
+//! Dependencies between services, derived from routing config entries and from proxy upstreams.
 //!
-//! Owns: finding out which services and proxies a change concerns.
-//! Never: resolves a discovery chain.
+//! Used to find the services and proxies that a change affects. Does not compile discovery chains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +8,21 @@ use weft_catalog::StateReader;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh::registration::ProxyRegistration;
 
-/// Kinds of the entries that lead requests to other services.
+/// Config entry kinds that can route requests to other services.
 pub(crate) const ROUTING_KINDS: [Kind; 3] = [
     Kind::ServiceRouter,
     Kind::ServiceSplitter,
     Kind::ServiceResolver,
 ];
 
-/// The services to which a router, splitter or resolver leads requests; empty names stand for its own.
+/// Returns the services that a router, splitter or resolver routes requests to. An empty name refers to the entry's own
+/// service.
 pub(crate) fn destinations(body: &ConfigEntryBody) -> Vec<&str> {
     match body {
         ConfigEntryBody::Router(router) => {
             let routes = router.routes.iter();
             let destinations = routes.filter_map(|route| route.destination.as_ref());
-            // A mirror gets copies of the requests, so it counts like a destination.
+            // A mirror receives copies of the requests, so it also counts as a destination.
             let services = destinations.flat_map(|destination| {
                 let mirror = destination.mirror.as_ref();
                 let mirror = mirror.map(|mirror| mirror.service.as_str());
@@ -47,12 +46,13 @@ pub(crate) fn destinations(body: &ConfigEntryBody) -> Vec<&str> {
     }
 }
 
-/// The services whose requests may reach `service`: itself, and those with entries that lead to it. In lower case.
+/// Returns the lowercase names of `service` and of all services with config entries that route to `service`, directly
+/// or indirectly.
 pub(crate) fn services_leading_to(reader: StateReader<'_>, service: &str) -> BTreeSet<String> {
     services_leading_to_any(reader, [service.to_ascii_lowercase()].into())
 }
 
-/// As [`services_leading_to`], for several services in lower case.
+/// Like [`services_leading_to`], but for a set of lowercase service names.
 pub(crate) fn services_leading_to_any(
     reader: StateReader<'_>,
     mut found: BTreeSet<String>,
@@ -78,7 +78,7 @@ pub(crate) fn services_leading_to_any(
     found
 }
 
-/// Names of all services with instances or routing entries, in lower case.
+/// Returns the lowercase names of all services that have instances or routing config entries.
 pub(crate) fn all_services(reader: StateReader<'_>) -> BTreeSet<String> {
     let registered = reader.services().rows.into_keys();
     let routed = ROUTING_KINDS
@@ -92,16 +92,17 @@ pub(crate) fn all_services(reader: StateReader<'_>) -> BTreeSet<String> {
 /// A sidecar proxy in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LinkedProxy {
-    /// The node whose agent runs it and reports about it. For a pod, that is not its node in the catalog.
+    /// Node of the agent that runs and reports on this proxy. For a pod, this differs from the proxy's node in the
+    /// catalog.
     pub(crate) node: String,
     pub(crate) id: String,
-    /// The service that it belongs to.
+    /// Name of the service that this proxy is the sidecar for.
     pub(crate) service: String,
-    /// Services of this cluster that its registration names as upstreams.
+    /// Services in the local cluster that the proxy's registration lists as upstreams.
     pub(crate) upstreams: Vec<String>,
 }
 
-/// All sidecar proxies with a usable registration.
+/// Returns all sidecar proxies that have a valid registration.
 pub(crate) fn registered_proxies(reader: StateReader<'_>) -> Vec<LinkedProxy> {
     let instances = reader.all_instances().rows.into_iter();
     let proxies = instances.filter_map(|row| {

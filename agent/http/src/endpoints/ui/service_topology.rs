@@ -1,8 +1,7 @@
-//! `/v1/internal/ui/service-topology/:service`: which services a service calls, and which call it.
+//! `/v1/internal/ui/service-topology/:service`: lists the upstreams and downstreams of a service.
 //!
-//! Owns: finding these services by registered upstreams, gateways and intentions, and the JSON.
-//! Never: looks at traffic; `/v1/internal/ui/traffic` does.
-//! Source: Consul's responses to the same requests.
+//! The topology is derived from registered upstreams, gateways and intentions. For observed traffic, see
+//! `/v1/internal/ui/traffic`. The JSON matches Consul's responses to the same requests.
 
 use std::collections::BTreeMap;
 
@@ -25,31 +24,32 @@ use crate::request::reply::ApiReply;
 
 const INGRESS_GATEWAY: &str = Kind::IngressGateway.as_str();
 
-/// Services that are connected to another one: by lowercase name the name as written, and why they are connected.
+/// Upstreams or downstreams of a service. Maps each lowercase name to the original spelling and the reason for the
+/// connection.
 type ConnectedServices = BTreeMap<String, (String, &'static str)>;
 
-/// A service of the mesh, as its proxies are configured.
+/// A mesh service, summarized from the configuration of its proxies.
 #[derive(Debug, Default)]
 struct MeshMember {
     name: String,
-    /// Names of the services that its proxies have as upstreams.
+    /// Names of the upstream services configured on this service's proxies.
     upstreams: Vec<String>,
     /// Whether an instance can call services that are not registered as upstreams.
     calls_any: bool,
-    /// Whether all its proxies are transparent.
+    /// Whether all proxies of this service are in transparent mode.
     is_transparent: bool,
 }
 
-/// What the intentions say about the connections between two services.
+/// Result of evaluating the intentions for connections between two services.
 #[derive(Debug, Default)]
 struct ConnectionDecision {
     is_allowed: bool,
-    /// Whether it depends on the request.
+    /// Whether the decision depends on the individual request (L7 permissions or JWT).
     has_permissions: bool,
-    /// Whether the deciding intention names both services.
+    /// Whether the matching intention names both services exactly, without a wildcard.
     is_exact: bool,
     is_allowed_by_default: bool,
-    /// The system that has written the deciding intention.
+    /// External system that created the matching intention.
     external_source: String,
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     call.guard
         .require(AclResource::Service, service.as_bytes(), AclAccess::Read)?;
     read(&call, ReadFeatures::PLAIN, |pass| {
-        // It depends on many rows, and has no index of its own.
+        // The topology depends on many rows and has no index of its own, so use the index of the whole state.
         let index = pass.state.index().get();
         let topology = Topology {
             call: &call,
@@ -78,7 +78,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-/// The services of the mesh, by lowercase name.
+/// Returns all mesh services, keyed by lowercase name.
 fn members(pass: &ReadPass<'_>) -> BTreeMap<String, MeshMember> {
     let instances = pass.reader.all_instances().rows;
     let services = instances.iter().map(|instance| &**instance.service);
@@ -164,7 +164,7 @@ impl Topology<'_> {
         });
     }
 
-    /// The protocol of most listeners of an ingress gateway, and the services behind it.
+    /// Returns the predominant protocol of an ingress gateway's listeners, and the services that the gateway exposes.
     fn behind_gateway(&self) -> (String, ConnectedServices) {
         let links = self.pass.reader.gateway_services(self.service).rows;
         let links = links
@@ -239,7 +239,8 @@ impl Topology<'_> {
         }
     }
 
-    /// Writes a connected service, unless nothing is known about it. Returns false if the caller may not read it.
+    /// Writes an upstream or downstream service as JSON, skipping services that are unknown to the catalog. Returns
+    /// `false` if the caller may not read the service.
     fn write_service(
         &self,
         json: &mut JsonWriter,
@@ -269,7 +270,7 @@ impl Topology<'_> {
             return false;
         }
         let mut summary = ServiceSummary::default();
-        // A check of a node counts once, although it belongs to each of its instances.
+        // Deduplicate the checks, because a node-level check is listed with every instance on that node.
         let mut checks = BTreeMap::new();
         let mut kind = "";
         for row in &instances {
@@ -307,7 +308,8 @@ fn connect(services: &mut ConnectedServices, name: &str, source: &'static str) {
 }
 
 impl ConnectionDecision {
-    /// Why the services are connected, if only the intentions connect them; `None` if they deny it.
+    /// Returns the `Source` value for two services that are connected only through intentions, or `None` if the
+    /// intentions deny the connection.
     fn source(&self) -> Option<&'static str> {
         match self {
             Self {

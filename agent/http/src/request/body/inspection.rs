@@ -25,7 +25,7 @@ pub(crate) fn inspect(text: &[u8], body: &Value, schema: &BodySchema) -> BodyWar
     inspection.warnings
 }
 
-/// A traversal of one body. The JSON parser limits its depth.
+/// State for traversing one request body. The recursion depth is bounded by the JSON parser's nesting limit.
 #[derive(Default)]
 struct BodyInspection<'b> {
     path: Vec<PathStep<'b>>,
@@ -37,23 +37,24 @@ enum PathStep<'b> {
     Index(usize),
 }
 
-/// The schema of objects that only have fields which the catalog declares.
+/// Schema for objects in which all fields are declared by the catalog.
 const DECLARED: BodySchema = BodySchema::EMPTY;
-/// As [`DECLARED`], where the catalog refuses all other fields.
+/// Like [`DECLARED`], for objects in which the catalog rejects undeclared fields.
 const DECLARED_STRICTLY: BodySchema = BodySchema {
     is_strict: true,
     ..BodySchema::EMPTY
 };
 
 impl<'b> BodyInspection<'b> {
-    /// Inspects an object or a list of objects. `declared`: their fields besides those of `schema`.
+    /// Inspects an object or a list of objects. `declared` lists the fields that are allowed in addition to the fields
+    /// in `schema`.
     fn objects(&mut self, value: &'b Value, schema: &BodySchema, declared: &'static [FieldSchema]) {
         self.each_object(value, &mut |inspection, members| {
             inspection.object(members, schema, declared);
         });
     }
 
-    /// As [`Self::objects`], for the values of a map.
+    /// Like [`Self::objects`], but inspects the values of a map.
     fn map(&mut self, value: &'b Value, schema: &BodySchema, declared: &'static [FieldSchema]) {
         self.each_object(value, &mut |inspection, members| {
             for (key, value) in members {
@@ -64,7 +65,8 @@ impl<'b> BodyInspection<'b> {
         });
     }
 
-    /// Skips values of other types, which the handler refuses.
+    /// Calls `visit` for an object, or for each object in a list. Skips values of other types, because the handler
+    /// rejects them.
     fn each_object(
         &mut self,
         value: &'b Value,
@@ -93,7 +95,7 @@ impl<'b> BodyInspection<'b> {
             [] => (schema.declared)(members),
             given => given,
         };
-        // Two keys can name the same field only if one of them differs from the field's name.
+        // Two keys can refer to the same field only if at least one key differs from the field's canonical spelling.
         let mut has_other_spelling = false;
         for (key, value) in members {
             let field = find_field(schema, declared, |name| name == key).or_else(|| {
@@ -182,7 +184,7 @@ impl<'b> BodyInspection<'b> {
         }
     }
 
-    /// Reports fields that lose against another field with a different value.
+    /// Reports fields that are overridden by an alternative field with a different value.
     fn report_alternatives(&mut self, members: &'b BodyMembers, schema: &BodySchema) {
         for names in schema.alternatives {
             let mut present = names.iter().filter_map(|name| {
@@ -222,7 +224,7 @@ fn find_field(
     })
 }
 
-/// The known field that a misspelt key probably means.
+/// Returns the known field name that is most similar to a misspelled key.
 fn nearest_field(
     key: &str,
     schema: &BodySchema,

@@ -1,13 +1,13 @@
-//! Checks the types within `Proxy` and `Connect` of a service in a request.
+//! Validates the value types in the `Proxy` and `Connect` objects of a service registration.
 //!
-//! Both objects are stored as JSON, and later read in a way that skips values of the wrong type.
+//! Both objects are stored as JSON, and the code that reads them later silently skips values of the wrong type.
 
 use weft_catalog::mesh::registration;
 use weft_proto::json::JsonObject;
 
 use crate::request::error::ApiError;
 
-/// Refuses a value of the wrong type in a service of an agent or of the catalog, or in its sidecar.
+/// Rejects values of the wrong type in an agent or catalog service registration, including its sidecar service.
 pub(crate) fn check_types(service: &JsonObject<'_>) -> Result<(), ApiError> {
     if let Some(proxy) = service.get("Proxy") {
         registration::check_types(&service.path_of("Proxy"), proxy).map_err(|error| {

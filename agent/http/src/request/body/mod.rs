@@ -1,8 +1,8 @@
-//! Finds the fields of JSON request bodies that have no effect.
+//! Finds fields in JSON request bodies that have no effect.
 //!
-//! Consul refuses most bodies with an unknown field. weft accepts them, so that newer clients work, and reports each such
-//! field in the header `X-Weft-Warnings`, in the log and in a metric. A handler gets its body only together with a
-//! [`BodySchema`], so no endpoint can skip the report.
+//! Consul rejects most bodies that contain an unknown field. weft accepts such bodies so that newer clients work, and
+//! reports each ignored field in the `X-Weft-Warnings` header, in the log and in a metric. A handler must supply a
+//! [`BodySchema`] to obtain its body, so no endpoint can skip this check.
 
 mod inspection;
 pub(crate) mod mesh_fields;

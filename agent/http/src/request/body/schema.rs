@@ -7,35 +7,38 @@ pub(super) type BodyMembers = Map<String, Value>;
 
 /// The fields of an object. Names match regardless of letter case and underscores.
 pub(crate) struct BodySchema {
-    /// Fields that the handler reads, and refuses if they have the wrong type. Keys within them are chosen by the user.
+    /// Fields that the handler reads and type-checks. Any keys nested in these fields are user-defined and are not
+    /// inspected.
     pub(super) values: &'static [&'static str],
     /// Fields that the handler reads, and that contain further fields.
     pub(super) nested: &'static [(&'static str, NestedSchema)],
-    /// Fields whose type the handler does not check. Most are read-only, and sent back by clients that edit a record.
+    /// Fields that the handler does not type-check. Most are read-only fields that clients send back when they edit a
+    /// record.
     pub(super) tolerated: &'static [(&'static str, ValueType)],
-    /// Fields of Consul that have no effect in weft, with the reason. Empty values are not reported.
+    /// Consul fields that have no effect in weft, each with the reason. Empty values are not reported.
     pub(super) unsupported: &'static [(&'static str, &'static str)],
     /// Groups of mutually exclusive fields. The handler uses the first field of a group that is present.
     pub(super) alternatives: &'static [&'static [&'static str]],
-    /// Schemas whose fields the object has too.
+    /// Other schemas from which this object inherits fields.
     pub(super) includes: &'static [&'static BodySchema],
-    /// Further fields that the catalog declares. They can depend on the object, such as on the `Kind` of a config entry.
+    /// Returns additional fields declared by the catalog. The result can depend on the object, for example on the
+    /// `Kind` of a config entry.
     pub(super) declared: fn(&BodyMembers) -> &'static [FieldSchema],
-    /// Unknown fields are not reported, because the handler refuses or reports them itself.
+    /// If true, unknown fields are not reported, because the handler rejects or reports them itself.
     pub(super) is_strict: bool,
 }
 
-/// What a field contains. A list of such values is inspected element by element.
+/// Schema of a field's nested content. Lists are inspected element by element.
 #[derive(Clone, Copy)]
 pub(super) enum NestedSchema {
     Object(&'static BodySchema),
-    /// As `Object`, where the handler does not refuse a value of another type.
+    /// Like `Object`, for fields where the handler does not reject non-object values.
     Unchecked(&'static BodySchema),
-    /// Objects under keys that the user chooses.
+    /// A map from user-defined keys to objects.
     Map(&'static BodySchema),
-    /// An object whose schema depends on the object that contains it.
+    /// An object with a schema that is selected based on the parent object.
     Chosen(fn(&BodyMembers) -> &'static BodySchema),
-    /// An object that the catalog reads, and in which it refuses unknown fields.
+    /// An object that the catalog parses, rejecting unknown fields.
     Strict(fn() -> &'static [FieldSchema]),
 }
 
@@ -44,10 +47,10 @@ pub(super) enum NestedSchema {
 pub(super) enum ValueType {
     Text,
     Number,
-    /// A number that is not negative, also in quotes.
+    /// A non-negative number, optionally quoted.
     Quantity,
     Boolean,
-    /// A text such as `10s`, or nanoseconds.
+    /// A string such as `10s`, or a number of nanoseconds.
     Duration,
     List,
     Object,
@@ -76,7 +79,7 @@ impl BodySchema {
         is_strict: false,
     };
 
-    /// Finds the first field, apart from the declared ones, whose name `accepts` returns true for.
+    /// Returns the first field with a name that satisfies `accepts`. Does not search the fields in `declared`.
     pub(super) fn find(&self, accepts: &mut impl FnMut(&'static str) -> bool) -> Option<FieldUse> {
         if self.values.iter().any(|name| accepts(name)) {
             return Some(FieldUse::Value);
@@ -95,7 +98,7 @@ impl BodySchema {
 }
 
 impl ValueType {
-    /// Whether a value has this type. `null` has every type.
+    /// Returns `true` if `value` has this type. `null` is accepted for every type.
     pub(super) fn accepts(self, value: &Value) -> bool {
         if self == Self::Quantity && !value.is_null() {
             let quoted = || value.as_str()?.parse::<u64>().ok();

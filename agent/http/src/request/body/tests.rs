@@ -15,7 +15,7 @@ fn check(schema: &BodySchema, text: &str, expected: &[&str]) {
 }
 
 #[test]
-fn unknown_fields_are_named_at_any_depth_with_the_nearest_name() {
+fn unknown_fields_are_reported_with_suggestion_at_any_depth() {
     check(
         &agent::CHECK,
         r#"{"Name": "a", "ttl": "1s", "ServceID": "web", "Colour": false, "Unset": null}"#,
@@ -36,7 +36,7 @@ fn unknown_fields_are_named_at_any_depth_with_the_nearest_name() {
 }
 
 #[test]
-fn repeated_keys_spellings_and_alternatives_are_reported() {
+fn duplicate_and_overridden_fields_are_reported() {
     check(
         &agent::CHECK,
         r#"{"TTL": "1s", "TTL": "2s", "ServiceID": "a", "service_id": "b", "ID": "x", "CheckID": "y"}"#,
@@ -55,7 +55,7 @@ fn repeated_keys_spellings_and_alternatives_are_reported() {
 }
 
 #[test]
-fn entries_get_warnings_only_for_what_the_catalog_does_not_refuse() {
+fn config_entry_warnings_skip_fields_rejected_by_catalog() {
     let entry = r#"{"Kind": "service-resolver", "Nope": 1, "Subsets": {"a": {"Filter": "", "filter": ""}, "A": {}}}"#;
     check(
         &mesh::ENTRY,
@@ -77,7 +77,7 @@ fn entries_get_warnings_only_for_what_the_catalog_does_not_refuse() {
 }
 
 #[test]
-fn known_fields_without_effect_are_reported_unless_they_are_empty() {
+fn unsupported_fields_are_reported_unless_empty() {
     check(&agent::CHECK, r#"{"partition": "default"}"#, &[]);
     check(
         &agent::CHECK,
@@ -119,9 +119,10 @@ fn warnings_are_bounded_and_printable() {
     }
 }
 
-/// The fields that Consul's Go client always encodes, and the read-only ones of a record that it has read.
+/// The bodies contain the fields that Consul's Go client always encodes, plus the read-only fields that it sends back
+/// after a read.
 #[test]
-fn bodies_of_the_go_client_get_no_warning() {
+fn go_client_bodies_produce_no_warnings() {
     let time = "0001-01-01T00:00:00Z";
     let definition = json!({"Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s", "HTTP": "",
         "Header": null, "Method": "", "Body": "", "TLSServerName": "", "TLSSkipVerify": false, "TCP": "", "TCPUseTLS": false,

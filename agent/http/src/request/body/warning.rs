@@ -7,12 +7,13 @@ use weft_base::excerpt;
 
 use super::schema::ValueType;
 
-/// Maximum number of fields that are named for one request. The others are only counted.
+/// Maximum number of fields listed in the warnings for one request. Additional fields are only counted.
 const LISTED_MAX: usize = 16;
 /// Maximum length of a path in a warning, after escaping.
 const PATH_BYTES_MAX: usize = 120;
 
-/// Passes the warnings from the handler, which consumes its request, to the router, which adds them to any response.
+/// Carries warnings from the handler, which consumes the request, to the router, which adds the warnings to both
+/// success and error responses.
 pub(crate) type SharedBodyWarnings = Arc<OnceLock<BodyWarnings>>;
 
 /// The warnings about one body.
@@ -37,17 +38,17 @@ pub(super) enum FieldProblem {
     },
     /// A key occurs more than once in an object.
     Repeated,
-    /// This other key names the same field.
+    /// The object also contains the given key, which is another spelling of the same field.
     SpelledTwice(String),
-    /// This other field takes precedence.
+    /// The given field takes precedence over the reported field.
     Overridden(&'static str),
     WrongType(ValueType),
-    /// weft knows the field, but does not apply it for this reason.
+    /// The field is recognized but ignored, for the given reason.
     Unsupported(&'static str),
 }
 
 impl BodyWarnings {
-    /// Adds a warning. `describe` returns its path and problem, and is only called if the warning is listed.
+    /// Adds a warning. `describe` returns the field path and the problem, and is not called once the list is full.
     pub(super) fn add(&mut self, describe: impl FnOnce() -> (String, FieldProblem)) {
         if self.listed.len() >= LISTED_MAX {
             self.omitted += 1;
@@ -64,7 +65,7 @@ impl BodyWarnings {
         &self.listed
     }
 
-    /// The values of the response header.
+    /// Returns the values for the `X-Weft-Warnings` response header.
     pub(crate) fn messages(&self) -> Vec<String> {
         let rest = (self.omitted > 0).then(|| format!("and {} more fields", self.omitted));
         let listed = self.listed.iter().map(ToString::to_string);
@@ -73,7 +74,7 @@ impl BodyWarnings {
 }
 
 impl BodyWarning {
-    /// Stable reason id.
+    /// Returns the stable reason id.
     pub(crate) const fn reason(&self) -> &'static str {
         match self.problem {
             FieldProblem::Unknown { .. } => "http.field.unknown",
@@ -84,7 +85,7 @@ impl BodyWarning {
         }
     }
 
-    /// The field's own key, without the objects that contain it.
+    /// Returns the last segment of the field's path.
     pub(crate) fn key(&self) -> &str {
         self.path.rsplit('.').next().unwrap_or_default()
     }
@@ -126,7 +127,8 @@ impl fmt::Display for BodyWarning {
     }
 }
 
-/// Escapes a path for headers and logs. A long path keeps its beginning and its end, where the field's own key is.
+/// Escapes a field path for use in headers and logs. A long path is truncated in the middle, to preserve the field's
+/// key at the end.
 fn printable_path(path: &str) -> String {
     let escaped = path.escape_default().to_string();
     if escaped.len() <= PATH_BYTES_MAX {

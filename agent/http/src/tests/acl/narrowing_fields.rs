@@ -1,4 +1,4 @@
-//! Every field of a request that narrows a permission either takes effect, or is refused and changes nothing.
+//! Tests that every request field that restricts a permission either takes effect or is rejected without side effects.
 
 use serde_json::{Value, json};
 use weft_cluster::Backend as _;
@@ -8,11 +8,13 @@ use super::{AclWorld, Answer, ROOT};
 
 const GUIDE: &str = include_str!("../../../../../docs/src/reference/narrowing-fields.md");
 const PUBLIC_KEY: &str = r"-----BEGIN PUBLIC KEY-----\nMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEQHixw0PwRIUPaeRrB65ZsuzYbos8\n+tXUjymU4lnnSmF8RT+UmvSGq6drIn6pL3FrSfI8r24j4mR7knTC93fYcQ==\n-----END PUBLIC KEY-----\n";
-/// Signed with that key, by the issuer `weft-tests` for the audience `mesh`, with `svc` = `web` and `team` = `pay`.
+/// A JWT that verifies against `PUBLIC_KEY`, with issuer `weft-tests`, audience `mesh`, and the claims `svc` = `web`
+/// and `team` = `pay`.
 const JWT: &str = "eyJhbGciOiJFUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJ3ZWZ0LXRlc3RzIiwiYXVkIjoibWVzaCIsInN1YiI6ImNpLTciLCJpYXQiOjE3NjcyMjU2MDAsIm5iZiI6MTc2NzIyNTYwMCwiZXhwIjo0OTIyODk5MjAwLCJzdmMiOiJ3ZWIiLCJ0ZWFtIjoicGF5IiwiZ3JvdXBzIjpbIm9wcyIsImRldiJdfQ.ZVySumV-foSD_Le7VeWQbDoXwu5SbF85I-XSPKS0MxHcPOxyozV-LmK3dFFM6kmvGz4aYvbGlcAlkzOpdbBAQw";
 const ID: &str = "44444444-4444-4444-8444-444444444444";
 
-/// A request and its body. `@` marks the place for the field under test; `$ID`, `$KEY` and `$JWT` stand for the constants.
+/// A request and its body template. `@` marks where the field under test is inserted. `$ID`, `$KEY` and `$JWT` are
+/// replaced with the corresponding constants.
 type Step = (&'static str, &'static str);
 
 const TOKEN: Step = (
@@ -107,7 +109,7 @@ const SESSION: Step = (
 );
 const TXN_KEY: Step = ("PUT /v1/txn", r#"[{"KV": {@ "Verb": "set", "Key": "a"}}]"#);
 
-/// The places in the bodies of the ACL endpoints that have no namespace.
+/// Locations in ACL request bodies that do not support a namespace.
 const ACL_PLACES: [Step; 19] = [
     TOKEN,
     TOKEN_UPDATE,
@@ -130,7 +132,8 @@ const ACL_PLACES: [Step; 19] = [
     ("PUT /v1/acl/bootstrap", r#"{@ "BootstrapSecret": ""}"#),
 ];
 
-/// The field, its value, and the places at which it is refused.
+/// Fields that must be rejected. Each entry contains the field name, its value, and the requests that must reject the
+/// field.
 #[rustfmt::skip]
 const REFUSED: &[(&str, &str, &[Step])] = &[
     ("Namespace", r#""staging""#, &ACL_PLACES),
@@ -172,12 +175,12 @@ const REFUSED: &[(&str, &str, &[Step])] = &[
     ("ACLs", r#"{"PolicyDefaults": [{"Name": "p"}]}"#, &[("PUT /v1/namespace", r#"{@ "Name": "mail"}"#)]),
 ];
 
-/// How a test sees whether the last step has granted the whole permission.
+/// A check for whether the last step granted the unrestricted permission.
 #[derive(Clone, Copy, Debug)]
 enum Probe {
     /// The new token may write the service `web` in `default`.
     WritesWeb,
-    /// The new token lacks this field, or it is false.
+    /// The given field is absent or false on the new token.
     TokenLacks(&'static str),
     /// An intention allows all calls from `web` to `db`.
     CallsDb,
@@ -185,7 +188,8 @@ enum Probe {
     FindsDb,
 }
 
-/// The field, its value, the steps of which the first has the field, and what the field takes away.
+/// Fields that must take effect. Each entry contains the field name, its value, the steps to run, and a probe for the
+/// permission that the field removes. The field is inserted into the first step.
 #[rustfmt::skip]
 const APPLIED: &[(&str, &str, &[Step], Probe)] = &[
     ("Namespace", r#""staging""#, &[SERVICE_IDENTITY], Probe::WritesWeb),
@@ -207,7 +211,7 @@ const APPLIED: &[(&str, &str, &[Step], Probe)] = &[
     ("Token", r#""$ID""#, &[QUERY], Probe::FindsDb),
 ];
 
-/// As [`APPLIED`], for fields that have a value in both cases: the wide one, and the narrow one.
+/// Like [`APPLIED`], for fields that are always set. Each entry contains a permissive value and a restrictive value.
 #[rustfmt::skip]
 const COMPARED: &[(&str, [&str; 2], &[Step], Probe)] = &[
     ("BoundAudiences", [r#"["mesh"]"#, r#"["other"]"#], &[("PUT /v1/acl/auth-method/m", r#"{"Config": {@ "JWTValidationPubKeys": ["$KEY"], "ClaimMappings": {"svc": "svc"}}}"#), LOGIN], Probe::WritesWeb),
@@ -218,7 +222,8 @@ const COMPARED: &[(&str, [&str; 2], &[Step], Probe)] = &[
     ("Permissions", [r#"null, "Action": "allow""#, r#"[{"Action": "allow", "HTTP": {"PathExact": "/a"}}]"#], &[("PUT /v1/connect/intentions/exact?source=web&destination=db", r#"{@ "Description": ""}"#)], Probe::CallsDb),
 ];
 
-/// Sends a step with the management token. `members`: those that take the place of `@`, each followed by a comma.
+/// Sends a step with the management token. `members` contains the JSON fields to insert at `@`, each followed by a
+/// comma.
 async fn send(world: &AclWorld, (request, body): Step, members: &str) -> Answer {
     let fill = |text: &str| {
         text.replace("$ID", ID)
@@ -229,7 +234,8 @@ async fn send(world: &AclWorld, (request, body): Step, members: &str) -> Answer 
     world.ask(ROOT, &fill(request), &body).await
 }
 
-/// A cluster with the namespace `staging`, an instance of `db`, and an ACL record of each kind. The token has no rights.
+/// Starts a cluster with the namespace `staging`, an instance of `db`, and one ACL record of each kind. The created
+/// token has no permissions.
 async fn start() -> AclWorld {
     let world = AclWorld::start().await;
     let version = weft_catalog::CLUSTER_VERSION_MAX;
@@ -255,7 +261,7 @@ async fn start() -> AclWorld {
 }
 
 #[tokio::test]
-async fn a_field_without_effect_is_refused_by_name_and_changes_nothing() {
+async fn unsupported_restricting_field_is_rejected_without_side_effects() {
     let world = start().await;
     let before = world.backend.state().index();
     for (field, value, places) in REFUSED {
@@ -281,7 +287,7 @@ async fn a_field_without_effect_is_refused_by_name_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn namespace_within_a_name_is_refused_where_it_cannot_take_effect() {
+async fn namespace_qualified_name_is_rejected_where_unsupported() {
     let world = start().await;
     let before = world.backend.state().index();
     let rule = (
@@ -313,7 +319,7 @@ async fn namespace_within_a_name_is_refused_where_it_cannot_take_effect() {
 }
 
 #[tokio::test]
-async fn another_spelling_or_a_block_of_rules_does_not_hide_a_field() {
+async fn restriction_is_rejected_in_alternate_spelling_or_policy_rules() {
     let world = start().await;
     let before = world.backend.state().index();
     let rules = ("PUT /v1/acl/policy", r#"{@ "Name": "new"}"#);
@@ -362,7 +368,7 @@ async fn another_spelling_or_a_block_of_rules_does_not_hide_a_field() {
 }
 
 #[tokio::test]
-async fn fields_that_are_not_set_are_accepted() {
+async fn fields_with_empty_or_default_values_are_accepted() {
     let world = start().await;
     for members in [
         r#""Namespace": "", "Partition": "", "NamespaceRules": null, "AuthMethodNamespace": "", "Unknown": 1,"#,
@@ -391,7 +397,8 @@ async fn fields_that_are_not_set_are_accepted() {
     world.stop().await;
 }
 
-/// Whether the steps grant the whole permission if the first has these members.
+/// Runs the steps with `members` inserted into the first step. Returns `true` if the unrestricted permission was
+/// granted.
 async fn is_granted(members: &str, steps: &[Step], probe: Probe) -> bool {
     let world = start().await;
     let mut last = send(&world, steps[0], members).await;
@@ -426,7 +433,7 @@ async fn is_granted(members: &str, steps: &[Step], probe: Probe) -> bool {
 }
 
 #[tokio::test]
-async fn every_other_field_takes_effect() {
+async fn supported_restricting_fields_take_effect() {
     let member = |field: &str, value: &str| format!("{field:?}: {value},");
     let applied = APPLIED.iter().map(|(field, value, steps, probe)| {
         (field, String::new(), member(field, value), steps, probe)

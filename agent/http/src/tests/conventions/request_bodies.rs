@@ -1,4 +1,4 @@
-//! Refusals of request bodies, and warnings about them.
+//! Tests for errors and warnings about request bodies.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::tests::world::World;
 const REGISTER: &str = "PUT /v1/agent/service/register";
 
 #[tokio::test]
-async fn wrong_types_are_refused_with_their_path() {
+async fn type_errors_include_field_path() {
     let world = World::start().await;
     let tags = json!({"Name": "web", "Tags": vec!["a"; 8_193]}).to_string();
     let proxy = r#"{"Name":"web","Connect":{"SidecarService":{"Proxy":{"Upstreams":[{"DestinationName":"db","LocalBindPort":[1]}]}}}}"#;
@@ -24,7 +24,7 @@ async fn wrong_types_are_refused_with_their_path() {
 }
 
 #[tokio::test]
-async fn a_refusal_has_the_warning_that_explains_it() {
+async fn error_response_includes_unknown_field_warning() {
     let answer = World::start()
         .await
         .ask(REGISTER, r#"{"Nmae":"web"}"#)
@@ -35,7 +35,7 @@ async fn a_refusal_has_the_warning_that_explains_it() {
 }
 
 #[tokio::test]
-async fn errors_quote_only_an_excerpt_of_large_input() {
+async fn error_messages_truncate_large_input() {
     let world = World::start().await;
     let large = "x y".repeat(100_000);
     for (request, body) in [

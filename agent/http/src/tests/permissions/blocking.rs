@@ -4,7 +4,8 @@ use super::{DENY, ROOT};
 use crate::tests::blocking::until;
 use crate::tests::world::{Answer, World};
 
-/// Sends a blocking query as `t`, changes its token while it waits, and wakes it by a write.
+/// Sends a blocking query with the token `t`, calls `change` while the query is waiting, and then wakes the query with
+/// a write.
 async fn woken_after(
     world: &World,
     path: &str,
@@ -23,7 +24,7 @@ async fn woken_after(
 }
 
 #[tokio::test]
-async fn a_lost_permission_ends_the_query() {
+async fn blocking_query_fails_when_permission_is_revoked() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let write = ("PUT /v1/kv/a", "secret");
@@ -43,7 +44,7 @@ async fn a_lost_permission_ends_the_query() {
 }
 
 #[tokio::test]
-async fn narrowed_permissions_narrow_the_rows() {
+async fn blocking_query_filters_rows_by_reduced_permissions() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     let register = |node: &str| {
@@ -62,7 +63,7 @@ async fn narrowed_permissions_narrow_the_rows() {
     assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
     assert_eq!(rows[0]["Node"]["Node"], "n2");
     assert_eq!(answer.header("X-Consul-Results-Filtered-By-Acls"), "true");
-    // The narrowed body is not the one of those who may see both.
+    // The filtered body must not be served from the cache to a caller that may see both rows.
     let both = world.ask_as("root", &format!("GET {path}"), "").await;
     assert_eq!(both.json().as_array().unwrap().len(), 2);
     world.stop().await;

@@ -1,7 +1,7 @@
-//! What a caller may see of an observation.
+//! Filters traffic observations by the caller's ACL permissions.
 //!
-//! Owns: the replacement of names, and which calls between services are shown.
-//! Never: knows a rule; [`RouteAuthorization`](crate::auth::authorization::RouteAuthorization) decides.
+//! Redacts names that the caller may not read, and selects which calls between services are visible. The ACL rules
+//! themselves are evaluated by [`RouteAuthorization`](crate::auth::authorization::RouteAuthorization).
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_explain::HIDDEN_PATH;
@@ -12,28 +12,31 @@ use weft_proto::v1;
 use crate::request::call::ApiCall;
 use crate::request::namespace::may_see_namespace;
 
-/// Shown in place of a name that the caller may not read.
+/// Placeholder shown instead of a name that the caller may not read.
 pub(crate) const HIDDEN: &str = "hidden";
 
-/// Whether the caller may read a service.
+/// Returns `true` if the caller may read the service.
 pub(crate) fn may_read_service(call: &ApiCall, name: &str) -> bool {
     let guard = &call.guard;
     guard.allows(AclResource::Service, name.as_bytes(), AclAccess::Read)
 }
 
-/// Whether a list has the rows with this name. Those of a namespace without a right do not even count as hidden.
+/// Returns `true` if list responses include the rows for `name`. Rows in a namespace that the caller may not read are
+/// omitted without being counted as hidden.
 pub(crate) fn is_listed(call: &ApiCall, name: ServiceName<'_>) -> bool {
     call.lists(name) && may_see_namespace(call, name)
 }
 
-/// Whether a list has the calls between these services: those from and to the requested namespace.
+/// Returns `true` if list responses include the calls between these two services, which requires the source or the
+/// destination to be in the requested namespace.
 pub(super) fn is_call_listed(call: &ApiCall, ends: [&str; 2]) -> bool {
     let is_sum = ends == ["", ""];
     ends.iter()
         .any(|key| (is_sum || is_service(key)) && is_listed(call, ServiceName::parse(key)))
 }
 
-/// The name of a service, if the caller may read it. Names such as `(clients)` are no secret.
+/// Returns the service name, or a placeholder if the caller may not read the service. Pseudo-names such as `(clients)`
+/// are never redacted.
 pub(crate) fn service_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
     if !is_service(name) || may_read_service(call, name) {
         name
@@ -42,7 +45,7 @@ pub(crate) fn service_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
     }
 }
 
-/// The name of a node, if the caller may read it.
+/// Returns the node name, or a placeholder if the caller may not read the node.
 pub(crate) fn node_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
     let guard = &call.guard;
     if guard.allows(AclResource::Node, name.as_bytes(), AclAccess::Read) {
@@ -52,10 +55,11 @@ pub(crate) fn node_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
     }
 }
 
-/// Whether the caller may see a call: it may read one of the two services. Counts the row as hidden if not.
+/// Returns `true` if the caller may read the source or the destination service of a call. If the caller may read
+/// neither, the row is counted as hidden.
 pub(crate) fn may_see_call(call: &ApiCall, source: &str, destination: &str) -> bool {
     let ends = [source, destination];
-    // Calls without names are the sum of many; only callers that may read all services see it.
+    // A row without service names aggregates many calls, so it is visible only to callers that may read all services.
     let is_sum = ends.iter().all(|name| name.is_empty());
     let may_see = ends
         .iter()
@@ -66,7 +70,7 @@ pub(crate) fn may_see_call(call: &ApiCall, source: &str, destination: &str) -> b
     may_see
 }
 
-/// Whether the caller could tap the calls between these services.
+/// Returns `true` if the caller has permission to tap the calls between these services.
 pub(super) fn may_tap(call: &ApiCall, ends: [&str; 2]) -> bool {
     let token = call.guard.authorizer();
     let writes = |resource, name: &str| {
@@ -80,8 +84,8 @@ pub(super) fn may_tap(call: &ApiCall, ends: [&str; 2]) -> bool {
             .any(|name| is_service(name) && writes(AclResource::Service, name))
 }
 
-/// Removes the paths of requests that the caller may not tap: a path can contain a secret, such as the code of a link
-/// that resets a password.
+/// Redacts the paths of requests that the caller may not tap, because a path can contain a secret, such as a password
+/// reset code.
 pub(crate) fn hide_paths(call: &ApiCall, reply: &mut v1::ObserveReply) {
     for report in &mut reply.reports {
         for request in report.refusals.iter_mut().chain(&mut report.tapped) {

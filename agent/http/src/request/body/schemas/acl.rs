@@ -1,4 +1,4 @@
-//! ACL records and logins.
+//! Request body schemas for ACL records and logins.
 
 use super::{INDEXES, SCOPE, STRICT};
 use crate::request::body::schema::BodySchema;
@@ -84,7 +84,7 @@ static RECORD_FIELDS: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// What both tokens and roles can grant.
+/// Grant fields shared by tokens and roles.
 static GRANTS: BodySchema = BodySchema {
     nested: &[
         ("Policies", Object(&LINK)),

@@ -1,4 +1,4 @@
-//! Services and checks that are registered with an agent.
+//! Request body schemas for services and checks that are registered with an agent.
 
 use weft_catalog::mesh::registration;
 
@@ -24,7 +24,7 @@ static CONNECT: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// The fields that a service has both at an agent and in the catalog.
+/// Fields shared by agent and catalog service registrations.
 pub(super) static SERVICE_FIELDS: BodySchema = BodySchema {
     values: &[
         "ID",
@@ -73,14 +73,14 @@ static PROXY: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// A check that is registered by itself.
+/// A standalone check registration.
 pub(crate) static CHECK: BodySchema = BodySchema {
     values: &["ServiceID", "Namespace"],
     includes: &[&CHECK_FIELDS],
     ..BodySchema::EMPTY
 };
 
-/// A check within the registration of a service.
+/// A check embedded in a service registration.
 static SERVICE_CHECK: BodySchema = BodySchema {
     unsupported: &[
         ("ServiceID", "the check belongs to the enclosing service"),

@@ -1,4 +1,4 @@
-//! Records of the catalog, transactions, sessions, namespaces, prepared queries and coordinates.
+//! Request body schemas for catalog records, transactions, sessions, namespaces, prepared queries and coordinates.
 
 use super::agent::{LOCALITY, SERVICE_FIELDS};
 use super::{ENTERPRISE_META, INDEXES, ONLY_DEFAULT_PARTITION, SCOPE, TOKEN_IN_HEADER};
@@ -39,7 +39,7 @@ static NODE_FIELDS: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// The fields of all nodes, services and checks.
+/// Fields shared by nodes, services and checks.
 static RECORD_FIELDS: BodySchema = BodySchema {
     values: &["CreateIndex", "ModifyIndex"],
     tolerated: &[("Partition", Text)],
@@ -106,7 +106,8 @@ static CHECK_DEFINITION: BodySchema = BodySchema {
         "DeregisterCriticalServiceAfter",
         "TTL",
     ],
-    // Older clients send these besides the fields without the suffix. They are only read if those are absent.
+    // Older clients send these `*Duration` fields in addition to the fields without the suffix. They are read only as a
+    // fallback when the unsuffixed field is absent.
     tolerated: &[
         ("IntervalDuration", Duration),
         ("TimeoutDuration", Duration),
@@ -125,7 +126,7 @@ static CHECK_DEFINITION: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// An element of a transaction.
+/// A single operation in a transaction.
 pub(crate) static OPERATION: BodySchema = BodySchema {
     nested: &[
         ("KV", Object(&KEY_OPERATION)),
@@ -178,7 +179,7 @@ static SESSION_OPERATION: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// Clients send the whole record, although only its id matters.
+/// A session to delete in a transaction. Clients send the whole record, but only the id is used.
 static DELETED_SESSION: BodySchema = BodySchema {
     values: &["ID"],
     tolerated: &[

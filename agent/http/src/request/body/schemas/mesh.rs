@@ -1,4 +1,4 @@
-//! Config entries, intentions, the mesh CA and peerings.
+//! Request body schemas for config entries, intentions, the mesh CA and peerings.
 
 use weft_catalog::config_entry::form::FieldSchema;
 use weft_catalog::config_entry::{self, Kind};
@@ -18,7 +18,7 @@ pub(crate) static ENTRY: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// Only the kind, name and namespace of an entry that is deleted are read, so a misspelt field is not refused.
+/// A config entry to delete. Only the kind, name and namespace are read, so misspelled fields are not rejected.
 static DELETED_ENTRY: BodySchema = BodySchema {
     unsupported: &[("Partition", ONLY_DEFAULT_PARTITION)],
     includes: &[&ENTRY_FIELDS],
@@ -33,15 +33,15 @@ static ENTRY_FIELDS: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// An element of a transaction of config entries.
+/// A single operation in a config entry transaction.
 pub(crate) static ENTRY_OPERATION: BodySchema = BodySchema {
     values: &["Verb", "Index"],
     nested: &[("Entry", Chosen(entry_of_operation))],
     ..BodySchema::EMPTY
 };
 
-/// The `Config` of a proxy, of an upstream, and of `proxy-defaults`. It is stored as written, and proxies skip a setting of the
-/// wrong type. The catalog's table of effects reports unknown settings.
+/// The `Config` object of a proxy, an upstream or `proxy-defaults`. It is stored verbatim, and proxies ignore settings
+/// of the wrong type. Unknown settings are reported separately by the catalog's effects table.
 pub(crate) static PROXY_SETTINGS: BodySchema = BodySchema {
     nested: &[
         ("limits", Unchecked(&UPSTREAM_LIMITS)),
@@ -105,7 +105,7 @@ static MESH_GATEWAY: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
-/// An intention that has an id.
+/// A legacy intention, which is identified by its id.
 pub(crate) static LEGACY_INTENTION: BodySchema = BodySchema {
     values: &["Meta"],
     includes: &[&INTENTION_FIELDS],

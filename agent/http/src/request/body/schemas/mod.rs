@@ -1,6 +1,6 @@
-//! The fields of all request bodies.
+//! Schemas of all request bodies.
 //!
-//! A field that a handler reads has to be listed here, and so has every field that Consul's clients send.
+//! A schema must list every field that the handler reads and every field that Consul's clients send.
 
 pub(crate) mod acl;
 pub(crate) mod agent;
@@ -14,26 +14,26 @@ use super::schema::ValueType::{Number, Text};
 const ONLY_DEFAULT_PARTITION: &str = "weft has only the partition default";
 const TOKEN_IN_HEADER: &str = "send the token in the header X-Consul-Token";
 
-/// An object in which the handler refuses unknown fields, so that only repeated ones are reported.
+/// Schema for objects in which the handler rejects unknown fields. Only duplicate fields are reported.
 pub(crate) static STRICT: BodySchema = BodySchema {
     is_strict: true,
     ..BodySchema::EMPTY
 };
 
-/// The indexes of a record that a client has read.
+/// Index fields that clients send back after reading a record.
 static INDEXES: BodySchema = BodySchema {
     tolerated: &[("CreateIndex", Number), ("ModifyIndex", Number)],
     ..BodySchema::EMPTY
 };
 
-/// For handlers that apply or refuse a namespace and a partition other than `default`.
+/// Namespace and partition fields, for handlers that themselves apply or reject values other than `default`.
 static SCOPE: BodySchema = BodySchema {
     tolerated: &[("Namespace", Text), ("Partition", Text)],
     includes: &[&ENTERPRISE_META],
     ..BodySchema::EMPTY
 };
 
-/// Some clients send namespace and partition in the form that Consul's servers use internally.
+/// The `EnterpriseMeta` field, Consul's internal representation of namespace and partition, which some clients send.
 static ENTERPRISE_META: BodySchema = BodySchema {
     unsupported: &[("EnterpriseMeta", "set Namespace in the record itself")],
     ..BodySchema::EMPTY

@@ -1,4 +1,4 @@
-//! Requests below `/v1/operator/`, apart from those about the mesh CA.
+//! Request body schemas for `/v1/operator/`, except for the mesh CA endpoints.
 
 use super::INDEXES;
 use crate::request::body::schema::BodySchema;
