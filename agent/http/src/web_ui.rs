@@ -46,7 +46,7 @@ const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Content security policy that allows only same-origin scripts and connections, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
-const PROTECTION: [(HeaderName, &str); 4] = [
+const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
     (CONTENT_SECURITY_POLICY, POLICY),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (REFERRER_POLICY, "no-referrer"),
@@ -84,9 +84,9 @@ impl HttpApi {
         // some API clients send.
         let is_api = path == "/v1" || path.starts_with("/v1/") || path.starts_with("//");
         let Some(file) = path.strip_prefix(base).filter(|_| !is_api) else {
-            let leads_here = path == "/" || base.strip_suffix('/') == Some(path);
+            let should_redirect = path == "/" || base.strip_suffix('/') == Some(path);
             let reads = matches!(head.method, Method::GET | Method::HEAD);
-            return Ok((leads_here && reads).then(|| redirect(base)).flatten());
+            return Ok((should_redirect && reads).then(|| redirect(base)).flatten());
         };
         self.check_web_page(head, summary, source)?;
         self.check_not_blocked(path)?;
@@ -226,13 +226,17 @@ fn read_below(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
 fn respond(headers: &HeaderMap, name: &str, content: UiContent) -> ApiReply {
     let tag = entity_tag(&content);
     let reply = match content {
-        _ if is_known(headers, &tag) => ApiReply::empty().status(StatusCode::NOT_MODIFIED),
+        _ if matches_if_none_match(headers, &tag) => {
+            ApiReply::empty().status(StatusCode::NOT_MODIFIED)
+        }
         UiContent::Packed(gzip) => ApiReply::packed(content_type(name), gzip),
         UiContent::Plain(body) => ApiReply::bytes(content_type(name), body),
     };
-    let reply = PROTECTION.into_iter().fold(reply, |reply, (name, value)| {
-        reply.with(name, HeaderValue::from_static(value))
-    });
+    let reply = SECURITY_HEADERS
+        .into_iter()
+        .fold(reply, |reply, (name, value)| {
+            reply.with(name, HeaderValue::from_static(value))
+        });
     // Require revalidation, because file names do not change between versions.
     let reply = reply.with(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     match HeaderValue::from_str(&tag) {
@@ -263,7 +267,7 @@ fn entity_tag(content: &UiContent) -> String {
 }
 
 /// Returns `true` if the `If-None-Match` header matches `tag`.
-fn is_known(headers: &HeaderMap, tag: &str) -> bool {
+fn matches_if_none_match(headers: &HeaderMap, tag: &str) -> bool {
     let known = headers.get_all(IF_NONE_MATCH).iter();
     let known = known.filter_map(|value| value.to_str().ok());
     let strong = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();

@@ -86,8 +86,8 @@ impl ConsulMetricNaming {
 }
 
 impl ConsulMetric {
-    pub(crate) fn plain(name: &'static str, figure: MetricValue) -> Self {
-        Self::new(name, Vec::new(), figure)
+    pub(crate) fn plain(name: &'static str, metric_value: MetricValue) -> Self {
+        Self::new(name, Vec::new(), metric_value)
     }
 
     pub(crate) fn new(
@@ -184,8 +184,8 @@ impl ConsulMetric {
         &self.labels
     }
 
-    pub(crate) fn set_value(&mut self, figure: MetricValue) {
-        self.value = figure;
+    pub(crate) fn set_value(&mut self, metric_value: MetricValue) {
+        self.value = metric_value;
     }
 
     pub(crate) fn write_labels(&self, json: &mut JsonWriter) {

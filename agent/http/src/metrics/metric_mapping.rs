@@ -153,7 +153,7 @@ fn from_table(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
     let point =
         |(ours, series, shape, name): &(&str, SeriesSelector, ConsulMetricKind, &'static str)| {
             let sum = |suffix| sum(samples, ours, suffix, *series);
-            let figure = match shape {
+            let metric_value = match shape {
                 Gauge => MetricValue::Gauge(sum("")?),
                 Counter => MetricValue::Counter(sum("_total")?),
                 Timer => MetricValue::Timer {
@@ -161,7 +161,7 @@ fn from_table(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
                     sum: sum("_sum")? * 1_000.0,
                 },
             };
-            let point = ConsulMetric::plain(name, figure);
+            let point = ConsulMetric::plain(name, metric_value);
             Some(match shape {
                 Timer => point.with_buckets(buckets(samples, ours, *series)),
                 Gauge | Counter => point,
@@ -173,7 +173,7 @@ fn from_table(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
 const API_HTTP: &str = "consul.api.http";
 
 fn request_labels(method: &str, route: &str) -> Vec<(&'static str, String)> {
-    vec![("method", method.to_owned()), ("path", dotted(route))]
+    vec![("method", method.to_owned()), ("path", dotted_path(route))]
 }
 
 /// Adds the request duration buckets to the metrics returned by [`requests`].
@@ -235,7 +235,7 @@ fn requests(samples: &[MetricSample<'_>]) -> Vec<ConsulMetric> {
 
 /// Converts a route to Consul's dotted notation, for example `/v1/kv/` to `v1.kv._`. The `_` represents a trailing
 /// name.
-fn dotted(route: &str) -> String {
+fn dotted_path(route: &str) -> String {
     let path = route.trim_start_matches('/');
     match path.strip_suffix('/') {
         Some(path) => format!("{}._", path.replace('/', ".")),

@@ -19,11 +19,11 @@ use crate::config::PushConfig;
 use crate::endpoints::agent::telemetry;
 
 /// Interval between pushes, as in Consul.
-const EVERY: Duration = Duration::from_secs(10);
+const PUSH_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum packet size, chosen to avoid fragmentation on most networks.
 const PACKET_MAX_BYTES: usize = 1_400;
 /// Timeout for a push, including DNS resolution and connecting.
-const LIMIT: Duration = Duration::from_secs(3);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PushProtocol {
@@ -70,7 +70,7 @@ pub(crate) async fn run(api: Arc<HttpApi>) {
     while !sinks.is_empty() {
         tokio::select! {
             () = api.stopping.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(PUSH_INTERVAL) => {}
         }
         let increments = since.increments(telemetry::points(&api).await);
         let sending = sinks.iter_mut().map(|sink| push(&api, sink, &increments));
@@ -84,11 +84,11 @@ async fn push(api: &HttpApi, sink: &mut MetricsReceiver, increments: &[ConsulMet
         .iter()
         .map(|point| line(sink.form, point, config)))
     .collect();
-    let sent = tokio::time::timeout(LIMIT, send(sink, &lines)).await;
+    let sent = tokio::time::timeout(PUSH_TIMEOUT, send(sink, &lines)).await;
     let failed = match sent {
         Ok(Ok(())) => None,
         Ok(Err(cause)) => Some(cause.to_string()),
-        Err(_) => Some(format!("timed out after {LIMIT:?}")),
+        Err(_) => Some(format!("timed out after {PUSH_TIMEOUT:?}")),
     };
     let form = sink.form.name();
     let outcome = if failed.is_some() { "failed" } else { "sent" };
@@ -244,7 +244,7 @@ mod tests {
             count: 4.0,
             sum: 10.0,
         };
-        for (form, figure, labels, expected) in [
+        for (form, metric_value, labels, expected) in [
             (
                 PushProtocol::Statsd,
                 MetricValue::Gauge(7.0),
@@ -276,7 +276,7 @@ mod tests {
                 "consul.x.y:7|g|#method:GET,team:blue",
             ),
         ] {
-            let point = ConsulMetric::new("consul.x.y", labels, figure);
+            let point = ConsulMetric::new("consul.x.y", labels, metric_value);
             assert_eq!(line(form, &point, &config()), expected);
         }
     }
@@ -290,18 +290,18 @@ mod tests {
                 ConsulMetric::new("consul.g", vec![], MetricValue::Gauge(1.0)),
             ]
         };
-        let figures = |points: Vec<ConsulMetric>| {
-            let figures = points.iter().map(ConsulMetric::value);
-            figures.collect::<Vec<_>>()
+        let values = |points: Vec<ConsulMetric>| {
+            let values = points.iter().map(ConsulMetric::value);
+            values.collect::<Vec<_>>()
         };
         let gauge = MetricValue::Gauge(1.0);
         assert_eq!(
-            figures(since.increments(points(5.0))),
+            values(since.increments(points(5.0))),
             [MetricValue::Counter(5.0), gauge]
         );
-        assert_eq!(figures(since.increments(points(5.0))), [gauge]);
+        assert_eq!(values(since.increments(points(5.0))), [gauge]);
         assert_eq!(
-            figures(since.increments(points(7.0))),
+            values(since.increments(points(7.0))),
             [MetricValue::Counter(2.0), gauge]
         );
     }

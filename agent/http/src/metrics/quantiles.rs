@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::consul_metrics::{ConsulMetric, HistogramBucket, HistogramBuckets};
 
 /// Minimum length of the window that quantiles cover. The window starts at an earlier scrape, or at agent startup.
-const COVERED_MIN: Duration = Duration::from_secs(10);
+const WINDOW_MIN: Duration = Duration::from_secs(10);
 /// The quantiles that Consul reports, with their labels.
 const QUANTILES: [(&str, f64); 3] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99)];
 
@@ -28,7 +28,7 @@ pub(crate) struct RecentHistograms {
 impl RecentHistograms {
     /// Sets the quantiles of every summary among `points`.
     pub(crate) fn fill(&mut self, now: Duration, points: &mut [ConsulMetric]) {
-        if now >= self.latest_at + COVERED_MIN {
+        if now >= self.latest_at + WINDOW_MIN {
             let summaries = points.iter().filter(|point| point.is_summary());
             let taken = summaries.map(|point| (series(point), point.buckets().clone()));
             self.earlier = std::mem::replace(&mut self.latest, taken.collect());

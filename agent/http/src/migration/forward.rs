@@ -45,7 +45,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Maximum time that a request waits while requests are paused. Longer than the pause that remains when `weft migrate
 /// bridge -finish` is killed.
-const HOLD_MAX: Duration = Duration::from_millis(MIGRATION_PAUSE_MILLIS + 2_000);
+const PAUSE_WAIT_MAX: Duration = Duration::from_millis(MIGRATION_PAUSE_MILLIS + 2_000);
 /// Maximum time to wait for the bridge to copy a new token or check.
 const COPY_WAIT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -72,7 +72,7 @@ impl MigrationRequest<'_> {
         let Some(data) = ConsulData::of(self.route) else {
             return Ok(ForwardOutcome::BelongsHere(body));
         };
-        if self.is_for_copy().await? {
+        if self.targets_local_copy().await? {
             return Ok(ForwardOutcome::BelongsHere(body));
         }
         if data == ConsulData::Unavailable || self.has_option("wait-for-proxies") {
@@ -92,8 +92,8 @@ impl MigrationRequest<'_> {
         let body = self.api.read_whole(body, bytes_max).await?;
         let name = percent_decode(self.route.raw_name(self.head.uri.path()).as_bytes())
             .unwrap_or_default();
-        let insists = self.is_read() && self.names_cluster(CONSUL);
-        if !insists
+        let requires_consul = self.is_read() && self.names_cluster(CONSUL);
+        if !requires_consul
             && !data.includes(
                 &String::from_utf8_lossy(&name),
                 &body,
@@ -106,7 +106,7 @@ impl MigrationRequest<'_> {
         // Fall back to weft's copy of the data if Consul is down or too old to support the request. Blocking queries do
         // not fall back, because the client must not see the copy's higher index.
         let is_interrupted_watch = result.is_err() && self.query.has("index");
-        if self.is_read() && data != ConsulData::Keys && !insists && !is_interrupted_watch {
+        if self.is_read() && data != ConsulData::Keys && !requires_consul && !is_interrupted_watch {
             let is_usable =
                 |status: StatusCode| !status.is_server_error() && status != StatusCode::BAD_REQUEST;
             result = Ok(result
@@ -158,7 +158,7 @@ impl MigrationRequest<'_> {
 
     /// Returns `true` if the request targets weft's copy of the data rather than Consul. Only the bridge may write to
     /// the copy.
-    async fn is_for_copy(&self) -> Result<bool, ApiError> {
+    async fn targets_local_copy(&self) -> Result<bool, ApiError> {
         let token = sent_token(self.query, &self.head.headers);
         let is_diagnosis = !token.is_empty()
             && secret_hash(token) == secret_hash(&self.api.deps.access.diagnostics_secret());
@@ -203,9 +203,9 @@ impl MigrationRequest<'_> {
         let api = self.api;
         // Session renewals bypass the write pause. They change no copied data, and a delay could let the session
         // expire.
-        let is_repeatable = self.is_read() || self.route.path == "/v1/session/renew/";
+        let is_idempotent = self.is_read() || self.route.path == "/v1/session/renew/";
         if !api
-            .phase_after_pause(is_repeatable)
+            .phase_after_pause(is_idempotent)
             .await?
             .is_owned_by_consul()
         {
@@ -215,8 +215,8 @@ impl MigrationRequest<'_> {
         let request = self.for_consul(data, body)?;
         let response = tokio::select! {
             response = self.send(request) => response,
-            () = api.until(TableTopic::Operator, |state| !state.migration_phase().is_owned_by_consul()), if is_repeatable => return Ok(None),
-            () = api.stopping.cancelled(), if is_repeatable => return Err(ApiError::internal("raft.stopped", "this server is stopping")),
+            () = api.until(TableTopic::Operator, |state| !state.migration_phase().is_owned_by_consul()), if is_idempotent => return Ok(None),
+            () = api.stopping.cancelled(), if is_idempotent => return Err(ApiError::internal("raft.stopped", "this server is stopping")),
         };
         api.metrics.count_consul_request(response.is_ok());
         let response = response?;
@@ -228,8 +228,8 @@ impl MigrationRequest<'_> {
         };
         match confirmed.await {
             Ok(phase) if phase.is_owned_by_consul() => Ok(Some(response)),
-            Ok(_) if is_repeatable => Ok(None),
-            Err(failure) if is_repeatable => Err(failure),
+            Ok(_) if is_idempotent => Ok(None),
+            Err(failure) if is_idempotent => Err(failure),
             Ok(_) => Err(outcome_unknown(
                 "weft has already taken over the data from Consul",
             )),
@@ -441,7 +441,7 @@ impl HttpApi {
         };
         let backend = &self.deps.backend;
         let mut slot = None;
-        let deadline = self.deps.clock.monotonic() + HOLD_MAX;
+        let deadline = self.deps.clock.monotonic() + PAUSE_WAIT_MAX;
         loop {
             let state = backend.state();
             if may_pass(&state) {

@@ -71,12 +71,12 @@ pub(crate) async fn admit(
     let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
     // Detect disconnects while waiting, so that closed connections do not use up `limits.http_max_conns`.
     let left = || disconnects.client_left(&stream);
-    let is_there = match queue.filter(|queue| must_wait(*queue)) {
+    let is_connected = match queue.filter(|queue| must_wait(*queue)) {
         None => true,
         Some(RequestQueue::Writes(queue)) => queue.defer(left()).await,
         Some(RequestQueue::Reads(backlog)) => backlog.defer(left()).await,
     };
-    is_there.then_some(stream)
+    is_connected.then_some(stream)
 }
 
 /// Peeks at the first bytes that the client has sent. The result is padded with zeros.

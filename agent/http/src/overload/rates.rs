@@ -243,12 +243,12 @@ impl RateLimiterState {
 }
 
 impl ExceededLimit {
-    /// Builds the error response, using Consul's message where Consul has one. `leads` is true if this server is the
+    /// Builds the error response, using Consul's message where Consul has one. `is_leader` is true if this server is the
     /// leader, in which case retrying a write on another server would not help.
-    pub(crate) fn failure(&self, leads: bool) -> ApiError {
+    pub(crate) fn failure(&self, is_leader: bool) -> ApiError {
         let knob = self.knob;
         let rate = self.rate;
-        if self.reason == "http.rate.server" && leads && self.kind == RequestKind::Write {
+        if self.reason == "http.rate.server" && is_leader && self.kind == RequestKind::Write {
             let text = format!(
                 "rate limit exceeded for operation that can only be performed by the leader, try again later ({knob} = {rate})"
             );
@@ -324,7 +324,7 @@ mod tests {
         Some(text.parse().unwrap())
     }
 
-    fn taken(count: u32, mut admit: impl FnMut() -> Option<ExceededLimit>) -> u32 {
+    fn count_admitted(count: u32, mut admit: impl FnMut() -> Option<ExceededLimit>) -> u32 {
         (0..count).map(|_| u32::from(admit().is_none())).sum()
     }
 
@@ -335,14 +335,29 @@ mod tests {
             ..HttpRateLimits::default()
         });
         let at = Duration::from_secs;
-        assert_eq!(taken(200, || rates.count_at_server(GET, at(100))), 50);
-        assert_eq!(taken(200, || rates.count_at_server(PUT, at(100))), 10);
-        assert_eq!(taken(200, || rates.count_at_server(GET, at(103))), 15);
-        assert_eq!(taken(200, || rates.count_at_server(PUT, at(103))), 3);
-        assert_eq!(taken(200, || rates.count_at_server(GET, at(1_000))), 50);
+        assert_eq!(
+            count_admitted(200, || rates.count_at_server(GET, at(100))),
+            50
+        );
+        assert_eq!(
+            count_admitted(200, || rates.count_at_server(PUT, at(100))),
+            10
+        );
+        assert_eq!(
+            count_admitted(200, || rates.count_at_server(GET, at(103))),
+            15
+        );
+        assert_eq!(
+            count_admitted(200, || rates.count_at_server(PUT, at(103))),
+            3
+        );
+        assert_eq!(
+            count_admitted(200, || rates.count_at_server(GET, at(1_000))),
+            50
+        );
         let operator = (&Method::PUT, "/v1/operator/raft/transfer-leader");
         assert_eq!(
-            taken(200, || rates.count_at_server(operator, at(1_000))),
+            count_admitted(200, || rates.count_at_server(operator, at(1_000))),
             200
         );
     }
@@ -353,10 +368,19 @@ mod tests {
             server: enforcing(0.0, 0.0),
             ..HttpRateLimits::default()
         });
-        assert_eq!(taken(9, || closed.count_at_server(GET, Duration::ZERO)), 0);
+        assert_eq!(
+            count_admitted(9, || closed.count_at_server(GET, Duration::ZERO)),
+            0
+        );
         let open = rates(HttpRateLimits::default());
-        assert_eq!(taken(9, || open.count_at_server(GET, Duration::ZERO)), 9);
-        assert_eq!(taken(9, || open.count_forwarded(Duration::ZERO)), 9);
+        assert_eq!(
+            count_admitted(9, || open.count_at_server(GET, Duration::ZERO)),
+            9
+        );
+        assert_eq!(
+            count_admitted(9, || open.count_forwarded(Duration::ZERO)),
+            9
+        );
     }
 
     #[test]
@@ -375,9 +399,12 @@ mod tests {
             ("2001:db8:0:1::1", 20),
         ] {
             let admit = || rates.count_from_client(address(client), GET, now);
-            assert_eq!(taken(99, admit), expected, "{client}");
+            assert_eq!(count_admitted(99, admit), expected, "{client}");
         }
-        assert_eq!(taken(99, || rates.count_from_client(None, GET, now)), 99);
+        assert_eq!(
+            count_admitted(99, || rates.count_from_client(None, GET, now)),
+            99
+        );
     }
 
     #[test]
@@ -436,7 +463,7 @@ mod tests {
             "limits.request_limits.write_rate",
             RequestKind::Write,
         );
-        for (beyond, leads, status, text) in [
+        for (beyond, is_leader, status, text) in [
             (
                 &write,
                 false,
@@ -456,7 +483,7 @@ mod tests {
                 "RPC rate limit exceeded (limits.rpc_rate = 2.5)",
             ),
         ] {
-            let failure = beyond.failure(leads);
+            let failure = beyond.failure(is_leader);
             assert_eq!((failure.status.as_u16(), &*failure.text), (status, text));
         }
     }

@@ -28,7 +28,7 @@ const LIMIT_MAX: usize = 4_096;
 const ABANDONED_WEIGHT: usize = 4;
 /// Number of successful responses that raise the limit by 1. The limit therefore stabilizes when one in 512 reads is
 /// abandoned.
-const ANSWERS_PER_STEP: usize = 128;
+const RESPONSES_PER_STEP: usize = 128;
 /// Deferred connections resume when fewer than this many reads are pending.
 const ADMIT_BELOW: usize = LIMIT_MIN / 2;
 /// If no read has succeeded for this long, the reads are assumed to be waiting for a leader rather than for CPU time,
@@ -103,10 +103,10 @@ pub(crate) struct ReadBacklog {
 #[derive(Debug, Default)]
 struct WaitingReads {
     waiting: usize,
-    /// Distance of the current limit below [`LIMIT_MAX`], multiplied by [`ANSWERS_PER_STEP`].
+    /// Distance of the current limit below [`LIMIT_MAX`], multiplied by [`RESPONSES_PER_STEP`].
     reduction: usize,
     /// Time of the last successful response while the limit was reduced.
-    answered_at: Option<Instant>,
+    last_success_at: Option<Instant>,
     /// Deferred connections, keyed by ticket. Dropping a sender resumes that connection.
     deferred: BTreeMap<u64, oneshot::Sender<()>>,
     next_ticket: u64,
@@ -115,20 +115,20 @@ struct WaitingReads {
 impl WaitingReads {
     fn is_flooded(&self) -> bool {
         self.reduction > 0
-            && self.waiting > LIMIT_MAX - self.reduction / ANSWERS_PER_STEP
+            && self.waiting > LIMIT_MAX - self.reduction / RESPONSES_PER_STEP
             && self
-                .answered_at
+                .last_success_at
                 .is_some_and(|at| at.elapsed() < STALLED_AFTER)
     }
 }
 
 impl ReadBacklog {
-    /// Runs a read and counts it as pending until it completes. `is_answer` determines whether the result is a
+    /// Runs a read and counts it as pending until it completes. `is_success` determines whether the result is a
     /// successful response.
     pub(crate) async fn track<F: Future + Unpin>(
         &self,
         mut read: F,
-        is_answer: impl FnOnce(&F::Output) -> bool,
+        is_success: impl FnOnce(&F::Output) -> bool,
     ) -> F::Output {
         if let Some(result) = poll_immediate(&mut read).await {
             return result;
@@ -136,13 +136,13 @@ impl ReadBacklog {
         self.reads.lock().waiting += 1;
         let mut waiting = WaitingRead {
             backlog: self,
-            is_answered: false,
+            is_successful: false,
         };
         // The read has already registered the waker. Return `Pending` here, because polling the read again immediately
         // would cancel out a `yield_now`.
         futures::pending!();
         let result = read.await;
-        waiting.is_answered = is_answer(&result);
+        waiting.is_successful = is_success(&result);
         drop(waiting);
         result
     }
@@ -151,8 +151,8 @@ impl ReadBacklog {
     pub(crate) fn count_abandoned(&self) {
         let mut reads = self.reads.lock();
         if reads.waiting >= ADMIT_BELOW {
-            let reduction = reads.reduction + ABANDONED_WEIGHT * ANSWERS_PER_STEP;
-            reads.reduction = reduction.min((LIMIT_MAX - LIMIT_MIN) * ANSWERS_PER_STEP);
+            let reduction = reads.reduction + ABANDONED_WEIGHT * RESPONSES_PER_STEP;
+            reads.reduction = reduction.min((LIMIT_MAX - LIMIT_MIN) * RESPONSES_PER_STEP);
         }
     }
 
@@ -176,29 +176,29 @@ impl ReadBacklog {
             ticket
         };
         let _deferred = GaugeGuard::increment(&self.deferred);
-        let is_there = tokio::select! {
+        let is_connected = tokio::select! {
             biased;
             () = client_left => false,
             _ = timeout(DEFERRED_MAX, admitted) => true,
         };
         self.reads.lock().deferred.remove(&ticket);
-        is_there
+        is_connected
     }
 }
 
 /// Guard that counts a read as pending until dropped.
 struct WaitingRead<'a> {
     backlog: &'a ReadBacklog,
-    is_answered: bool,
+    is_successful: bool,
 }
 
 impl Drop for WaitingRead<'_> {
     fn drop(&mut self) {
         let mut reads = self.backlog.reads.lock();
         reads.waiting -= 1;
-        if self.is_answered && reads.reduction > 0 {
+        if self.is_successful && reads.reduction > 0 {
             reads.reduction -= 1;
-            reads.answered_at = Some(Instant::now());
+            reads.last_success_at = Some(Instant::now());
         }
         if reads.waiting == 0 {
             reads.reduction = 0;
@@ -220,13 +220,13 @@ mod tests {
     use super::*;
 
     /// Number of abandoned reads needed to reduce the limit to its minimum.
-    const GIVING_UP: usize = (LIMIT_MAX - LIMIT_MIN) / ABANDONED_WEIGHT;
+    const ABANDONED_COUNT: usize = (LIMIT_MAX - LIMIT_MIN) / ABANDONED_WEIGHT;
 
     impl ReadBacklog {
         /// Puts the backlog into the flooded state until the returned reads are dropped.
         pub(crate) async fn flood(&self) -> Vec<BoxFuture<'_, ()>> {
             let reads = add_waiting(self, LIMIT_MIN + 10).await;
-            (0..GIVING_UP).for_each(|_| self.count_abandoned());
+            (0..ABANDONED_COUNT).for_each(|_| self.count_abandoned());
             finish(self, 1, true).await;
             assert!(self.is_flooded());
             reads
@@ -244,10 +244,10 @@ mod tests {
     }
 
     /// Runs `count` reads that each yield once and then complete.
-    async fn finish(backlog: &ReadBacklog, count: usize, is_answer: bool) {
+    async fn finish(backlog: &ReadBacklog, count: usize, is_success: bool) {
         for _ in 0..count {
             let mut read = backlog
-                .track(tokio::task::yield_now().boxed(), |()| is_answer)
+                .track(tokio::task::yield_now().boxed(), |()| is_success)
                 .boxed();
             assert_eq!(poll_immediate(&mut read).await, None, "a yield stays one");
             read.await;
@@ -264,7 +264,7 @@ mod tests {
         let backlog = backlog();
         drop(backlog.flood().await);
         // Abandoned reads are ignored while the backlog is empty, because overload cannot be the cause.
-        (0..GIVING_UP).for_each(|_| backlog.count_abandoned());
+        (0..ABANDONED_COUNT).for_each(|_| backlog.count_abandoned());
         let _reads = add_waiting(&backlog, 2 * LIMIT_MAX).await;
         finish(&backlog, 1, true).await;
         assert!(!backlog.is_flooded());
@@ -274,9 +274,9 @@ mod tests {
     async fn limit_recovers_with_successful_responses() {
         let backlog = backlog();
         let _reads = backlog.flood().await;
-        finish(&backlog, 8 * ANSWERS_PER_STEP, true).await;
+        finish(&backlog, 8 * RESPONSES_PER_STEP, true).await;
         assert!(backlog.is_flooded());
-        finish(&backlog, 2 * ANSWERS_PER_STEP, true).await;
+        finish(&backlog, 2 * RESPONSES_PER_STEP, true).await;
         assert!(!backlog.is_flooded());
     }
 

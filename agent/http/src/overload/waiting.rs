@@ -16,7 +16,7 @@ use crate::request::error::ApiError;
 #[derive(Debug, Default)]
 pub(crate) struct BlockingQueryLimiter {
     gauge: Gauge,
-    of_agents: Arc<Mutex<HashMap<String, usize>>>,
+    per_agent: Arc<Mutex<HashMap<String, usize>>>,
 }
 
 /// Permit for a blocking query; released when dropped.
@@ -30,14 +30,14 @@ pub(crate) struct BlockingQueryPermit {
 #[derive(Debug)]
 struct AgentPermit {
     agent: String,
-    of_agents: Arc<Mutex<HashMap<String, usize>>>,
+    per_agent: Arc<Mutex<HashMap<String, usize>>>,
 }
 
 impl BlockingQueryLimiter {
     pub(crate) fn new(gauge: Gauge) -> Self {
         Self {
             gauge,
-            of_agents: Arc::default(),
+            per_agent: Arc::default(),
         }
     }
 
@@ -66,8 +66,8 @@ impl BlockingQueryLimiter {
     }
 
     fn share(&self, agent: &str, max: usize) -> Result<AgentPermit, ApiError> {
-        let mut of_agents = self.of_agents.lock();
-        let waiting = of_agents.get(agent).copied().unwrap_or(0);
+        let mut per_agent = self.per_agent.lock();
+        let waiting = per_agent.get(agent).copied().unwrap_or(0);
         if waiting >= max {
             return Err(ApiError::too_many(
                 "http.blocking.too_many_of_agent",
@@ -76,21 +76,21 @@ impl BlockingQueryLimiter {
                 ),
             ));
         }
-        of_agents.insert(agent.to_owned(), waiting + 1);
+        per_agent.insert(agent.to_owned(), waiting + 1);
         Ok(AgentPermit {
             agent: agent.to_owned(),
-            of_agents: self.of_agents.clone(),
+            per_agent: self.per_agent.clone(),
         })
     }
 }
 
 impl Drop for AgentPermit {
     fn drop(&mut self) {
-        let mut of_agents = self.of_agents.lock();
-        let left = of_agents.get(&self.agent).map_or(0, |waiting| waiting - 1);
+        let mut per_agent = self.per_agent.lock();
+        let left = per_agent.get(&self.agent).map_or(0, |waiting| waiting - 1);
         match left {
-            0 => drop(of_agents.remove(&self.agent)),
-            left => drop(of_agents.insert(self.agent.clone(), left)),
+            0 => drop(per_agent.remove(&self.agent)),
+            left => drop(per_agent.insert(self.agent.clone(), left)),
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
         // The rejected request holds no permit.
         assert_eq!(waiting.gauge.get(), 4);
         drop(greedy);
-        assert_eq!(waiting.of_agents.lock().len(), 1);
+        assert_eq!(waiting.per_agent.lock().len(), 1);
         assert!(waiting.enter(&limits, Some("greedy")).is_ok());
     }
 }

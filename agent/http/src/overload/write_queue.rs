@@ -28,7 +28,7 @@ use crate::transport::head_timeout::end_if_client_is_gone;
 const RUNNING_MAX: usize = 512;
 /// Number of queued writes that are started together. Starting writes individually would produce many small Raft
 /// batches, and each batch costs the servers as much as dozens of writes.
-const GROUP: usize = RUNNING_MAX / 2;
+const GROUP_SIZE: usize = RUNNING_MAX / 2;
 /// Capacity of a queue, in permits. Each write uses one permit, plus one for every [`BYTES_PER_PERMIT`] bytes of its
 /// body.
 const WAITING_MAX: usize = 8_192;
@@ -39,7 +39,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const OVERDUE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of overdue writes included in each group in LIFO mode, so that clients with long timeouts are also
 /// served.
-const OVERDUE_PER_GROUP: usize = GROUP / 8;
+const OVERDUE_PER_GROUP: usize = GROUP_SIZE / 8;
 /// Amount that each abandoned write adds to [`QueuedWrites::abandonment`]. Each write that is not abandoned
 /// subtracts 1.
 const ABANDONED_WEIGHT: usize = 8;
@@ -47,7 +47,7 @@ const ABANDONED_WEIGHT: usize = 8;
 /// when the value reaches 0.
 const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
 /// Deferred connections resume when fewer than this many writes are queued.
-const ADMIT_BELOW: usize = GROUP / 2;
+const ADMIT_BELOW: usize = GROUP_SIZE / 2;
 const QUEUE_FULL: &str = "the queue is full";
 
 /// Metrics of all queues.
@@ -84,7 +84,7 @@ pub(crate) struct WriteQueue {
 
 #[derive(Debug, Default)]
 struct QueuedWrites {
-    /// Number of executing writes. While any write is queued, this is greater than [`RUNNING_MAX`] minus [`GROUP`].
+    /// Number of executing writes. While any write is queued, this is greater than [`RUNNING_MAX`] minus [`GROUP_SIZE`].
     /// This guarantees that there is a running write to start the next group when it finishes.
     running: usize,
     /// Queued writes, keyed by ticket.
@@ -139,7 +139,7 @@ impl QueuedWrites {
         if self.waiting.len() < ADMIT_BELOW {
             self.deferred.pop_last();
         }
-        if self.running + GROUP > RUNNING_MAX {
+        if self.running + GROUP_SIZE > RUNNING_MAX {
             return;
         }
         let mut overdue_left = OVERDUE_PER_GROUP;
@@ -153,7 +153,7 @@ impl QueuedWrites {
                 break;
             };
             let next = if !self.is_newest_first {
-                self.count_patient();
+                self.count_not_abandoned();
                 self.waiting.pop_first()
             } else if oldest < self.overdue_below && overdue_left > 0 {
                 overdue_left -= 1;
@@ -172,7 +172,7 @@ impl QueuedWrites {
         self.next_group += 1;
     }
 
-    fn count_patient(&mut self) {
+    fn count_not_abandoned(&mut self) {
         self.abandonment = self.abandonment.saturating_sub(1);
         self.is_newest_first &= self.abandonment > 0;
     }
@@ -246,7 +246,7 @@ impl<'a> WaitingWrite<'a> {
     fn become_overdue(&self) {
         let mut writes = self.queue.writes.lock();
         writes.overdue_below = writes.overdue_below.max(self.ticket + 1);
-        writes.count_patient();
+        writes.count_not_abandoned();
     }
 }
 
@@ -327,7 +327,7 @@ impl WriteQueue {
             self.metrics.abandoned.inc();
             writes.count_abandoned();
         } else if is_overdue {
-            writes.count_patient();
+            writes.count_not_abandoned();
         }
         !has_left
     }
@@ -395,14 +395,14 @@ mod tests {
         let mut running = busy(&queue).await;
         assert_eq!(running.len(), RUNNING_MAX);
         let write = |_| Box::pin(tokio::task::unconstrained(queue.turn(10)));
-        let mut waiting: Vec<_> = (0..GROUP + 2).map(write).collect();
+        let mut waiting: Vec<_> = (0..GROUP_SIZE + 2).map(write).collect();
         for write in &mut waiting {
             assert!(poll_immediate(write).await.is_none());
         }
         drop(waiting.remove(0));
-        assert_eq!(queue.metrics.waiting.get(), GROUP as i64 + 1);
+        assert_eq!(queue.metrics.waiting.get(), GROUP_SIZE as i64 + 1);
 
-        running.truncate(RUNNING_MAX - GROUP + 1);
+        running.truncate(RUNNING_MAX - GROUP_SIZE + 1);
         assert!(poll_immediate(&mut waiting[0]).await.is_none());
         running.pop();
         let mut last = waiting.pop().unwrap();
@@ -467,24 +467,24 @@ mod tests {
     }
 
     /// Number of abandoned writes needed to switch the queue to LIFO order.
-    const GIVING_UP: usize = ABANDONMENT_MAX / ABANDONED_WEIGHT;
+    const ABANDONED_COUNT: usize = ABANDONMENT_MAX / ABANDONED_WEIGHT;
 
     #[tokio::test(start_paused = true)]
     async fn lifo_mode_starts_newest_writes_and_some_overdue_writes() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
-        let mut waiting = add_waiting(&queue, 100 + GROUP).await;
-        drop(add_waiting(&queue, GIVING_UP).await);
-        assert_eq!(queue.metrics.abandoned.get(), GIVING_UP as u64);
-        running.truncate(RUNNING_MAX - GROUP);
-        let newest: Vec<_> = (100..100 + GROUP).collect();
+        let mut waiting = add_waiting(&queue, 100 + GROUP_SIZE).await;
+        drop(add_waiting(&queue, ABANDONED_COUNT).await);
+        assert_eq!(queue.metrics.abandoned.get(), ABANDONED_COUNT as u64);
+        running.truncate(RUNNING_MAX - GROUP_SIZE);
+        let newest: Vec<_> = (100..100 + GROUP_SIZE).collect();
         assert_eq!(started(&mut waiting, &mut running).await, newest);
 
         tokio::time::advance(OVERDUE_AFTER).await;
         assert!(started(&mut waiting, &mut running).await.is_empty());
-        waiting.extend(add_waiting(&queue, GROUP).await);
-        running.truncate(RUNNING_MAX - GROUP);
-        let expected = (0..OVERDUE_PER_GROUP).chain(100 + OVERDUE_PER_GROUP..100 + GROUP);
+        waiting.extend(add_waiting(&queue, GROUP_SIZE).await);
+        running.truncate(RUNNING_MAX - GROUP_SIZE);
+        let expected = (0..OVERDUE_PER_GROUP).chain(100 + OVERDUE_PER_GROUP..100 + GROUP_SIZE);
         let expected: Vec<_> = expected.collect();
         assert_eq!(started(&mut waiting, &mut running).await, expected);
 
@@ -497,7 +497,7 @@ mod tests {
     async fn full_queue_evicts_oldest_write_in_lifo_mode() {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let running = busy(&queue).await;
-        drop(add_waiting(&queue, GIVING_UP).await);
+        drop(add_waiting(&queue, ABANDONED_COUNT).await);
         let mut waiting = add_waiting(&queue, WAITING_MAX + 2).await;
         let refused = waiting.remove(0).await.unwrap_err();
         assert!(refused.text.contains(QUEUE_FULL), "{refused:?}");
@@ -520,7 +520,7 @@ mod tests {
         let mut running = busy(&queue).await;
         let mut waiting = add_waiting(&queue, ADMIT_BELOW).await;
         assert!(!queue.is_flooded(), "all clients wait");
-        drop(add_waiting(&queue, GIVING_UP).await);
+        drop(add_waiting(&queue, ABANDONED_COUNT).await);
         assert!(queue.is_flooded());
         let [mut older, mut newer] =
             [(); 2].map(|()| Box::pin(queue.defer(std::future::pending())));
@@ -547,11 +547,11 @@ mod tests {
         let queue = WriteQueue::new(WriteQueueMetrics::default());
         let mut running = busy(&queue).await;
         let mut waiting = add_waiting(&queue, ABANDONMENT_MAX).await;
-        drop(add_waiting(&queue, GIVING_UP).await);
+        drop(add_waiting(&queue, ABANDONED_COUNT).await);
         tokio::time::advance(OVERDUE_AFTER).await;
         assert!(started(&mut waiting, &mut running).await.is_empty());
-        running.truncate(RUNNING_MAX - GROUP);
-        let oldest: Vec<_> = (0..GROUP).collect();
+        running.truncate(RUNNING_MAX - GROUP_SIZE);
+        let oldest: Vec<_> = (0..GROUP_SIZE).collect();
         assert_eq!(started(&mut waiting, &mut running).await, oldest);
     }
 }

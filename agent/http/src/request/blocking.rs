@@ -127,14 +127,14 @@ impl ReadResult {
     }
 }
 
-/// Runs a read. Calls `look` with a state that satisfies the request's consistency mode. For a blocking query, calls
-/// `look` again after each change.
+/// Runs a read. Calls `read_fn` with a state that satisfies the request's consistency mode. For a blocking query, calls
+/// `read_fn` again after each change.
 pub(crate) async fn read(
     call: &ApiCall,
     form: ReadFeatures,
-    look: impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync,
+    read_fn: impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync,
 ) -> Result<ApiReply, ApiError> {
-    run_read(call, form, &look).await
+    run_read(call, form, &read_fn).await
 }
 
 /// Closure with which an endpoint evaluates its read.
@@ -144,23 +144,23 @@ type ReadQuery<'a> = dyn Fn(&ReadPass<'_>) -> ReadResult + Send + Sync + 'a;
 async fn run_read(
     call: &ApiCall,
     form: ReadFeatures,
-    look: &ReadQuery<'_>,
+    read_fn: &ReadQuery<'_>,
 ) -> Result<ApiReply, ApiError> {
     let options = call.options()?;
     let api = &call.api;
-    let look = |pass: &ReadPass<'_>| {
+    let read_fn = |pass: &ReadPass<'_>| {
         call.guard.restart_count();
         if !call.names_only_hidden_rows() {
-            return look(pass);
+            return read_fn(pass);
         }
         let state = &CatalogState::default();
-        look(&ReadPass {
+        read_fn(&ReadPass {
             reader: state.read(pass.trace),
             state,
             ..*pass
         })
     };
-    if let Some(found) = read_by_lease(call, &options, form, &look) {
+    if let Some(found) = read_by_lease(call, &options, form, &read_fn) {
         let mut reply = ReadFreshness::BY_LEASE.to_reply(found, form);
         if api.response_memory.try_reserve(&mut reply) {
             return Ok(call.mark_filtered(reply));
@@ -171,22 +171,22 @@ async fn run_read(
         None => ReadFreshness::establish(api, &options, form).await?,
     };
     call.renew_if_outdated().await?;
-    let eyes = call
+    let state_source = call
         .view
         .as_deref()
         .map_or(StateSource::Backend(api), StateSource::View);
     let (found, waited) = if options.index == 0 {
-        let state = eyes.state();
+        let state = state_source.state();
         let trace = ReadTrace::off();
-        let found = evaluate_read(&state, eyes.peer(call), None, &trace, &look);
+        let found = evaluate_read(&state, state_source.peer(call), None, &trace, &read_fn);
         (found, false)
     } else {
         let _slot = api
             .blocking_queries
             .enter(&api.limits(), call.forwarding_node())?;
         let is_current = call.view.is_none() && freshness.mode != ReadConsistency::Stale;
-        let wait = BlockingWait::new(call, eyes, &options, is_current);
-        (Box::pin(wait.run(&look)).await?, true)
+        let wait = BlockingWait::new(call, state_source, &options, is_current);
+        (Box::pin(wait.run(&read_fn)).await?, true)
     };
     let freshness = match (waited, &call.view) {
         (false, _) => freshness,
@@ -199,11 +199,11 @@ async fn run_read(
         let reserved = Box::pin(api.response_memory.wait_for_room(reply)).await?;
         call.renew_permissions().await?;
         let found = evaluate_read(
-            &eyes.state(),
-            eyes.peer(call),
+            &state_source.state(),
+            state_source.peer(call),
             None,
             &ReadTrace::off(),
-            &look,
+            &read_fn,
         );
         reply = freshness.to_reply(found, form);
         reply.memory = Some(reserved);
@@ -217,7 +217,7 @@ fn read_by_lease(
     call: &ApiCall,
     options: &ReadOptions,
     form: ReadFeatures,
-    look: &ReadQuery<'_>,
+    read_fn: &ReadQuery<'_>,
 ) -> Option<ReadResult> {
     let backend = &call.api.deps.backend;
     let config = &call.api.config;
@@ -231,7 +231,13 @@ fn read_by_lease(
         return None;
     }
     let term = backend.begin_lease_read()?;
-    let found = evaluate_read(&backend.state(), call.peer(), None, &ReadTrace::off(), look);
+    let found = evaluate_read(
+        &backend.state(),
+        call.peer(),
+        None,
+        &ReadTrace::off(),
+        read_fn,
+    );
     // Validate the lease after the read, because leadership may have changed while the state was being read.
     backend.end_lease_read(term).then_some(found)
 }
@@ -242,11 +248,11 @@ fn evaluate_read(
     peer: Option<&str>,
     since: Option<u64>,
     trace: &ReadTrace,
-    look: &ReadQuery<'_>,
+    read_fn: &ReadQuery<'_>,
 ) -> ReadResult {
     let imported = peer.map(|peer| state.imported(peer));
     let source = imported.as_deref().unwrap_or(state);
-    look(&ReadPass {
+    read_fn(&ReadPass {
         reader: source.read(trace),
         state: source,
         trace,
@@ -462,10 +468,10 @@ impl<'a> BlockingWait<'a> {
         }
     }
 
-    async fn run(mut self, look: &ReadQuery<'_>) -> Result<ReadResult, ApiError> {
+    async fn run(mut self, read_fn: &ReadQuery<'_>) -> Result<ReadResult, ApiError> {
         let mut registered: Option<(TopicSet, TopicWatch)> = None;
         loop {
-            let (topics, found) = self.evaluate(look);
+            let (topics, found) = self.evaluate(read_fn);
             if let Some(found) = found {
                 return Ok(found);
             }
@@ -474,7 +480,7 @@ impl<'a> BlockingWait<'a> {
                 // restore or because the agent joined another cluster. Respond immediately, because waiting to reach
                 // the client's index would hide every change until then.
                 if self.is_current {
-                    return Ok(self.evaluate_at_end(look));
+                    return Ok(self.evaluate_at_end(read_fn));
                 }
                 // The local state may be lagging and the client's index may be valid, so catch up and read again.
                 if let WaitOutcome::Changed = self.catch_up().await {
@@ -487,7 +493,7 @@ impl<'a> BlockingWait<'a> {
                     let outcome = self.sleep(watch).await;
                     self.call.renew_permissions().await?;
                     if let WaitOutcome::Ended = outcome {
-                        return Ok(self.evaluate_at_end(look));
+                        return Ok(self.evaluate_at_end(read_fn));
                     }
                 }
                 _ => {
@@ -499,15 +505,15 @@ impl<'a> BlockingWait<'a> {
     }
 
     /// Evaluates the read once. Returns the topics that the read depends on, and the response if it is ready to send.
-    fn evaluate(&mut self, look: &ReadQuery<'_>) -> (TopicSet, Option<ReadResult>) {
+    fn evaluate(&mut self, read_fn: &ReadQuery<'_>) -> (TopicSet, Option<ReadResult>) {
         let state = self.source.state();
         // After a restore, the client's index is no longer comparable, so respond with the current state.
         if *self.epoch.get_or_insert(state.restore_epoch()) != state.restore_epoch() {
-            return (TopicSet::default(), Some(self.evaluate_at_end(look)));
+            return (TopicSet::default(), Some(self.evaluate_at_end(read_fn)));
         }
         let trace = ReadTrace::on();
         let peer = self.source.peer(self.call);
-        let found = evaluate_read(&state, peer, Some(self.index), &trace, look);
+        let found = evaluate_read(&state, peer, Some(self.index), &trace, read_fn);
         self.is_ahead = found.index.max(1) < self.index;
         (trace.into_topics(), self.is_newer(&found).then_some(found))
     }
@@ -528,10 +534,10 @@ impl<'a> BlockingWait<'a> {
 
     /// Brings the state up to date. Returns [`WaitOutcome::Ended`] if that fails or takes longer than the wait.
     async fn catch_up(&mut self) -> WaitOutcome {
-        let eyes = self.source;
+        let state_source = self.source;
         self.is_current = tokio::select! {
             biased;
-            current = eyes.catch_up() => current,
+            current = state_source.catch_up() => current,
             () = &mut self.deadline => false,
             () = self.call.api.stopping.cancelled() => false,
         };
@@ -553,10 +559,10 @@ impl<'a> BlockingWait<'a> {
     }
 
     /// Builds the final response at the end of the wait, with the full body even if nothing has changed.
-    fn evaluate_at_end(&self, look: &ReadQuery<'_>) -> ReadResult {
+    fn evaluate_at_end(&self, read_fn: &ReadQuery<'_>) -> ReadResult {
         let state = self.source.state();
         let peer = self.source.peer(self.call);
-        evaluate_read(&state, peer, None, &ReadTrace::off(), look)
+        evaluate_read(&state, peer, None, &ReadTrace::off(), read_fn)
     }
 }
 

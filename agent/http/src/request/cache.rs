@@ -73,8 +73,8 @@ impl BodyCache {
     }
 
     fn find(&self, query: &str, version: BodyVersion) -> Option<Arc<SharedBody>> {
-        let shelf = self.bodies.lock();
-        let entry = shelf
+        let cached = self.bodies.lock();
+        let entry = cached
             .entries
             .get(query)
             .filter(|entry| entry.version == version)?;
@@ -88,19 +88,19 @@ impl BodyCache {
         if cost > self.max_bytes / 4 {
             return;
         }
-        let mut shelf = self.bodies.lock();
+        let mut cached = self.bodies.lock();
         let key: Arc<str> = Arc::from(query);
         let entry = CachedBody {
             version,
             body: Arc::clone(body),
             used: AtomicBool::new(false),
         };
-        match shelf.entries.insert(Arc::clone(&key), entry) {
-            Some(old) => shelf.bytes -= self::cost(query, &old.body),
-            None => shelf.queue.push_back(key),
+        match cached.entries.insert(Arc::clone(&key), entry) {
+            Some(old) => cached.bytes -= self::cost(query, &old.body),
+            None => cached.queue.push_back(key),
         }
-        shelf.bytes += cost;
-        shelf.evict(self.max_bytes);
+        cached.bytes += cost;
+        cached.evict(self.max_bytes);
     }
 
     #[cfg(test)]

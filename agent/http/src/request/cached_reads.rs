@@ -26,7 +26,7 @@ use weft_proto::service_name::is_default;
 
 /// Timeout for the servers to confirm that a view is up to date. On timeout, the stale view is used if the request
 /// allows stale data. If not, the request is forwarded to a server.
-const REVALIDATION: Duration = Duration::from_secs(7);
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Where a request is served from.
 pub(crate) enum AnswerSource {
@@ -56,11 +56,11 @@ impl PinnedView {
         let Some(seen) = self.views.look(&self.topic) else {
             return self.last.load_full();
         };
-        let places = self
+        let coordinates = self
             .with_coordinates
             .then(|| self.views.look(&ViewTopic::Coordinates));
-        let state = match places.flatten() {
-            Some(places) => Arc::new(seen.state.with_coordinates_of(&places.state)),
+        let state = match coordinates.flatten() {
+            Some(coordinates) => Arc::new(seen.state.with_coordinates_of(&coordinates.state)),
             None => seen.state,
         };
         self.last.store(state.clone());
@@ -70,7 +70,7 @@ impl PinnedView {
     /// Returns `true` if the view's service name contains a slash and could be namespace-qualified, because no instance
     /// proves that the name belongs to `default`. Only servers can resolve such a name, since client agents have no
     /// list of namespaces.
-    fn may_be_of_namespace(&self) -> bool {
+    fn may_be_namespace_qualified(&self) -> bool {
         let (ViewTopic::Service(key) | ViewTopic::Connect(key) | ViewTopic::Ingress(key)) =
             &self.topic
         else {
@@ -91,7 +91,7 @@ impl PinnedView {
     /// Waits until the view includes all writes that the servers have committed. Returns `false` if the servers do not
     /// confirm this.
     pub(crate) async fn catch_up(&self) -> bool {
-        self.views.sync(REVALIDATION).await.is_ok()
+        self.views.sync(REVALIDATION_TIMEOUT).await.is_ok()
     }
 
     pub(crate) fn meta(&self) -> StateFreshness {
@@ -131,7 +131,7 @@ impl HttpApi {
         // Box the future, because it is large and most requests need no view.
         match Box::pin(self.pin_view(views, topic, control, query)).await? {
             AnswerSource::View(view)
-                if is_default(namespace.as_str()) && view.may_be_of_namespace() =>
+                if is_default(namespace.as_str()) && view.may_be_namespace_qualified() =>
             {
                 Ok(AnswerSource::Servers)
             }
@@ -190,7 +190,7 @@ impl HttpApi {
         };
         let fresh_enough = |age: Duration| control.max_age.is_none_or(|max| age <= max);
         if was_known && (control.must_revalidate || !fresh_enough(seen.age)) {
-            match views.sync(REVALIDATION).await {
+            match views.sync(REVALIDATION_TIMEOUT).await {
                 Ok(()) => {
                     was_known = false;
                     seen = views.look(&topic).unwrap_or(seen);
@@ -207,8 +207,8 @@ impl HttpApi {
         let is_set = |name: &str| query.get(name).is_some_and(|text| !text.is_empty());
         // Do not sort a peer's nodes by distance. They have no coordinates in this cluster, and could be confused with
         // local nodes of the same name.
-        let places = is_set("near") && !is_set("peer");
-        if places {
+        let coordinates = is_set("near") && !is_set("peer");
+        if coordinates {
             // Ignore errors. Without coordinates, the rows are simply returned in catalog order.
             let _ = views
                 .wait(&ViewTopic::Coordinates, views.first_wait())
@@ -217,7 +217,7 @@ impl HttpApi {
         Ok(AnswerSource::View(Box::new(PinnedView {
             views: views.clone(),
             topic,
-            with_coordinates: places,
+            with_coordinates: coordinates,
             was_known,
             last: ArcSwap::new(seen.state),
         })))

@@ -16,7 +16,7 @@ const LOCKS: &str = "/v1/agent/explain/lock/";
 
 /// Collapses repeated slashes in `path`, except within a trailing KV key. Returns `None` if there is nothing to
 /// collapse.
-fn outside_keys(path: &str) -> Option<String> {
+fn collapse_slashes_outside_keys(path: &str) -> Option<String> {
     let has_key = path.starts_with(KEYS) || path.starts_with(LOCKS);
     if has_key || !path.contains("//") {
         return None;
@@ -36,7 +36,7 @@ fn outside_keys(path: &str) -> Option<String> {
 
 /// Returns a redirect if the path contains repeated slashes outside of a KV key.
 pub(crate) fn redirect(method: &Method, path: &str, query: Option<&str>) -> Option<ApiReply> {
-    redirect_to(method, &outside_keys(path)?, query)
+    redirect_to(method, &collapse_slashes_outside_keys(path)?, query)
 }
 
 /// Returns the normalized path to redirect to if a KV read finds no key. Returns `None` unless the key has repeated or
@@ -89,7 +89,11 @@ mod tests {
             ("/v1/agent/self", None),
         ];
         for (path, clean) in cases {
-            assert_eq!(outside_keys(path).as_deref(), clean, "{path}");
+            assert_eq!(
+                collapse_slashes_outside_keys(path).as_deref(),
+                clean,
+                "{path}"
+            );
         }
     }
 

@@ -59,13 +59,18 @@ impl HttpApi {
     }
 
     /// Replaces a datacenter-local token with the anonymous token, as Consul does. Other datacenters cannot resolve a
-    /// local token and should not see its secret. `is_complete` is true if the default token has already been applied
+    /// local token and should not see its secret. `default_token_applied` is true if the default token has already been applied
     /// to the request.
-    async fn remove_local_token(&self, head: &mut Parts, query: &QueryString, is_complete: bool) {
+    async fn remove_local_token(
+        &self,
+        head: &mut Parts,
+        query: &QueryString,
+        default_token_applied: bool,
+    ) {
         let sent = sent_token(query, &head.headers);
         let default = self
             .default_token()
-            .filter(|_| sent.is_empty() && !is_complete);
+            .filter(|_| sent.is_empty() && !default_token_applied);
         let resolved = self
             .deps
             .access

@@ -39,7 +39,7 @@ enum NamespaceUse {
 }
 
 /// Path prefixes of the routes that ignore the namespace.
-const ABOUT_ALL_NAMESPACES: &[&str] = &[
+const CLUSTER_WIDE_PATHS: &[&str] = &[
     "/v1/acl/logout",
     "/v1/acl/replication",
     "/v1/acl/templated-policies",
@@ -162,7 +162,7 @@ impl NamespaceUse {
             // namespaces even though the request specifies only one.
             "/v1/snapshot" | "/v1/internal/migration" | "/v1/operator/machine-services/"
                 if route.method == Method::GET => Self::Ignored,
-            path if (ABOUT_ALL_NAMESPACES.iter()).any(|start| path.starts_with(start)) => {
+            path if (CLUSTER_WIDE_PATHS.iter()).any(|start| path.starts_with(start)) => {
                 Self::Ignored
             }
             _ => return None,

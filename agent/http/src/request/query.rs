@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 pub(crate) const PARAMETERS_MAX: usize = 512;
 
 /// Maximum number of characters of an invalid name-value pair to include in an error.
-const PAIR_SHOWN: usize = 80;
+const ERROR_PAIR_CHARS_MAX: usize = 80;
 
 /// A parsed query string that preserves the order of the parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl QueryString {
                 (pair.contains(';'), unescape(name), unescape(value))
             else {
                 return Err(QueryStringError::Broken(
-                    pair.chars().take(PAIR_SHOWN).collect(),
+                    pair.chars().take(ERROR_PAIR_CHARS_MAX).collect(),
                 ));
             };
             if pairs.len() == PARAMETERS_MAX {
@@ -184,7 +184,7 @@ mod tests {
         else {
             panic!("refused");
         };
-        assert_eq!(pair.len(), PAIR_SHOWN);
+        assert_eq!(pair.len(), ERROR_PAIR_CHARS_MAX);
     }
 
     #[test]

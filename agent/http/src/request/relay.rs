@@ -33,7 +33,7 @@ use crate::overload::waiting::BlockingQueryPermit;
 use crate::transport::body_timeout::PacedBody;
 
 /// Bodies up to this size are read completely before they are forwarded, so that the request can be retried.
-const GATHERED_MAX_BYTES: u64 = 64 * 1024;
+const BUFFERED_BODY_MAX_BYTES: u64 = 64 * 1024;
 
 /// Path of the event stream endpoint.
 const EVENTS: &str = "/v1/internal/ui/events";
@@ -154,7 +154,7 @@ impl HttpApi {
         headers: &HeaderMap,
         body: Incoming,
     ) -> Result<RelayBody, ApiError> {
-        let small = content_length(headers).is_some_and(|size| size <= GATHERED_MAX_BYTES);
+        let small = content_length(headers).is_some_and(|size| size <= BUFFERED_BODY_MAX_BYTES);
         if !small {
             return Ok(RelayBody::Streamed(body));
         }

@@ -134,22 +134,22 @@ impl HttpApi {
     /// Counts and logs a request that exceeds a rate limit. Fails if the limit is enforced.
     fn enforce_rate_limit(
         &self,
-        beyond: Option<ExceededLimit>,
+        exceeded: Option<ExceededLimit>,
         client: Option<IpAddr>,
     ) -> Result<(), ApiError> {
-        let Some(beyond) = beyond else {
+        let Some(exceeded) = exceeded else {
             return Ok(());
         };
         self.metrics
-            .count_rate_limited(beyond.knob, beyond.enforced);
-        self.log_limit_reached(beyond.knob, client, beyond.enforced);
-        if !beyond.enforced {
+            .count_rate_limited(exceeded.knob, exceeded.enforced);
+        self.log_limit_reached(exceeded.knob, client, exceeded.enforced);
+        if !exceeded.enforced {
             return Ok(());
         }
         let consul = self.deps.operator.stats().remove("consul");
-        let leads =
+        let is_leader =
             consul.is_some_and(|consul| consul.get("leader").is_some_and(|is| is == "true"));
-        Err(beyond.failure(leads))
+        Err(exceeded.failure(is_leader))
     }
 
     /// Applies `limits.source_limits` to this agent's direct clients, and `limits.request_limits` to all requests that
@@ -166,8 +166,8 @@ impl HttpApi {
         let request = (&head.method, head.uri.path());
         let now = self.deps.clock.monotonic();
         if !is_forwarded {
-            let beyond = self.rates.count_from_client(client, request, now);
-            self.enforce_rate_limit(beyond, client)?;
+            let exceeded = self.rates.count_from_client(client, request, now);
+            self.enforce_rate_limit(exceeded, client)?;
         }
         if self.deps.info.server && !is_local(request.1) {
             self.enforce_rate_limit(self.rates.count_at_server(request, now), client)?;

@@ -26,7 +26,7 @@ const ROOT: &str = "11111111-1111-4111-8111-111111111111";
 /// Secret of the agent's `default` token, in tests that configure this token.
 const DEFAULT: &str = "22222222-2222-4222-8222-222222222222";
 /// An id that does not belong to any record.
-const NOTHING: &str = "33333333-3333-4333-8333-333333333333";
+const UNKNOWN_ID: &str = "33333333-3333-4333-8333-333333333333";
 
 /// The API of a server with ACLs and `default_policy = "deny"`.
 struct AclWorld {
@@ -358,13 +358,13 @@ async fn invalid_acl_changes_return_consul_error_messages() {
             ),
             (
                 path.as_str(),
-                json!({"SecretID": NOTHING}),
+                json!({"SecretID": UNKNOWN_ID}),
                 400,
                 "Changing a token's SecretID is not permitted",
             ),
             (
                 path.as_str(),
-                json!({"AccessorID": NOTHING}),
+                json!({"AccessorID": UNKNOWN_ID}),
                 400,
                 "Token Accessor ID in URL and payload do not match",
             ),
@@ -375,10 +375,10 @@ async fn invalid_acl_changes_return_consul_error_messages() {
                 format!("Cannot toggle local mode of {accessor}").as_str(),
             ),
             (
-                format!("PUT /v1/acl/token/{NOTHING}").as_str(),
+                format!("PUT /v1/acl/token/{UNKNOWN_ID}").as_str(),
                 json!({}),
                 500,
-                format!("Cannot find token {NOTHING:?}").as_str(),
+                format!("Cannot find token {UNKNOWN_ID:?}").as_str(),
             ),
             (
                 format!("DELETE /v1/acl/token/{ANONYMOUS_ACCESSOR}").as_str(),
@@ -424,7 +424,7 @@ async fn invalid_acl_changes_return_consul_error_messages() {
                 "Delete operation not permitted on the builtin global-management policy",
             ),
             (
-                format!("GET /v1/acl/policy/{NOTHING}").as_str(),
+                format!("GET /v1/acl/policy/{UNKNOWN_ID}").as_str(),
                 Value::Null,
                 404,
                 "Requested policy does not exist: ACL not found",
@@ -681,7 +681,7 @@ async fn why_endpoint_reports_missing_expired_or_unknown_token() {
     for (token, accessor, cause) in [
         ("", "", "The request had no token"),
         (ROOT, accessor.as_str(), "The token expired at 1970-01-01"),
-        (ROOT, NOTHING, "belongs to another cluster"),
+        (ROOT, UNKNOWN_ID, "belongs to another cluster"),
     ] {
         let question = format!("GET /v1/acl/why?resource=key:read&name=a&accessor={accessor}");
         let answer = world.ask(token, &question, &Value::Null).await.json();

@@ -12,7 +12,7 @@ use super::world::World;
 
 const ID: &str = "0f0c0000-0000-4000-8000-00000000000a";
 
-fn called(verb: Verb, name: &str) -> Command {
+fn query_command(verb: Verb, name: &str) -> Command {
     Command::PreparedQuery(v1::PreparedQueryCommand {
         verb: verb.into(),
         query: Some(PreparedQuery {
@@ -42,17 +42,17 @@ async fn query_permissions_are_rechecked_after_concurrent_rename() {
         ),
     ] {
         let world = World::with_rules(ONLY_MINE).await;
-        world.backend.apply(called(Verb::Create, "mine"));
+        world.backend.apply(query_command(Verb::Create, "mine"));
         // Between the permission check and the write, rename the query to a name that the caller may not write.
-        *world.backend.overtaking.lock() = Some(called(Verb::Update, "theirs"));
+        *world.backend.overtaking.lock() = Some(query_command(Verb::Update, "theirs"));
         let before = world.backend.barriers.load(Ordering::Relaxed);
         assert_eq!(world.ask(&request, body).await.status, 403, "{request}");
         assert_eq!(name(&world).await, "theirs", "{request}");
         let barriers = world.backend.barriers.load(Ordering::Relaxed) - before;
         assert!(barriers >= 2, "each judgement reads what is current");
 
-        world.backend.apply(called(Verb::Update, "mine"));
-        *world.backend.overtaking.lock() = Some(called(Verb::Update, "mine-still"));
+        world.backend.apply(query_command(Verb::Update, "mine"));
+        *world.backend.overtaking.lock() = Some(query_command(Verb::Update, "mine-still"));
         assert_eq!(world.ask(&request, body).await.status, 200, "{request}");
         assert!(["", "mine-too"].contains(&name(&world).await.as_str()));
         world.stop().await;

@@ -12,10 +12,10 @@ use crate::test_doubles::{TestBackend, TestCluster, deps};
 use crate::{HttpApiConfig, HttpDependencies, HttpServer, ListenAddress};
 
 /// A primary datacenter that is unreachable.
-struct AwayPrimary;
+struct UnreachablePrimary;
 
 #[async_trait]
-impl RequestRelay for AwayPrimary {
+impl RequestRelay for UnreachablePrimary {
     async fn relay(&self, _call: RelayCall) -> Result<http::Response<RelayedBody>, RelayError> {
         Err(RelayError::NoServers)
     }
@@ -25,7 +25,7 @@ impl RequestRelay for AwayPrimary {
 async fn secondary_rejects_replication_and_already_forwarded_writes() {
     let backend = Arc::new(TestBackend::new());
     let deps = HttpDependencies {
-        primary: Some(Arc::new(AwayPrimary)),
+        primary: Some(Arc::new(UnreachablePrimary)),
         ..deps(&backend, &Arc::new(TestCluster::default()))
     };
     let config = HttpApiConfig {

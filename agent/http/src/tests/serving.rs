@@ -203,7 +203,7 @@ async fn header_timeout_closes_slow_request_but_not_idle_connection() {
 
 const STALL: std::time::Duration = std::time::Duration::from_millis(150);
 
-async fn impatient() -> World {
+async fn with_short_stall_timeout() -> World {
     World::with(|config| config.limits.stall_timeout = STALL).await
 }
 
@@ -226,7 +226,7 @@ async fn upload(world: &World, request: &str, pieces: usize) -> (u16, String) {
 
 #[tokio::test]
 async fn stalled_body_times_out_but_slow_body_is_accepted() {
-    let world = impatient().await;
+    let world = with_short_stall_timeout().await;
     for request in [
         "PUT /v1/kv/slow",
         "PUT /v1/txn",
@@ -264,7 +264,7 @@ async fn stalled_body_times_out_but_slow_body_is_accepted() {
 
 #[tokio::test]
 async fn connection_that_sends_no_data_is_closed() {
-    let world = impatient().await;
+    let world = with_short_stall_timeout().await;
     let mut silent = TcpStream::connect(world.address).await.unwrap();
     let mut nothing = Vec::new();
     let ended = tokio::time::timeout(STALL * 20, silent.read_to_end(&mut nothing)).await;

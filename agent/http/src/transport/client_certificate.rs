@@ -42,7 +42,7 @@ impl HttpApi {
         ))
     }
 
-    pub(super) async fn is_locked_out(&self, certificate: &MachineCertificate) -> bool {
+    pub(super) async fn is_revoked(&self, certificate: &MachineCertificate) -> bool {
         if self.has_record_of(certificate) {
             return is_refused(&self.deps.backend.state(), certificate);
         }
@@ -51,14 +51,14 @@ impl HttpApi {
             .update(&certificate.key_hash, status.ok().flatten())
     }
 
-    pub(super) async fn until_locked_out(&self, certificate: &MachineCertificate) {
+    pub(super) async fn until_revoked(&self, certificate: &MachineCertificate) {
         if self.has_record_of(certificate) {
-            let is_locked_out = |state: &CatalogState| is_refused(state, certificate);
-            return self.until(TableTopic::Operator, is_locked_out).await;
+            let is_revoked = |state: &CatalogState| is_refused(state, certificate);
+            return self.until(TableTopic::Operator, is_revoked).await;
         }
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
-            if self.is_locked_out(certificate).await {
+            if self.is_revoked(certificate).await {
                 return;
             }
         }

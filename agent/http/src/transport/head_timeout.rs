@@ -155,7 +155,7 @@ impl<S> TimeoutStream<S> {
     }
 
     /// Cancels the head timeout if the request head is complete or a request is in flight.
-    fn forget_finished_heads(&mut self) {
+    fn reset_head_timeout(&mut self) {
         let ExpectedData::Heads(answering) = &self.wait else {
             return;
         };
@@ -238,7 +238,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
-        this.forget_finished_heads();
+        this.reset_head_timeout();
         let before = buffer.filled().len();
         match Pin::new(&mut this.stream).poll_read(cx, buffer) {
             Poll::Pending => this.check_read(cx).map(Err),
@@ -373,7 +373,7 @@ mod tests {
 
     /// Returns `true` if the first of two pipelined requests continues after a wait. If `is_reset` is true, the client
     /// resets the connection during the wait.
-    async fn goes_on_after_waiting(is_reset: bool) -> bool {
+    async fn continues_after_waiting(is_reset: bool) -> bool {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
         let mut client = client.await.unwrap();
@@ -383,13 +383,13 @@ mod tests {
         client.set_zero_linger().unwrap();
 
         let client = RefCell::new(Some(client));
-        let went_on = Cell::new(false);
+        let continued = Cell::new(false);
         let service = hyper::service::service_fn(|_| async {
             tokio::task::yield_now().await;
             client.borrow_mut().take_if(|_| is_reset);
             tokio::time::sleep(Duration::from_millis(50)).await;
             end_if_client_is_gone().await;
-            went_on.set(true);
+            continued.set(true);
             Ok::<_, std::io::Error>(http::Response::new(String::new()))
         });
         let progress = RequestProgress::default();
@@ -397,13 +397,13 @@ mod tests {
         let connection =
             hyper::server::conn::http1::Builder::new().serve_connection(stream, service);
         assert_eq!(progress.scope(connection).await.is_err(), is_reset);
-        went_on.get()
+        continued.get()
     }
 
     #[tokio::test]
     async fn request_is_cancelled_when_client_resets_connection() {
-        assert!(goes_on_after_waiting(false).await);
-        assert!(!goes_on_after_waiting(true).await);
+        assert!(continues_after_waiting(false).await);
+        assert!(!continues_after_waiting(true).await);
     }
 
     #[tokio::test(start_paused = true)]

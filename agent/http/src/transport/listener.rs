@@ -15,9 +15,9 @@ use crate::config::{ListenAddress, TlsSource};
 
 /// Idle time before the first TCP keep-alive probe. Together with the probe count and interval, this closes the
 /// connection to a dead host within a minute.
-const PROBE_AFTER: Duration = Duration::from_secs(30);
-const PROBES: u32 = 3;
-const PROBE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_RETRIES: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the accept queue. The queue must absorb bursts, because a client retries only after a second if the queue
 /// is full. A longer queue would admit more clients during an overload than can be served before they time out.
 const BACKLOG: u32 = 1_024;
@@ -40,7 +40,7 @@ impl HttpListener {
             ListenAddress::InheritedTcp { socket, tls } => {
                 let socket = socket.try_clone()?;
                 socket.set_nonblocking(true)?;
-                tune(&SockRef::from(&socket))?;
+                set_tcp_options(&SockRef::from(&socket))?;
                 Self::Tcp(TcpEndpoint::new(socket)?, tls.clone())
             }
             ListenAddress::InheritedUnix(socket) => {
@@ -96,18 +96,18 @@ fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     socket.set_reuseaddr(true)?;
-    tune(&SockRef::from(&socket))?;
+    set_tcp_options(&SockRef::from(&socket))?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
 /// Sets the TCP options on the listener. Accepted connections inherit these options.
-fn tune(listener: &SockRef<'_>) -> std::io::Result<()> {
+fn set_tcp_options(listener: &SockRef<'_>) -> std::io::Result<()> {
     listener.set_tcp_nodelay(true)?;
     let probes = socket2::TcpKeepalive::new()
-        .with_time(PROBE_AFTER)
-        .with_interval(PROBE_EVERY)
-        .with_retries(PROBES);
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_RETRIES);
     listener.set_tcp_keepalive(&probes)
 }
 
@@ -124,8 +124,8 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
         let socket = SockRef::from(&stream);
         assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap(), PROBE_AFTER);
-        assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_EVERY);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_IDLE);
+        assert_eq!(socket.tcp_keepalive_interval().unwrap(), KEEPALIVE_INTERVAL);
+        assert_eq!(socket.tcp_keepalive_retries().unwrap(), KEEPALIVE_RETRIES);
     }
 }

@@ -37,11 +37,11 @@ const BUFFER_MIN_BYTES: usize = 8 * 1024;
 /// Buffer size of an in-process connection, per direction.
 const IN_PROCESS_BYTES: usize = 64 * 1024;
 /// Grace period for connections to finish their requests when the server stops.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace period for a connection that was accepted just before shutdown to send its first request.
-const FIRST_REQUEST: Duration = Duration::from_millis(500);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Ping interval on idle HTTP/2 connections. Also used as the timeout for the ping response.
-const PING_AFTER: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Consul's error message for too many connections from one client.
@@ -106,7 +106,7 @@ impl InProcessApi {
         let api = Arc::clone(&self.0.api);
         let machine = api.machine_certificate(certificate);
         if let Some(machine) = &machine
-            && api.is_locked_out(machine).await
+            && api.is_revoked(machine).await
         {
             log_revoked_client(machine, None);
             return None;
@@ -115,7 +115,7 @@ impl InProcessApi {
             let Some(machine) = machine else {
                 return std::future::pending().await;
             };
-            api.until_locked_out(&machine).await;
+            api.until_revoked(&machine).await;
             log_revoked_client(&machine, None);
         })
     }
@@ -485,7 +485,7 @@ async fn serve_machine(
 ) {
     let api = Arc::clone(&permit.acceptor.api);
     let client = permit.source.client;
-    if !api.is_locked_out(certificate).await {
+    if !api.is_revoked(certificate).await {
         let served = async {
             if h2 {
                 serve_h2(permit, stream).await;
@@ -495,7 +495,7 @@ async fn serve_machine(
         };
         tokio::select! {
             biased;
-            () = api.until_locked_out(certificate) => {}
+            () = api.until_revoked(certificate) => {}
             () = served => return,
         }
     }
@@ -549,7 +549,7 @@ async fn serve_h1(
                 response.await
             });
             match backlog {
-                Some(backlog) => backlog.track(response, is_answer).await,
+                Some(backlog) => backlog.track(response, is_successful_response).await,
                 None => response.await,
             }
         }
@@ -566,14 +566,14 @@ async fn serve_h1(
         stopping.cancelled().await;
         // Wait briefly for the first request, which may already be in transit. On shutdown, hyper immediately closes a
         // connection that has not received a request.
-        let _ = tokio::time::timeout(FIRST_REQUEST, first.notified()).await;
+        let _ = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, first.notified()).await;
     };
     let result = tokio::select! {
         biased;
         result = progress.scope(connection.as_mut()) => result,
         () = draining => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(DRAIN, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(DRAIN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
     if let (Err(_), Some(backlog)) = (&result, *last_backlog.lock()) {
@@ -583,7 +583,7 @@ async fn serve_h1(
 }
 
 /// Returns `true` if the request produced a response other than a server error.
-fn is_answer<B, E>(result: &Result<http::Response<B>, E>) -> bool {
+fn is_successful_response<B, E>(result: &Result<http::Response<B>, E>) -> bool {
     result
         .as_ref()
         .is_ok_and(|response| !response.status().is_server_error())
@@ -594,8 +594,8 @@ fn h2_builder(head_max: usize) -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .keep_alive_interval(PING_AFTER)
-        .keep_alive_timeout(PING_AFTER)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_INTERVAL)
         .max_header_list_size(u32::try_from(head_max).unwrap_or(u32::MAX));
     builder
 }
@@ -615,7 +615,7 @@ async fn serve_h2(permit: ConnectionPermit, stream: Box<dyn weft_client::ServerS
         result = connection.as_mut() => result,
         () = stopping.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(DRAIN, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(DRAIN_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
     log_end(result);
@@ -648,7 +648,7 @@ mod tests {
             .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
             .await
             .unwrap();
-        let ended = tokio::time::timeout(PING_AFTER * 3, connection).await;
+        let ended = tokio::time::timeout(PING_INTERVAL * 3, connection).await;
         assert!(ended.expect("it is still open").is_err());
         let mut frames = Vec::new();
         theirs.read_to_end(&mut frames).await.unwrap();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// Agents stop reporting once no observation request has arrived for this long.
-const DEMAND: Duration = Duration::from_secs(20);
+const REPORTING_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed for agents to send their first report after they start reporting.
-const FIRST_REPORTS: Duration = Duration::from_millis(1_500);
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A period in which observation requests have arrived without a long gap.
 ///
@@ -24,10 +24,11 @@ impl ObservationPeriod {
     /// Records a request and returns the monotonic deadline until which the request may wait for missing reports.
     pub(crate) fn note_request(&self, now: Duration) -> Duration {
         let mut requests = self.requests.lock();
-        let continued = requests.filter(|(_, last)| now.saturating_sub(*last) < DEMAND);
+        let continued =
+            requests.filter(|(_, last)| now.saturating_sub(*last) < REPORTING_IDLE_TIMEOUT);
         let first = continued.map_or(now, |(first, _)| first);
         *requests = Some((first, now));
-        first + FIRST_REPORTS
+        first + FIRST_REPORT_TIMEOUT
     }
 }
 
@@ -39,10 +40,10 @@ mod tests {
     fn report_deadline_is_reset_only_after_idle_period() {
         let period = ObservationPeriod::default();
         let s = Duration::from_secs;
-        assert_eq!(period.note_request(s(100)), s(100) + FIRST_REPORTS);
+        assert_eq!(period.note_request(s(100)), s(100) + FIRST_REPORT_TIMEOUT);
         for later in [101, 110, 129, 148] {
-            assert_eq!(period.note_request(s(later)), s(100) + FIRST_REPORTS);
+            assert_eq!(period.note_request(s(later)), s(100) + FIRST_REPORT_TIMEOUT);
         }
-        assert_eq!(period.note_request(s(168)), s(168) + FIRST_REPORTS);
+        assert_eq!(period.note_request(s(168)), s(168) + FIRST_REPORT_TIMEOUT);
     }
 }
