@@ -1,9 +1,9 @@
-//! The two halves of a power-cut test: `powercut write DIR --store wal|sled|control --seconds N`
-//! prints each sequence number once it is durable, `powercut verify DIR --store …` prints how far
-//! the recovered store reaches. `tests/powercut.sh` cuts the power in between.
+//! Writer and verifier for the power-loss test. `powercut write DIR --store wal|sled|control --seconds N` prints each
+//! sequence number once it is durable. `powercut verify DIR --store …` prints the last sequence number in the recovered
+//! store. `tests/powercut.sh` cuts the power between the two commands.
 //!
-//! Entries have index = sequence number, so a hole shows as an error. The writer appends in
-//! bursts, purges now and then and votes now and then, so that segments rotate and are recycled.
+//! The index of each entry equals its sequence number, so a gap is reported as an error. The writer appends in bursts
+//! and periodically purges and saves a vote, so that segments are rotated and recycled.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -18,11 +18,11 @@ use weft_raft::log::{
     EntryKind, LogEntry, LogPosition, LogStore, SledLog, SledOptions, WalOptions, WriteAheadLog,
 };
 
-/// Small segments, so that a run of seconds rotates many times.
+/// Segment size. Kept small so that even a run of a few seconds rotates segments many times.
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Appends in flight at once.
+/// Maximum number of appends in flight.
 const IN_FLIGHT_MAX: u64 = 8;
-/// Entries kept behind the newest.
+/// Number of most recent entries retained by a purge.
 const KEEP: u64 = 4_000;
 
 fn main() -> ExitCode {
@@ -76,7 +76,7 @@ fn position(index: u64) -> LogPosition {
     }
 }
 
-/// Bodies from 0 to about 1,500 bytes, identified by their sequence number.
+/// Builds an entry body of 0 to about 1,500 bytes, derived from the sequence number.
 fn body(sequence: u64) -> Bytes {
     let len = usize::try_from(sequence * 7_919 % 1_500).expect("below 1500");
     let mut body = vec![(sequence % 251) as u8; len];
@@ -94,7 +94,7 @@ fn write(dir: &Path, store: &str, time: Duration) -> io::Result<()> {
     let log = open(dir, store)?;
     let (done, acks) = mpsc::channel::<io::Result<u64>>();
     let mut stdout = io::stdout().lock();
-    // A second writer continues where the first one was interrupted.
+    // When the writer is restarted, it resumes after the last recovered entry.
     let mut next = log.state().last.map_or(0, |p| p.index + 1);
     let mut acked = next;
     while clock.monotonic() < time {
@@ -131,7 +131,8 @@ fn write(dir: &Path, store: &str, time: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Appends eight bytes at a time, each followed by fdatasync: the measurement error of the test itself.
+/// Appends eight bytes at a time with an fdatasync after each write. This control run shows the measurement error of
+/// the test itself.
 fn write_control(dir: &Path, go_on: impl Fn() -> bool) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let mut file = OpenOptions::new()

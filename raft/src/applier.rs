@@ -1,8 +1,7 @@
-//! Hands committed entries to the state machine, either on the `weft-apply` thread or, for a few light entries,
-//! directly on the Raft thread.
+//! Applies committed entries to the state machine in batches and tracks the applied index.
 //!
-//! Owns: the work of the apply thread, batching, the applied index.
-//! Never: implements openraft's storage traits; `state_machine_adapter` does.
+//! Entries are normally applied on the `weft-apply` thread. Small batches of cheap entries are applied inline on the
+//! Raft thread. openraft's storage traits are implemented in `state_machine_adapter`.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,22 +22,22 @@ use crate::types::{LogId, OpaqueBytes, StoredMembership, Types, term_of};
 
 /// Maximum number of entries handed to the state machine at once.
 pub(crate) const BATCH_ENTRIES_MAX: usize = 4_096;
-/// Size in bytes at which a batch is closed.
+/// Maximum size of a batch, in bytes. The batch is applied once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// Maximum number of light entries that the Raft thread applies itself.
+/// Maximum number of entries in a batch that is applied inline on the Raft thread.
 pub(crate) const INLINE_ENTRIES_MAX: usize = 8;
-/// Maximum total size of their bodies, in bytes.
+/// Maximum total size of the entry bodies in a batch that is applied inline, in bytes.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 * 1024;
 
-/// How far the log is applied; tasks can wait for an index.
+/// Tracks the applied index and lets tasks wait until a given index is applied.
 pub(crate) struct ApplyProgress {
     /// The last applied index plus one; 0 if nothing is applied.
     applied_next: watch::Sender<u64>,
-    /// As `applied_next`, but raised before the state machine gets the entries: readers of its state may see them
-    /// already.
+    /// The last index that readers may observe, plus one. Unlike `applied_next`, this is advanced before the entries
+    /// are passed to the state machine.
     visible_next: AtomicU64,
-    /// Bytes of entry bodies applied since the last snapshot was frozen.
+    /// Total size of the entry bodies applied since the state was last captured for a snapshot.
     pub(crate) bytes_since_snapshot: AtomicU64,
 }
 
@@ -55,7 +54,7 @@ impl ApplyProgress {
         *self.applied_next.borrow()
     }
 
-    /// Index after the last entry that a reader of the state may have seen.
+    /// Returns the index after the last entry that a reader of the state may have observed.
     pub(crate) fn visible_next(&self) -> u64 {
         self.visible_next.load(Ordering::Acquire)
     }
@@ -98,8 +97,8 @@ pub(crate) enum ApplyWork {
     },
 }
 
-/// The state machine and its bookkeeping. The apply thread uses it, or the Raft thread if the work is light and the
-/// apply thread is idle.
+/// Wraps the state machine together with its progress and metrics. Normally used by the apply thread. The Raft thread
+/// uses it directly for cheap batches while the apply thread is idle.
 pub(crate) struct EntryApplier<S> {
     pub(crate) machine: S,
     pub(crate) progress: Arc<ApplyProgress>,
@@ -107,8 +106,8 @@ pub(crate) struct EntryApplier<S> {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// Main loop of the apply thread. It releases the applier's lock before it reports that work is done, so that the Raft
-/// thread, which that wakes, can take the lock.
+/// Runs the main loop of the apply thread. The applier lock is released before completion is reported, so that the Raft
+/// thread can acquire the lock as soon as it wakes up.
 pub(crate) fn serve<S: StateMachine>(
     applier: &Mutex<EntryApplier<S>>,
     work: &mpsc::Receiver<ApplyWork>,
@@ -118,18 +117,20 @@ pub(crate) fn serve<S: StateMachine>(
     }
 }
 
-/// Uses the state machine on the calling thread.
+/// Runs state machine operations on the calling thread.
 pub(crate) trait InlineApplier: Send + Sync {
-    /// Performs `work` and reports the result to the task that waits for it.
+    /// Performs `work` and sends the result to the waiting task.
     fn perform(&self, work: ApplyWork);
 
-    /// Applies `batch` now if that takes only microseconds; otherwise returns `None` and leaves the batch unchanged.
+    /// Applies `batch` immediately if it is cheap enough to finish within microseconds. Returns `None` and leaves the
+    /// batch unchanged if it is not.
     fn try_apply(&self, batch: &mut ApplyBatch, next: u64) -> Option<io::Result<()>>;
 }
 
 impl<S: StateMachine> InlineApplier for Mutex<EntryApplier<S>> {
     fn perform(&self, work: ApplyWork) {
-        // If the receiver of `done` is gone, shutdown has cancelled the openraft task that waited for it.
+        // Send errors are ignored. The receiver of `done` is only dropped when shutdown cancels the waiting openraft
+        // task.
         match work {
             ApplyWork::Apply {
                 entries,
@@ -230,7 +231,7 @@ impl<S: StateMachine> EntryApplier<S> {
 pub(crate) struct ApplyBatch {
     pub(crate) entries: Vec<CommittedEntry>,
     pub(crate) responders: Vec<EntryReplySender>,
-    /// Responders of entries that the state machine does not get (blank and membership entries).
+    /// Responders for blank and membership entries, which are not passed to the state machine.
     pub(crate) raft_entry_responders: Vec<ApplyResponder<Types>>,
     pub(crate) bytes: usize,
     pub(crate) last: Option<LogId>,

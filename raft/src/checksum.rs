@@ -1,12 +1,12 @@
-//! The checksum of snapshots.
+//! SHA-256 checksums for snapshots.
 //!
-//! Owns: the choice of the library. On a CPU without SHA instructions, aws-lc uses vector instructions and `sha2` does not.
+//! Uses aws-lc rather than `sha2`, because aws-lc falls back to vector instructions on CPUs without SHA extensions.
 
 use aws_lc_rs::digest::{Context, SHA256};
 
 pub(crate) type Sha256Digest = [u8; 32];
 
-/// SHA-256 of bytes that arrive in pieces.
+/// Incremental SHA-256 hasher.
 pub(crate) struct SnapshotChecksum(Context);
 
 impl SnapshotChecksum {
@@ -18,7 +18,7 @@ impl SnapshotChecksum {
         self.0.update(bytes);
     }
 
-    /// The checksum of the bytes so far.
+    /// Returns the checksum of all bytes hashed up to this point.
     pub(crate) fn digest(&self) -> Sha256Digest {
         let digest = self.0.clone().finish();
         digest.as_ref().try_into().expect("SHA-256 has 32 bytes")

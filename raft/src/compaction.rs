@@ -1,8 +1,7 @@
-//! Triggers snapshots and purges the log.
+//! Decides when to take snapshots and purge the log. openraft's built-in policies for both are disabled.
 //!
-//! Owns: both decisions; openraft's own policies are off.
-//! Never: purges an entry that is not applied, with a margin: openraft's core panics when a purge passes an apply that
-//! it has queued (issue 2116).
+//! Purging always stops a safety margin short of the applied index, because openraft panics if a purge removes entries
+//! that are still queued to be applied (openraft#2116).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,20 +20,23 @@ use crate::types::{LogId, Types};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Applied entries that are never purged, whatever the limit in bytes.
+/// Minimum number of applied entries retained by a purge, regardless of the byte limit.
 const MARGIN_ENTRIES: u64 = 256;
-/// Minimum number of entries per purge: each purge is a separate write to the log.
+/// Minimum number of entries per purge, because each purge costs a separate write to the log.
 const PURGE_ENTRIES_MIN: u64 = 512;
-/// Number of checks (5 minutes) after which a requested but missing snapshot is requested again.
+/// Number of checks (5 minutes) to wait for a requested snapshot before requesting it again.
 const SNAPSHOT_CHECKS_MAX: u32 = 1_500;
-/// Bytes of snapshot that may be written for each byte of entries, within the snapshot interval. A snapshot costs as much as
-/// the state is large, so with a fixed number of entries between them, each write would too. A smaller factor would leave
-/// more entries to replay at a restart.
+/// Maximum ratio of snapshot bytes written to entry bytes applied, until the snapshot interval has elapsed.
 ///
-/// Source: Ongaro, "Consensus: Bridging Theory and Practice", §5.1.2.
+/// The cost of a snapshot is proportional to the size of the state. With a fixed number of entries between snapshots,
+/// the amortized cost of each write would also grow with the state. A smaller ratio would leave more entries to replay
+/// on restart.
+///
+/// See Ongaro, "Consensus: Bridging Theory and Practice", §5.1.2.
 const SNAPSHOT_BYTES_PER_ENTRY_BYTE: u64 = 6;
 
-/// The state on which a decision is based. Fields ending in `_next` are an index plus one, so that 0 means none.
+/// Inputs to the snapshot and purge decisions. Fields ending in `_next` hold an index plus one, or 0 if there is no
+/// such index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CompactionInputs {
     committed_next: u64,
@@ -43,7 +45,7 @@ struct CompactionInputs {
     purged_next: u64,
     bytes_since_snapshot: u64,
     last_snapshot_bytes: u64,
-    /// Time since the last snapshot was requested, or since the start.
+    /// Time since the last snapshot was requested, or since startup if there has been no request.
     last_snapshot_age: Duration,
     usage: LogUsage,
 }
@@ -58,7 +60,7 @@ struct CompactionLimits {
 }
 
 impl CompactionLimits {
-    /// Whether a snapshot is due and the state machine is close enough to the end of the log to take one.
+    /// Returns `true` if a snapshot is due and the applied index is close enough to the commit index.
     fn wants_snapshot(&self, view: &CompactionInputs) -> bool {
         let since = view.applied_next.saturating_sub(view.snapshot_next);
         let lag = view.committed_next.saturating_sub(view.applied_next);
@@ -70,7 +72,7 @@ impl CompactionLimits {
         due && lag <= self.trailing_entries / 2
     }
 
-    /// Last index to purge; `None` if too few entries would go.
+    /// Returns the last index to purge, or `None` if too few entries would be removed.
     fn purge_up_to(&self, view: &CompactionInputs) -> Option<u64> {
         let body_average = view
             .usage
@@ -106,13 +108,14 @@ pub(crate) async fn compact_until_stopped(
     let metrics = raft.metrics();
     let mut tick = interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The index that the requested snapshot must cover, and the number of checks left to wait for it.
+    // While a snapshot is being built, holds the index that it must cover and the number of checks left before it is
+    // requested again.
     let mut building: Option<(u64, u32)> = None;
     let mut requested = Instant::now();
     let mut applied = progress.watch_applied_next();
     loop {
         if building.is_none() {
-            // Without new entries, only the age of the last snapshot can make one due.
+            // Wake up periodically even without new entries, because a snapshot can also become due as time passes.
             let _ = tokio::time::timeout(IDLE_CHECK_INTERVAL, applied.changed()).await;
         }
         tick.tick().await;
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_are_due_by_entries_or_bytes_but_not_while_applying_lags() {
+    fn snapshot_is_due_after_entry_or_byte_threshold_unless_apply_lags() {
         assert!(!LIMITS.wants_snapshot(&view(1_999, 1_000)));
         assert!(LIMITS.wants_snapshot(&view(2_000, 1_000)));
         assert!(LIMITS.wants_snapshot(&CompactionInputs {
@@ -197,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_state_waits_for_a_sixth_of_its_size_in_entries_or_for_the_interval() {
+    fn snapshot_of_large_state_is_deferred_until_size_ratio_or_interval_is_met() {
         for (last_snapshot_bytes, entries, bytes_since_snapshot, seconds, is_due) in [
             (300_000, 1_000, 49_999, 29, false),
             (300_000, 1_000, 50_000, 0, true),
             (300_000, 1_000, 1_000, 30, true),
             (300_000, 999, 50_000, 30, false),
-            // The limit in bytes bounds the log, however large the state is.
+            // Reaching the byte limit triggers a snapshot regardless of the size of the state.
             (1 << 30, 1, 1 << 20, 0, true),
         ] {
             let inputs = CompactionInputs {
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_stays_behind_snapshot_and_tail() {
+    fn purge_keeps_trailing_entries_and_entries_after_snapshot() {
         assert_eq!(LIMITS.purge_up_to(&view(5_000, 0)), None);
         assert_eq!(LIMITS.purge_up_to(&view(5_000, 5_000)), Some(4_399));
         assert_eq!(LIMITS.purge_up_to(&view(5_000, 3_000)), Some(2_999));
@@ -233,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_shorten_the_tail_down_to_the_margin() {
+    fn byte_limit_reduces_trailing_entries_down_to_safety_margin() {
         let usage = |average: u64| LogUsage {
             disk_bytes: 0,
             body_bytes: average * 100,

@@ -1,7 +1,6 @@
-//! Configuration of a Raft node.
+//! Raft node settings, with their defaults and validation.
 //!
-//! Owns: the settings, their defaults and their validation.
-//! Never: reads a file or a flag; the server maps its configuration to this.
+//! This module does not read files or flags. The server converts its configuration into these settings.
 
 use std::time::Duration;
 
@@ -14,34 +13,37 @@ use crate::peer::RaftId;
 pub struct RaftNodeConfig {
     /// This server's id, created together with its log.
     pub id: RaftId,
-    /// Name of the cluster (its datacenter). Peers of other clusters are refused.
+    /// Name of the cluster, which is the datacenter name. Connections from other clusters are rejected.
     pub cluster: String,
     /// Interval of the leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
     /// Minimum election timeout. Default 200 ms.
     pub election_min: Duration,
-    /// Maximum election timeout, and the duration of the leader's lease. Default 400 ms.
+    /// Maximum election timeout. openraft also uses it as the duration of its leader lease. Default 400 ms.
     pub election_max: Duration,
-    /// Factor on the three durations above (`raft_multiplier`), 1 to 10. Default 1.
+    /// Multiplier for `heartbeat`, `election_min` and `election_max` (`raft_multiplier`), from 1 to 10. Default 1.
     pub multiplier: u32,
-    /// Whether heartbeats are sent twice as often, so that the short lease for reads has no gaps. Default false.
+    /// If true, heartbeats are sent twice as often, so that the short read lease is renewed before it expires. Default
+    /// false.
     pub renews_read_lease: bool,
-    /// Number of entries applied since the last snapshot that triggers the next one. Default 16,384.
+    /// Number of applied entries after which a new snapshot is triggered. Default 16,384.
     pub snapshot_entries: u64,
-    /// Minimum time between two snapshots while the new entries have less than half the size of the last one. Default 30 s.
+    /// Minimum time between snapshots. Only applies while the new entries total less than a sixth of the size of the
+    /// last snapshot. Default 30 s.
     pub snapshot_interval: Duration,
-    /// Bytes of entries applied since the last snapshot that trigger the next one. Default 256 MiB.
+    /// Total size of applied entries, in bytes, after which a new snapshot is triggered. Default 256 MiB.
     pub snapshot_bytes: u64,
-    /// Number of entries kept behind a snapshot for followers that lag. Default 10,240.
+    /// Number of entries retained after compaction so that lagging followers can catch up. Default 10,240.
     pub trailing_entries: u64,
-    /// Maximum size of the entries kept, in bytes, as far as snapshots permit purging. Default 1 GiB.
+    /// Maximum total size of the retained entries, in bytes. Entries not yet covered by a snapshot are retained even
+    /// above this limit. Default 1 GiB.
     pub trailing_bytes: u64,
     /// Timeout of a proposal, after which its outcome is reported as unknown. Default 10 s.
     pub proposal_timeout: Duration,
-    /// Timeout of one confirmation of leadership for reads. Default 5 s.
+    /// Timeout for confirming leadership before a read. Default 5 s.
     pub read_timeout: Duration,
-    /// Maximum number of ordinary proposals in flight on this node; large ones count several times. Default 4,096.
-    /// Others have a reserve beyond it: [`crate::ProposalPriority`].
+    /// Maximum number of normal-priority proposals in flight on this node. A large proposal counts as several. Default
+    /// 4,096. Higher priorities have additional reserved capacity, see [`crate::ProposalPriority`].
     pub proposals_max: usize,
     /// Maximum size of a proposal, in bytes. Default 8 MiB.
     pub proposal_max_bytes: usize,
@@ -57,12 +59,12 @@ pub struct RaftNodeConfig {
 pub struct ConfigError {
     /// Name of the field in [`RaftNodeConfig`].
     pub knob: &'static str,
-    /// What is wrong, and which values are valid.
+    /// Description of the problem and of the valid values.
     pub why: String,
 }
 
 impl RaftNodeConfig {
-    /// Defaults for server `id` in `cluster`.
+    /// Returns the default settings for server `id` in `cluster`.
     #[must_use]
     pub fn new(id: RaftId, cluster: &str) -> Self {
         Self {
@@ -87,33 +89,33 @@ impl RaftNodeConfig {
         }
     }
 
-    /// Converts to openraft's configuration.
+    /// Converts the settings to an openraft configuration.
     ///
-    /// Errors: [`ConfigError`] names the first invalid setting.
+    /// Returns a [`ConfigError`] for the first invalid setting.
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, ConfigError> {
         self.check()?;
         openraft::Config {
             cluster_name: self.cluster.clone(),
-            // heartbeats.rs sends them.
+            // Heartbeats are triggered by heartbeats.rs instead.
             enable_heartbeat: false,
             heartbeat_interval: saturating_millis(self.reply_timeout()),
             election_timeout_min: saturating_millis(self.election_min * self.multiplier),
             election_timeout_max: saturating_millis(self.election_max_scaled()),
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected again: its saved committed index may be lower than what it
-            // acknowledged before, and only the first entry of a new term resolves that.
+            // A restarted leader must win a new election. Its persisted commit index may be lower than what it
+            // acknowledged before the restart, and only committing an entry of a new term brings it up to date.
             enable_leader_restore: Some(false),
-            // A disk can lose entries that it has reported as synced, or be restored from an older image. Without this,
-            // the leader does not send them again as long as it leads.
+            // A follower's disk can lose synced entries or be restored from an older image. Without this option, the
+            // current leader would never resend the lost entries.
             allow_log_reversion: Some(true),
-            // compaction.rs triggers snapshots and purges, so that a purge never passes an unapplied entry: openraft
-            // issue 2116.
+            // compaction.rs triggers snapshots and purges instead, so that a purge never removes an unapplied entry
+            // (openraft#2116).
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             purge_batch_size: 16_384,
             replication_lag_threshold: (self.trailing_entries + self.snapshot_entries)
                 .saturating_mul(4),
-            // Limits the number of entries only; the log reader limits their size.
+            // This only limits the number of entries. Their total size is limited by the log reader.
             max_payload_entries: 4_096,
             install_snapshot_timeout: 600_000,
             backoff: "20ms 40ms 80ms ...500ms".into(),
@@ -134,13 +136,13 @@ impl RaftNodeConfig {
         self.heartbeat * self.multiplier
     }
 
-    /// Maximum time for which a leader waits for the reply to a heartbeat. The next one to the same server is sent after
-    /// that. So a quorum has replied to a heartbeat that is younger than the lease if replies take no longer than this.
+    /// Returns how long the leader waits for a heartbeat reply before it sends the next heartbeat to the same server.
+    /// As long as replies arrive within this time, the leader's lease is renewed before it expires.
     pub(crate) fn reply_timeout(&self) -> Duration {
         self.heartbeat_scaled() * 3 / 2
     }
 
-    /// Maximum size of a frame, in bytes: an append with one huge entry, or a full payload.
+    /// Returns the maximum frame size in bytes, which fits either a single maximum-size entry or a full append payload.
     pub(crate) fn frame_max_bytes(&self) -> usize {
         self.payload_max_bytes
             .max(self.proposal_max_bytes)
@@ -185,7 +187,7 @@ impl RaftNodeConfig {
     }
 }
 
-/// Size of the pieces in which a snapshot is sent, in bytes.
+/// Size of the chunks in which a snapshot is sent, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 
 #[cfg(test)]
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_pass_and_the_multiplier_scales() {
+    fn defaults_are_valid_and_multiplier_scales_timeouts() {
         let mut config = RaftNodeConfig::new(RaftId::default(), "dc1");
         config.multiplier = 3;
         let openraft = config.to_openraft().unwrap();
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_are_named() {
+    fn validation_error_names_invalid_setting() {
         let knob = |change: fn(&mut RaftNodeConfig)| {
             let mut config = RaftNodeConfig::new(RaftId::default(), "dc1");
             change(&mut config);

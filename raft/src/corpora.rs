@@ -5,6 +5,6 @@
 mod replay;
 
 #[test]
-fn frames() {
+fn frames_fuzz_corpus_replays_without_failure() {
     replay::replay("raft_frames", crate::fuzz_checks::frames);
 }

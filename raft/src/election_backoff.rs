@@ -1,10 +1,10 @@
-//! Longer pauses between elections while disks are slow.
+//! Election backoff for slow disks.
 //!
-//! An election takes four syncs in a row: the candidate and a voter each save the vote, and save it again once it has won. If
-//! that takes longer than the election timeout, each election ends the one before.
+//! An election takes four sequential syncs: the candidate and a voter each persist the vote, and persist it again once
+//! the candidate has won. If that takes longer than the election timeout, every election is interrupted by the next.
 //!
-//! Owns: how long this server stands for no election after it has voted.
-//! Never: delays a vote for another server, or the first two elections on healthy disks.
+//! This module decides how long a server waits after voting before it starts an election. It never delays granting a
+//! vote to another server, and does not delay the first two elections on healthy disks.
 
 use std::time::Duration;
 
@@ -15,13 +15,15 @@ use weft_base::{Backoff, jittered};
 
 use crate::runtime::RaftRuntime;
 
-/// Syncs of an election that follow the first one.
+/// Number of syncs that an election still needs after its first sync.
 const SYNCS_LEFT: u32 = 3;
-/// Elections in a row that may fail without a longer pause: healthy servers split their votes now and then.
+/// Number of consecutive failed elections allowed before backing off. Occasional split votes are normal in a healthy
+/// cluster.
 const PROMPT_ELECTIONS: u32 = 2;
-/// For the case that the disks of others are slow. The pause is up to twice as long, at random.
+/// Backoff after repeated failed elections, which can be caused by slow disks on other servers. Jitter makes the delay
+/// up to twice as long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(4));
-/// Maximum time for the reply of a voter, which includes its sync.
+/// Timeout for a vote reply, including the time the voter needs to sync its vote.
 pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -29,13 +31,13 @@ pub(crate) struct ElectionBackoff(Mutex<RecentElections>);
 
 #[derive(Default)]
 struct RecentElections {
-    /// Votes since the last one that has won.
+    /// Number of votes cast since the last successful election.
     undecided: u32,
     paused_until: Option<Instant>,
 }
 
 impl ElectionBackoff {
-    /// Records that saving a vote took `sync`.
+    /// Records that a vote was persisted in `sync` time, and sets the delay before the next election.
     pub(crate) fn record_vote(&self, has_won: bool, sync: Duration) {
         let mut recent = self.0.lock();
         let elections = recent.undecided.saturating_add(u32::from(!has_won));
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_grows_with_the_time_of_a_sync_and_with_failed_elections() {
+    fn backoff_grows_with_sync_time_and_failed_elections() {
         let millis = |elections, sync| pause(elections, Duration::from_millis(sync)).as_millis();
         assert_eq!([millis(1, 2), millis(2, 2), millis(1, 300)], [6, 6, 900]);
         assert!(millis(3, 2) >= 200 && millis(4, 2) == 2 * millis(3, 2));

@@ -1,7 +1,7 @@
-//! Errors by operation; each says whether anything changed.
+//! Public error types and their stable reason IDs, except for log errors.
 //!
-//! Owns: every public error of this crate outside the log, and its stable reason id.
-//! Never: contains an openraft type.
+//! There is one type per operation, and each variant documents whether the operation had any effect. No error exposes
+//! an openraft type.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::config::ConfigError;
 use crate::peer::Peer;
 use crate::state_machine::FatalError;
 
-/// Why a node did not start. Nothing was changed.
+/// Error returned when a node fails to start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftStartError {
     /// A setting is invalid.
@@ -20,7 +20,7 @@ pub enum RaftStartError {
     /// A directory, file or thread could not be opened or created.
     #[error("cannot {what}")]
     Io {
-        /// The operation that failed, as a verb with its object.
+        /// The operation that failed, as a verb phrase that follows "cannot".
         what: String,
         #[source]
         cause: io::Error,
@@ -34,9 +34,9 @@ pub enum RaftStartError {
     Snapshot {
         /// Directory of the newest snapshot.
         file: PathBuf,
-        /// First entry that the log still has.
+        /// Index of the first entry remaining in the log.
         log_starts_at: u64,
-        /// What is wrong with the snapshot.
+        /// Error encountered while reading the snapshot.
         #[source]
         cause: io::Error,
     },
@@ -51,8 +51,8 @@ pub enum RaftStartError {
         /// Last missing entry.
         missing_to: u64,
     },
-    /// The log lost entries that were reported as durable. If this server voted with it, committed entries could be
-    /// lost.
+    /// The log lost entries that were reported as durable. Voting with such a log could cause the cluster to lose
+    /// committed entries.
     #[error(
         "the log ends at entry {last} but entry {committed} was committed: the disk lost durable writes; \
          remove this server's data and let it join again as a new server"
@@ -60,7 +60,7 @@ pub enum RaftStartError {
     LogBehindCommitted {
         /// Last entry in the log.
         last: u64,
-        /// An entry that is known to be committed.
+        /// Index of an entry that is known to be committed.
         committed: u64,
     },
     /// The state machine could not read its own snapshot or log.
@@ -71,7 +71,7 @@ pub enum RaftStartError {
     Raft(String),
 }
 
-/// Why a proposal has no reply.
+/// Error returned when a proposal fails or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This server is not the leader, or is a leader without a quorum. Nothing was proposed.
@@ -83,7 +83,8 @@ pub enum ProposeError {
     /// The entry may or may not be applied, now or later. Retry only idempotent proposals.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// As many proposals are in flight as this one's priority allows. Nothing was proposed; retry later.
+    /// The limit on in-flight proposals for this priority has been reached. Nothing was proposed, so the caller can
+    /// retry later.
     #[error(
         "too many proposals in flight: limit {limit}, and large ones count several times (raft proposals_max)"
     )]
@@ -101,7 +102,7 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// A stable reason id.
+    /// Returns a stable, machine-readable ID for this error.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -114,7 +115,7 @@ impl ProposeError {
     }
 }
 
-/// Why no read index was confirmed. A read changes nothing, so all of these can be retried.
+/// Error returned when a read index cannot be confirmed. Reads have no side effects, so every variant is safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadIndexError {
     /// Only the leader can confirm a read index.
@@ -135,7 +136,7 @@ pub enum ReadIndexError {
 }
 
 impl ReadIndexError {
-    /// A stable reason id.
+    /// Returns a stable, machine-readable ID for this error.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -147,17 +148,17 @@ impl ReadIndexError {
     }
 }
 
-/// Why waiting for an applied index failed.
+/// Error returned when waiting for an index to be applied fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    /// The timeout passed.
+    /// The index was not applied before the timeout expired.
     #[error("index not reached after {after:?}: applied {applied}, waiting for {wanted}")]
     Timeout {
-        /// The timeout.
+        /// Duration of the timeout that expired.
         after: Duration,
         /// Last applied index.
         applied: u64,
-        /// Index waited for.
+        /// Index that the caller was waiting for.
         wanted: u64,
     },
     /// Raft has stopped on this server.
@@ -165,7 +166,7 @@ pub enum WaitError {
     Stopped(String),
 }
 
-/// Why a new cluster was not formed.
+/// Error returned when bootstrapping a new cluster fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// This server already has a log or has voted, so it belongs to a cluster.
@@ -179,7 +180,7 @@ pub enum BootstrapError {
     Stopped(String),
 }
 
-/// Why the membership or the leader did not change.
+/// Error returned when a membership change or leadership transfer fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// Only the leader can make the change. Nothing changed.
@@ -200,7 +201,7 @@ pub enum ChangeError {
 }
 
 impl ChangeError {
-    /// A stable reason id.
+    /// Returns a stable, machine-readable ID for this error.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

@@ -1,10 +1,9 @@
-//! Sends the leader's heartbeats.
+//! Triggers the leader's heartbeats.
 //!
-//! openraft waits for the reply to a heartbeat only as long as its own heartbeat interval. With that interval, leaders
-//! whose packets take longer would lose their lease and refuse writes. Therefore openraft's interval is
-//! `RaftNodeConfig::reply_timeout`, and heartbeats are triggered here, more often.
-//!
-//! Never: sends a heartbeat itself; openraft does, if this server leads.
+//! openraft uses its heartbeat interval as the timeout for heartbeat replies. With a short interval, a leader on a slow
+//! network would lose its lease and reject writes. openraft's interval is therefore set to
+//! `RaftNodeConfig::reply_timeout`, and this module triggers heartbeats more often. openraft does the actual sending,
+//! and only if this server is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::net::OpenraftHandle;
 use crate::status::RaftNodeStatus;
 
-/// Triggers a heartbeat per `period` while this server leads, until Raft stops.
+/// Triggers a heartbeat every `period` while this server is the leader. Runs until Raft stops.
 pub(crate) async fn run(
     raft: OpenraftHandle,
     mut status: watch::Receiver<Arc<RaftNodeStatus>>,

@@ -1,10 +1,11 @@
-//! What a leader knows about its own leadership without a request to another server.
+//! Local leadership checks for linearizable reads.
 //!
-//! Owns: the index for which a linearizable read waits, and whether this server's own vote and lease are in order.
-//! Never: sends a request; `net::FollowerVotes` does.
+//! Computes the read index and checks that this server's vote and lease are still valid. Performs no network I/O:
+//! requests to followers are sent by `net::FollowerVotes`.
 //!
-//! An election needs the votes of a quorum. If a quorum, including this server, still has its saved vote for this
-//! leadership after a read has begun, no later leader had completed a write before the read (Raft dissertation §6.4).
+//! Winning an election requires a quorum of votes. So if a quorum that includes this server still has this leader as
+//! its persisted vote after a read has started, no newer leader can have completed a write before the read (Raft
+//! dissertation §6.4).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::status::OpenraftMetrics;
 use crate::types::{position, term_of};
 use crate::votes::{LeaderTerm, SavedVote, VoteRecord};
 
-/// This server's view of its leadership.
+/// Checks this server's leadership and lease using only local state.
 pub(crate) struct Leadership {
     pub(crate) id: RaftId,
     pub(crate) raft: OpenraftHandle,
@@ -29,8 +30,10 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Calls `view` with the status and the voters if this server leads and has applied an entry of its own term, and
-    /// with it everything that earlier leaders committed. `None` otherwise, and during a change of voters.
+    /// Calls `view` with the metrics and the voter set if this server is an established leader. A leader is established
+    /// once it has applied an entry of its current term, and therefore everything that earlier leaders committed.
+    ///
+    /// Returns `None` if this server is not an established leader or the voter set is being changed.
     fn established<T>(
         &self,
         view: impl FnOnce(&OpenraftMetrics, &BTreeSet<RaftId>) -> T,
@@ -58,7 +61,7 @@ impl Leadership {
         })
     }
 
-    /// The voters except this server.
+    /// Returns all voters except this server.
     pub(crate) fn other_voters(&self) -> Vec<Peer> {
         let peers = self.established(|metrics, voters| {
             let membership = metrics.membership_config.membership();
@@ -70,14 +73,14 @@ impl Leadership {
         peers.unwrap_or_default()
     }
 
-    /// The index for which a read waits, after the other voters of a quorum have confirmed `term`. `None`: this server
-    /// itself has voted for a later leader.
+    /// Returns the read index. Call this after enough followers have confirmed `term` to form a quorum. Returns `None`
+    /// if this server has since voted for a newer leader.
     pub(crate) fn read_index(&self, term: &LeaderTerm) -> Option<u64> {
         (self.votes.saved() == Some(term.vote)).then(|| self.seen_index())
     }
 
-    /// As [`Self::read_index`], if no confirmation is missing: this is the only voter, or `follower` has made a quorum
-    /// with its vote.
+    /// Returns [`Self::read_index`] if no further confirmation is needed, which is the case if this server is the only
+    /// voter or the vote of `follower` completes a quorum.
     pub(crate) fn read_index_without_request(
         &self,
         follower: Option<(RaftId, SavedVote)>,
@@ -95,22 +98,22 @@ impl Leadership {
         self.read_index(&term)
     }
 
-    /// The last entry that a client can have seen: in this server's state, or in that of a server which received the
-    /// commit index from this one.
+    /// Returns the highest index that a client may have observed, either on this server or on a follower that received
+    /// the commit index from this server.
     fn seen_index(&self) -> u64 {
         let visible = self.progress.visible_next().saturating_sub(1);
         visible.max(self.transport.sent_commit())
     }
 
-    /// Ends the lease of the current term. Called on openraft's thread, so that the term cannot change before openraft
-    /// gets the next request.
+    /// Revokes the lease of the current term. Must be called on openraft's thread, so that the term cannot change
+    /// before openraft receives the next request.
     pub(crate) fn end_lease(&self) {
         let term = self.raft.metrics().borrow_watched().current_term;
         self.votes.end_leases_before(term + 1);
     }
 
-    /// The term of this leader if it has a lease, and the index for which a read by that lease waits. The read must
-    /// call this again after it has read the state: it is valid if the term is the same.
+    /// Returns the current term and the read index if this leader holds a lease. The caller must call this again after
+    /// reading the state. The read is valid only if the term is unchanged.
     pub(crate) fn lease(&self) -> Option<(u64, u64)> {
         let term = self.established(|metrics, voters| {
             let sent = metrics.last_quorum_acked.as_ref();

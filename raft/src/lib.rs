@@ -1,8 +1,7 @@
-//! Consensus: the integration of openraft, the durable log, snapshots and transport.
+//! Raft consensus built on openraft, with a durable log, snapshots and a peer transport.
 //!
-//! Owns: the order of committed payloads and their durability.
-//! Never: interprets a payload (bytes in, bytes out), resolves a name, or holds TLS material. openraft's own types stay
-//! inside this crate.
+//! This crate orders committed payloads and makes them durable. Payloads are opaque bytes. Name resolution and TLS are
+//! left to the caller, and no openraft types are exposed.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
 //! Membership changes and leadership transfer.
 //!
-//! Owns: the mapping of each operation to one joint change.
-//! Never: decides who should be a member; autopilot and operators do.
+//! Each membership operation maps to one joint consensus change. Which servers should be members is decided by
+//! autopilot or an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -22,16 +22,16 @@ use crate::types::Types;
 
 type MembershipChanges = ChangeMembers<RaftId, RaftServerData>;
 
-/// Timeout for a membership change: a joint change takes two commits, and longer if a follower must catch up first.
+/// Timeout for a membership change. Joint consensus needs two commits, and a follower may have to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RaftNode {
-    /// Adds `peer` as a learner, without a vote. It starts to receive the log; [`crate::RaftMember::matched`] shows its
-    /// progress.
+    /// Adds `peer` as a non-voting learner and starts replicating the log to it. [`crate::RaftMember::matched`] reports
+    /// its progress.
     ///
-    /// Errors: [`ChangeError`].
+    /// Returns a [`ChangeError`] on failure.
     pub async fn add_learner(&self, peer: Peer) -> Result<(), ChangeError> {
         self.change(
             ChangeMembers::AddNodes(BTreeMap::from([(peer.id, peer.into_node())])),
@@ -40,25 +40,25 @@ impl RaftNode {
         .await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     ///
-    /// Errors: [`ChangeError::Refused`] if `id` is not a member.
+    /// Returns [`ChangeError::Refused`] if `id` is not a member.
     pub async fn promote(&self, id: RaftId) -> Result<(), ChangeError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
             .await
     }
 
-    /// Makes a voter a learner.
+    /// Demotes a voter to a learner.
     ///
-    /// Errors: [`ChangeError::Refused`] for the last voter.
+    /// Returns [`ChangeError::Refused`] if `id` is the last voter.
     pub async fn demote(&self, id: RaftId) -> Result<(), ChangeError> {
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), true)
             .await
     }
 
-    /// Removes a voter or learner from the membership. Its id must never be used again with an empty log.
+    /// Removes a voter or learner from the cluster. The removed ID must never be reused with an empty log.
     ///
-    /// Errors: [`ChangeError::Refused`] for the last voter, or if `id` is not a member.
+    /// Returns [`ChangeError::Refused`] if `id` is the last voter or is not a member.
     pub async fn remove(&self, id: RaftId) -> Result<(), ChangeError> {
         let member = self.member(id)?;
         if member.voter {
@@ -70,9 +70,9 @@ impl RaftNode {
         }
     }
 
-    /// Records a new address of member `id`. Its identity is unchanged: the public key proves it.
+    /// Updates the address of member `id`. The member is still authenticated by the same public key.
     ///
-    /// Errors: [`ChangeError::Refused`] if `id` is not a member.
+    /// Returns [`ChangeError::Refused`] if `id` is not a member.
     pub async fn update_address(&self, id: RaftId, address: String) -> Result<(), ChangeError> {
         self.update(Peer {
             address,
@@ -81,7 +81,7 @@ impl RaftNode {
         .await
     }
 
-    /// As [`Self::update_address`], for its node name.
+    /// Updates the node name of member `id`. See also [`Self::update_address`].
     pub async fn rename(&self, id: RaftId, name: String) -> Result<(), ChangeError> {
         self.update(Peer {
             name,
@@ -95,25 +95,25 @@ impl RaftNode {
         self.change(ChangeMembers::SetNodes(nodes), true).await
     }
 
-    /// Completes a joint change that was left half done because its leader failed or its timeout passed: afterwards
-    /// only the new set of voters is in force. Voters that are not in it are removed from the membership, as by
-    /// [`Self::remove`].
+    /// Completes a joint consensus change that was interrupted by a leader failure or a timeout. Only the new voter set
+    /// remains in effect. Voters outside that set are removed from the cluster, as with [`Self::remove`].
     ///
-    /// Errors: [`ChangeError::Refused`] while this server is making a change itself.
+    /// Returns [`ChangeError::Refused`] if another change is in progress on this server.
     pub async fn settle_membership(&self) -> Result<(), ChangeError> {
         let Some(alone) = MembershipChangeGuard::begin_exclusive(&self.inner) else {
             return Err(ChangeError::Refused(
                 "another membership change is in progress".into(),
             ));
         };
-        // Adding no voters to the newer of the two voter sets leaves only that one.
+        // An empty change makes openraft leave joint consensus and keep only the new voter set.
         self.change_as(alone, ChangeMembers::AddVoterIds(BTreeSet::new()), false)
             .await
     }
 
-    /// Transfers leadership to `to`, or to the most up-to-date voter, and waits until this server follows it.
+    /// Transfers leadership to `to`, or by default to the most up-to-date voter, and waits until this server follows
+    /// the new leader.
     ///
-    /// Errors: [`ChangeError::Refused`] if no voter can take over; this server remains leader.
+    /// Returns [`ChangeError::Refused`] if no voter can take over. In that case this server remains the leader.
     pub async fn transfer_leader(&self, to: Option<RaftId>) -> Result<(), ChangeError> {
         let status = self.status();
         if status.role != RaftRole::Leader {
@@ -125,7 +125,7 @@ impl RaftNode {
         let mut watch = self.watch_status();
         let leadership = self.inner.leadership.clone();
         self.on_raft(move |raft| async move {
-            // The successor's election does not wait for the lease.
+            // Revoke the lease first, because the new leader is elected without waiting for the lease to expire.
             leadership.end_lease();
             raft.trigger()
                 .transfer_leader(to)
@@ -206,7 +206,8 @@ impl RaftNode {
     }
 }
 
-/// Counts a change that this server is making, so that [`RaftNode::settle_membership`] does not interfere.
+/// Marks a membership change as in progress on this server, so that [`RaftNode::settle_membership`] does not interfere
+/// with it.
 struct MembershipChangeGuard(Arc<RaftNodeInner>);
 
 impl MembershipChangeGuard {
@@ -215,7 +216,7 @@ impl MembershipChangeGuard {
         Self(inner.clone())
     }
 
-    /// `None` while another change is in progress.
+    /// Begins a change, or returns `None` if another change is in progress.
     fn begin_exclusive(inner: &Arc<RaftNodeInner>) -> Option<Self> {
         let counted: &AtomicUsize = &inner.changing;
         let first = counted.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed);
@@ -263,7 +264,7 @@ mod tests {
     use crate::types::{RaftMembership, Types};
     use crate::world::{Options, World, id};
 
-    /// Performs the first step of removing `gone` without the second, as a leader that fails in between would.
+    /// Starts removing `gone` but stops in joint consensus, which simulates a leader that fails between the two steps.
     async fn half_a_removal(world: &World, leader: usize, gone: RaftId) {
         let raft = world.node(leader).inner.raft.clone();
         let before = raft.metrics().borrow_watched().membership_config.clone();
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_change_whose_leader_died_half_way_is_brought_to_its_end() {
+    async fn settle_membership_completes_change_interrupted_by_leader_failure() {
         let mut world = World::cluster(4, Options::default()).await;
         let old = world.leader().await;
         world.put("x").await;
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn settling_is_refused_while_a_change_is_in_progress() {
+    async fn settle_membership_is_rejected_while_change_is_in_progress() {
         let world = World::cluster(1, Options::default()).await;
         let making = MembershipChangeGuard::begin(&world.node(0).inner);
         let refused = world.node(0).settle_membership().await.unwrap_err();

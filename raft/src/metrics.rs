@@ -1,7 +1,4 @@
-//! Metrics of a Raft node: `weft_raft_*`.
-//!
-//! Owns: the counters and histograms.
-//! Never: serves them; the agent's registry does.
+//! The `weft_raft_*` metrics of a Raft node. They are exported through the agent's registry.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -79,7 +76,7 @@ struct ByRpc {
     rpc: PeerRequestKind,
 }
 
-/// The metrics of one Raft node. Register them once; the node updates them.
+/// Metrics of one Raft node. The node updates the values, and the caller registers them once with a registry.
 #[derive(Debug)]
 pub struct RaftMetrics {
     commit_duration: Histogram,
@@ -250,7 +247,7 @@ impl RaftMetrics {
         self.apply_duration.observe(took.as_secs_f64());
     }
 
-    /// The histogram for a log write that starts now; it depends on the current role.
+    /// Returns the log write latency histogram for this server's current role.
     pub(crate) fn log_writes(&self) -> Histogram {
         let leads = self.is_leader.get() == 1;
         let writes = if leads {

@@ -1,7 +1,6 @@
-//! One Raft node: its thread, its runtime, and the handle for the rest of the server.
+//! A Raft node and the handle through which the server starts and stops it, submits proposals and waits for indexes.
 //!
-//! Owns: start and stop, proposals, waits.
-//! Never: runs Raft work on the caller's runtime, apart from queueing and waiting.
+//! Raft runs on a dedicated thread and runtime. The caller's runtime only queues requests and waits for results.
 
 use std::io;
 use std::path::PathBuf;
@@ -42,10 +41,11 @@ use crate::storage::LogAdapter;
 use crate::types::{OpaqueBytes, Types};
 use crate::votes::{SavedVote, VoteRecord};
 
-/// Number of heartbeats without a reply of the quorum after which proposals in flight are reported as unknown.
+/// Number of heartbeat intervals without a quorum response after which in-flight proposals fail with an unknown
+/// outcome.
 const LOST_HEARTBEATS: u32 = 18;
 
-/// A proposal that was committed and applied here.
+/// A proposal that was committed and applied on this server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedProposal {
     pub index: u64,
@@ -53,7 +53,7 @@ pub struct AppliedProposal {
     pub reply: Bytes,
 }
 
-/// Handle of a running node, which runs until [`RaftNode::shutdown`]. Clones refer to the same node.
+/// Handle to a node, which runs until [`RaftNode::shutdown`] is called. Clones refer to the same node.
 #[derive(Clone)]
 pub struct RaftNode {
     pub(crate) inner: Arc<RaftNodeInner>,
@@ -89,10 +89,11 @@ struct RaftStopHandle {
 impl RaftNode {
     /// Restores the newest snapshot, replays the committed log, and starts the node.
     ///
-    /// Blocks meanwhile: 100,000 small keys take well under half a second. `snapshot_dir` is `None` for an in-memory
-    /// node (`-dev`). The node has its own thread and runtime; the caller's futures need a tokio context with timers.
+    /// Blocks until recovery is complete, which takes well under half a second for 100,000 small keys. `snapshot_dir`
+    /// is `None` for an in-memory node (`-dev`). The node runs on a dedicated thread and runtime, but its async methods
+    /// must be called from a tokio runtime with timers enabled.
     ///
-    /// Errors: [`RaftStartError`]; nothing on disk was changed.
+    /// On failure, returns a [`RaftStartError`] and leaves the data on disk unchanged.
     pub fn start(
         config: RaftNodeConfig,
         store: Arc<dyn LogStore>,
@@ -105,8 +106,8 @@ impl RaftNode {
         RaftNodeStartup::prepare(config, store, snapshots, machine, dialer, clock)?.run()
     }
 
-    /// As [`Self::start`], in a simulation: the caller is a task of a [`crate::simulation::SimulatedProcess`], and the
-    /// node runs in that process instead of a thread.
+    /// Like [`Self::start`], but for simulations. Must be called from a task of a
+    /// [`crate::simulation::SimulatedProcess`]. The node runs in that process instead of on a thread.
     pub async fn start_simulated(
         config: RaftNodeConfig,
         store: Arc<dyn LogStore>,
@@ -129,9 +130,9 @@ impl RaftNode {
         Ok(node)
     }
 
-    /// Forms a new cluster with `peers` as voters, which must include this server.
+    /// Forms a new cluster with `peers` as voters. `peers` must include this server.
     ///
-    /// Errors: [`BootstrapError::AlreadyInitialized`] if this server has a log or has voted.
+    /// Returns [`BootstrapError::AlreadyInitialized`] if this server already has a log or has voted.
     pub async fn bootstrap(&self, peers: Vec<Peer>) -> Result<(), BootstrapError> {
         let members: std::collections::BTreeMap<_, _> = peers
             .into_iter()
@@ -149,21 +150,22 @@ impl RaftNode {
         }
     }
 
-    /// Whether this server belongs to a cluster, which is the case if it has a log or has voted.
+    /// Returns `true` if this server belongs to a cluster, which is the case if it has a log or has voted.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         let state = self.inner.store.state();
         state.last.is_some() || state.purged.is_some() || state.vote.is_some()
     }
 
-    /// Proposes `body` with ordinary priority, and waits until it is applied on this server.
+    /// Proposes `body` with ordinary priority and waits until it is applied on this server.
     ///
-    /// Errors: [`ProposeError`]; after [`ProposeError::Unknown`] the proposal may still take effect.
+    /// Returns a [`ProposeError`] on failure. After [`ProposeError::Unknown`], the proposal may still take effect.
     pub async fn propose(&self, body: Bytes) -> Result<AppliedProposal, ProposeError> {
         self.propose_with(body, ProposalPriority::Ordinary).await
     }
 
-    /// As [`Self::propose`]. `priority` matters only when too many proposals are in flight.
+    /// Like [`Self::propose`], but with an explicit priority. `priority` only matters when too many proposals are in
+    /// flight.
     pub async fn propose_with(
         &self,
         body: Bytes,
@@ -177,25 +179,25 @@ impl RaftNode {
         result
     }
 
-    /// Called on the leader when a client of a follower waits for a write: sends commit indexes immediately for the
-    /// next 20 ms, instead of with the next entries.
+    /// Makes the leader send commit index updates immediately for the next 20 ms, instead of piggybacking them on later
+    /// entries. Call this when a client is waiting for a write on a follower.
     pub fn expedite_commits(&self) {
         self.inner.transport.expedite_commits();
     }
 
-    /// Confirms with a quorum that this server leads, and returns the index up to which a linearizable read must wait.
+    /// Confirms this server's leadership with a quorum and returns the read index for a linearizable read. Before
+    /// reading, wait for that index with [`Self::wait_applied`] on any server.
     ///
-    /// Concurrent reads share a confirmation round; a round serves only reads that arrived before it started. Wait for
-    /// the index with [`Self::wait_applied`] on any server.
+    /// Concurrent reads share a confirmation round. A round only serves reads that arrived before it started.
     ///
-    /// Errors: [`ReadIndexError`]; all are safe to retry.
+    /// Every [`ReadIndexError`] is safe to retry.
     pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
         self.read_index_with(None).await
     }
 
-    /// As [`Self::read_index`], for reads that wait on `follower`. `vote` is what [`Self::saved_vote`] returned there
-    /// after these reads had arrived: among three servers, it makes a quorum with this server's own, and no request is
-    /// needed.
+    /// Like [`Self::read_index`], but for reads served by `follower`. `vote` must be the result of [`Self::saved_vote`]
+    /// on the follower, taken after those reads arrived. In a three-server cluster, that vote and the leader's vote
+    /// form a quorum, so no extra round trip is needed.
     pub async fn read_index_for(
         &self,
         follower: RaftId,
@@ -213,43 +215,43 @@ impl RaftNode {
             self.inner.metrics.read_round(1);
             return Ok(index);
         }
-        // The round in progress when the read arrived, and its own.
+        // Allow time for two rounds: the round already in progress and the round that serves this read.
         let limit = self.inner.config.read_timeout * 2;
         let index = self.inner.reads.index();
         let index = self
             .inner
             .while_quorum_responds(index, limit, SILENT_HEARTBEATS);
-        // Without a quorum, the other servers have a new leader by now, or none; the caller can look for it.
+        // If the quorum is lost, fail early so that the caller can look for a new leader.
         index.await.unwrap_or(Err(ReadIndexError::Timeout))
     }
 
-    /// On a follower: asks the leader for the index that a linearizable read waits for, after this call. `None`: the
-    /// leader is unknown, has an older version, or has not answered soon.
+    /// Requests the current read index from the leader, for a linearizable read on a follower. Returns `None` if the
+    /// leader is unknown, does not support the query, or does not respond in time.
     pub async fn read_index_of_leader(&self) -> Option<u64> {
         let leader = self.status().leader.clone()?;
         let vote = self.saved_vote()?;
         self.inner.leader_query.read_index(leader, vote).await
     }
 
-    /// The server for which this one has voted last.
+    /// Returns this server's most recent vote.
     #[must_use]
     pub fn saved_vote(&self) -> Option<SavedVote> {
         self.inner.leadership.votes.saved()
     }
 
-    /// For reads without a confirmation: the term of this leader while its lease holds, and the index for which the
-    /// read waits. The read calls this again after it has read the state, and is valid only if the term is still the
-    /// same.
+    /// Returns the current term and the read index if this leader holds a lease, which allows a read without contacting
+    /// a quorum. The caller must call this again after reading the state. The read is valid only if the term is
+    /// unchanged.
     ///
-    /// The lease relies on the monotonic clock, which stands still while a hypervisor has paused the machine.
+    /// The lease relies on the monotonic clock, which does not advance while a hypervisor has paused the machine.
     #[must_use]
     pub fn lease(&self) -> Option<(u64, u64)> {
         self.inner.leadership.lease()
     }
 
-    /// Waits until entry `index` is applied here.
+    /// Waits until entry `index` is applied on this server.
     ///
-    /// Errors: [`WaitError::Timeout`] after `time_limit`.
+    /// Returns [`WaitError::Timeout`] after `time_limit`.
     pub async fn wait_applied(&self, index: u64, time_limit: Duration) -> Result<(), WaitError> {
         let progress = &self.inner.progress;
         if progress.applied_next() > index {
@@ -267,10 +269,10 @@ impl RaftNode {
         }
     }
 
-    /// Waits until everything in this server's log at its start is known to be committed and applied, so that no read
-    /// returns older data than a read before the restart.
+    /// Waits until all entries that were in the log at startup are committed and applied, so that reads cannot return
+    /// older data than before the restart.
     ///
-    /// Errors: [`WaitError::Timeout`]; without a leader this cannot be determined.
+    /// Returns [`WaitError::Timeout`] after `time_limit`, for example if there is no leader.
     pub async fn wait_recovered(&self, time_limit: Duration) -> Result<(), WaitError> {
         let raft = self.inner.raft.clone();
         let waiting = spawn_on(&self.inner.runtime, async move {
@@ -291,60 +293,63 @@ impl RaftNode {
         }
     }
 
-    /// The latest status, at most two heartbeats old. Cheap.
+    /// Returns the latest status, which is at most two heartbeat intervals old. This call is cheap.
     #[must_use]
     pub fn status(&self) -> Arc<RaftNodeStatus> {
         self.inner.status.borrow().clone()
     }
 
-    /// Subscribes to the status. A change of role, term, leader or membership wakes subscribers immediately, and a
-    /// snapshot or purge soon. Other indexes and times of contact change without waking them.
+    /// Subscribes to the status. Subscribers are notified immediately of role, term, leader and membership changes, and
+    /// shortly after a snapshot or purge. Other indexes and contact times are updated without a notification.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<RaftNodeStatus>> {
         self.inner.status.clone()
     }
 
-    /// The last applied index; 0 before the first.
+    /// Returns the last applied index, or 0 if nothing has been applied.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.inner.progress.applied_next().saturating_sub(1)
     }
 
-    /// Term of the last log entry; 0 if there has never been one.
+    /// Returns the term of the last log entry, or 0 if the log has never had an entry.
     #[must_use]
     pub fn last_log_term(&self) -> u64 {
         let state = self.inner.store.state();
         state.last.or(state.purged).map_or(0, |last| last.term)
     }
 
-    /// Time since the last contact with the leader: 0 on a leader that has a quorum, `None` if there was none.
+    /// Returns the time since the last contact with the leader, or `None` if there has been no contact. Returns zero on
+    /// a leader that has a quorum.
     #[must_use]
     pub fn last_contact(&self) -> Option<Duration> {
         self.leader_contact().1
     }
 
-    /// Whether a leader is known, and [`Self::last_contact`]. Every read calls this, so the status is not cloned.
+    /// Returns whether a leader is known, together with [`Self::last_contact`]. Avoids cloning the status, because
+    /// every read calls this.
     #[must_use]
     pub fn leader_contact(&self) -> (bool, Option<Duration>) {
         let status = self.inner.status.borrow();
         let is_known = status.leader.is_some();
         let last_contact = match status.is_leader() {
             true if is_known => Some(Duration::ZERO),
-            // A leader that is cut off does not know what the others have changed since.
+            // A leader without a quorum may have stale data, so report the time since the quorum last responded.
             true => Some(status.quorum_silence()),
             false => self.inner.acceptor.since_leader_contact(),
         };
         (is_known, last_contact)
     }
 
-    /// Whether this follower has had no contact with its leader for this many heartbeats.
+    /// Returns `true` if this follower has had no contact with the leader for at least `heartbeats` heartbeat
+    /// intervals.
     #[must_use]
     pub fn is_leader_silent(&self, heartbeats: u32) -> bool {
         self.inner.leader_silence() >= self.inner.config.heartbeat_scaled() * heartbeats
     }
 
-    /// Waits until this follower has had no contact with its leader for five heartbeats; returns the time since the last
-    /// one.
+    /// Waits until this follower has had no contact with the leader for five heartbeat intervals. Returns the time
+    /// since the last contact.
     pub async fn leader_silent(&self) -> Duration {
         let limit = self.inner.config.heartbeat_scaled() * LONG_SILENCE_HEARTBEATS;
         loop {
@@ -357,19 +362,21 @@ impl RaftNode {
         }
     }
 
-    /// Time since the start of the last silence of at least five heartbeats that ended with contact to a leader.
-    /// Connections to the leader that are older may be dead, since its heartbeats may use another route now.
+    /// Returns the time since the start of the most recent gap in leader contact that lasted at least five heartbeat
+    /// intervals and has ended. Connections to the leader that were opened before the gap may be dead, because the
+    /// route may have changed.
     #[must_use]
     pub fn since_leader_silence_began(&self) -> Option<Duration> {
         self.inner.acceptor.since_silence_began()
     }
 
-    /// Builds a snapshot now and returns the index it covers.
+    /// Builds a snapshot immediately and returns the last index that it covers.
     ///
-    /// Errors: [`WaitError`] if it is not complete within ten minutes or Raft has stopped.
+    /// Returns a [`WaitError`] if the snapshot takes longer than ten minutes or Raft has stopped.
     pub async fn snapshot(&self) -> Result<u64, WaitError> {
         const TIME_LIMIT: Duration = Duration::from_mins(10);
-        /// Raft ignores the request while it builds a snapshot, which may cover less.
+        /// Interval for repeating the snapshot request. openraft ignores the request while it is building another
+        /// snapshot, which may cover fewer entries.
         const REPEAT_AFTER: Duration = Duration::from_secs(1);
         let wanted = self.applied();
         let raft = self.inner.raft.clone();
@@ -406,33 +413,34 @@ impl RaftNode {
         spawn_on(&self.inner.runtime, work);
     }
 
-    /// Serves an accepted Raft connection (after TLS and the type byte) on the Raft runtime.
+    /// Serves an accepted Raft connection on the Raft runtime. The caller must have completed the TLS handshake and
+    /// consumed the protocol type byte.
     pub fn serve(&self, stream: Box<dyn RaftStream>) {
         let acceptor = self.inner.acceptor.clone();
         spawn_on(&self.inner.runtime, acceptor.serve(stream));
     }
 
-    /// Sets the servers in this cluster's gossip pool. They may connect even if this server does not know yet that they
-    /// are members.
+    /// Sets the servers in this cluster's gossip pool. These servers may connect even if they are not in the local Raft
+    /// membership yet.
     pub fn set_pool(&self, servers: std::collections::BTreeSet<crate::peer::RaftId>) {
         self.inner.acceptor.gate.set_pool(servers);
     }
 
-    /// Size of the log on disk and in entries.
+    /// Returns the disk usage and the number of entries of the log.
     #[must_use]
     pub fn log_usage(&self) -> LogUsage {
         self.inner.store.usage()
     }
 
-    /// This node's metrics; register them once.
+    /// Returns this node's metrics, which should be registered once.
     #[must_use]
     pub fn metrics(&self) -> Arc<RaftMetrics> {
         self.inner.metrics.clone()
     }
 
-    /// Stops the node. Proposals in flight end as unknown. Further calls return immediately.
+    /// Stops the node. In-flight proposals fail with an unknown outcome. Subsequent calls return immediately.
     ///
-    /// The log store, and with it the lock on its directory, is released with the last handle.
+    /// The log store and its directory lock are released when the last handle is dropped.
     pub async fn shutdown(&self) {
         self.inner.stopping.store(true, Ordering::Relaxed);
         let Some(stop) = self.inner.stop.lock().take() else {
@@ -483,8 +491,8 @@ impl RaftNodeInner {
             Some(Err(ClientWriteError::ForwardToLeader(forward))) => Err(ProposeError::NotLeader {
                 leader: self.other_leader(forward),
             }),
-            // For example, a new leader has replaced the entry in this server's log. Another server may still have it,
-            // and commit it if it becomes the leader.
+            // The outcome is unknown. For example, a new leader may have overwritten the entry in the local log, while
+            // another server still has the entry and could commit it after becoming leader.
             Some(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
             None => Err(ProposeError::Unknown(format!(
                 "raft stopped during the proposal: {}",
@@ -493,8 +501,9 @@ impl RaftNodeInner {
         }
     }
 
-    /// Waits for an answer for at most `limit`, and no longer than this leader has contact with its quorum, give or take
-    /// `heartbeats`. Both limits share one timer, because a leader has hundreds of proposals and reads in flight.
+    /// Awaits `answer` for at most `limit`, failing early if the quorum has not responded for about `heartbeats`
+    /// heartbeat intervals. Both limits share one timer, because a leader can have hundreds of proposals and reads in
+    /// flight.
     async fn while_quorum_responds<T>(
         &self,
         answer: impl Future<Output = T>,
@@ -510,7 +519,8 @@ impl RaftNodeInner {
             if left.is_zero() && !waited.is_zero() {
                 return Err(QuorumWaitError::QuorumLost);
             }
-            // At least a heartbeat, so that the calls of a healthy leader complete before the first check.
+            // Wait at least one heartbeat interval, so that requests on a healthy leader complete before the first
+            // check.
             let pause = left.max(heartbeat).min(limit - waited);
             if let Ok(answer) = timeout(pause, &mut answer).await {
                 return Ok(answer);
@@ -520,8 +530,8 @@ impl RaftNodeInner {
         Err(QuorumWaitError::TimedOut)
     }
 
-    /// Waits for contact with a quorum. Entries that a leader writes without one can only end as unknown, so none are
-    /// written before.
+    /// Waits until a quorum is responding. Proposals are held back until then, because an entry appended without a
+    /// quorum would fail with an unknown outcome.
     async fn wait_quorum_contact(&self) -> Result<(), ProposeError> {
         let heartbeat = self.config.heartbeat_scaled();
         let answers = |status: &Arc<RaftNodeStatus>| status.is_quorum_responding(heartbeat);
@@ -535,14 +545,14 @@ impl RaftNodeInner {
         }
     }
 
-    /// Time since the last contact with a leader; `Duration::MAX` if there was none.
+    /// Returns the time since the last contact with a leader, or `Duration::MAX` if there has been no contact.
     fn leader_silence(&self) -> Duration {
         let last_contact = self.acceptor.since_leader_contact();
         last_contact.unwrap_or(Duration::MAX)
     }
 
-    /// The leader to forward to, unless it is this server: a leader without a quorum must not redirect clients to
-    /// itself.
+    /// Returns the leader to forward to, or `None` if that is this server. A leader without a quorum must not redirect
+    /// clients to itself.
     pub(crate) fn other_leader(&self, forward: ForwardToLeader<Types>) -> Option<Peer> {
         read_index::leader_of(forward).filter(|peer| peer.id != self.config.id)
     }
@@ -555,7 +565,7 @@ impl RaftNodeInner {
     }
 }
 
-/// Why an answer was no longer waited for.
+/// Reason why `while_quorum_responds` stopped waiting.
 enum QuorumWaitError {
     QuorumLost,
     TimedOut,
@@ -579,9 +589,10 @@ fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> RaftStartError {
     }
 }
 
-/// Components for the Raft thread.
+/// Components that are prepared on the caller's thread and then moved to the Raft thread.
 struct RaftNodeStartup {
-    /// The caller's runtime. Its reads are confirmed there, because a read that changes threads costs twice as much.
+    /// The caller's runtime, on which leadership confirmations for reads are run. Switching to the Raft thread would
+    /// double the cost of a read.
     reads_on: Option<tokio::runtime::Handle>,
     config: RaftNodeConfig,
     openraft_config: openraft::Config,
@@ -652,10 +663,10 @@ impl RaftNodeStartup {
                 let store = Arc::clone(&self.store);
                 let node = self.build(stop).await;
                 let raft = node.as_ref().ok().map(|node| node.inner.raft.clone());
-                // `start` waits for this result.
+                // Send the startup result to `start`, which is blocked waiting for it.
                 started.send(node).ok();
                 let Some(raft) = raft else { return };
-                // The sender was used or dropped: stop in both cases.
+                // Shut down when a stop is requested or the sender is dropped.
                 requests.await.ok();
                 store.stop_waiting();
                 raft.shutdown().await.ok();
@@ -686,7 +697,7 @@ impl RaftNodeStartup {
             transport.elections.clone(),
         );
         let factory = PeerLinkFactory(transport.clone());
-        // Before openraft, which may vote at once.
+        // Read the saved vote before starting openraft, which may vote immediately.
         let votes = Arc::new(VoteRecord::new(&config, store.clone()));
         let openraft_config = Arc::new(self.openraft_config);
         let raft = OpenraftHandle::new(config.id, openraft_config, factory, log, self.machine)
@@ -779,7 +790,7 @@ impl RaftNodeStartup {
     }
 }
 
-/// Starts an election immediately if this server is the only voter: there is no other server to wait for.
+/// Starts an election immediately if this server is the only voter, instead of waiting for the election timeout.
 async fn elect_only_voter(raft: &OpenraftHandle, config: &RaftNodeConfig) {
     let alone = raft
         .with_raft_state(|state| {
@@ -789,7 +800,7 @@ async fn elect_only_voter(raft: &OpenraftHandle, config: &RaftNodeConfig) {
         .await
         .is_ok_and(|voters| voters == [config.id]);
     if alone {
-        // An error means that Raft has stopped; the status has the reason.
+        // An error means that Raft has stopped. The reason is reported through the status.
         raft.trigger().elect(false).await.ok();
     }
 }

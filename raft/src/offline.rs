@@ -1,9 +1,10 @@
-//! Access to a stopped server's data: inspects it, and replaces its membership.
+//! Inspects the data of a stopped server and replaces its membership without a quorum.
 //!
-//! Owns: the replacement of a membership without a quorum. The whole log is applied, a snapshot of the result records
-//! the new membership, and the log before it is purged. Term, vote and indexes continue, and no entry changes its
-//! meaning. Servers that were changed in the same way therefore still agree, and the longest log wins the election.
-//! Never: decides which servers continue, or whether that is safe; `weft recover` and its operator do.
+//! To replace the membership, the whole log is applied, a snapshot with the new membership is written, and the log is
+//! purged. The term, the vote and the indexes are preserved and no entry is rewritten. Servers that are recovered in
+//! the same way therefore remain consistent, and the server with the longest log wins the election.
+//!
+//! `weft recover` and the operator decide which servers to keep and whether that is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,13 +36,14 @@ pub struct OfflineServer<M> {
 pub struct OfflineSurvey {
     /// Term of the server's last vote.
     pub term: u64,
-    /// Index of the last log entry. Of two logs, the one with the higher (term, index) contains every committed entry.
+    /// Index of the last log entry. When comparing two logs, the log with the higher (term, index) contains all
+    /// committed entries of the other log.
     pub last_index: u64,
     /// Term of the last log entry.
     pub last_term: u64,
-    /// Last entry that the server knew to be committed when it last synced; later ones may be committed too.
+    /// Commit index as of the server's last sync. Later entries may also be committed.
     pub committed: u64,
-    /// Last entry covered by a snapshot; 0 if there is none.
+    /// Index of the last entry covered by a snapshot, or 0 if there is no snapshot.
     pub snapshot: u64,
     /// The newest membership in the log, committed or not.
     pub members: Vec<SurveyedMember>,
@@ -51,15 +53,15 @@ pub struct OfflineSurvey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SurveyedMember {
     pub peer: Peer,
-    /// Whether the member has a vote.
+    /// True if the member is a voter.
     pub voter: bool,
 }
 
 impl<M: StateMachine> OfflineServer<M> {
-    /// Applies all of `store` and `snapshot_dir` to `machine`, including entries that are not known to be committed.
-    /// Returns `None` if there is no log.
+    /// Applies the snapshot in `snapshot_dir` and all entries in `store` to `machine`, including entries that are not
+    /// known to be committed. Returns `None` if there is no log.
     ///
-    /// No other process may have them open. Errors: [`RaftStartError`]; nothing was changed.
+    /// The data must not be in use by another process. On failure, returns a [`RaftStartError`] and changes nothing.
     pub fn open(
         store: Arc<dyn LogStore>,
         snapshot_dir: Option<PathBuf>,
@@ -81,9 +83,7 @@ impl<M: StateMachine> OfflineServer<M> {
         }))
     }
 
-    /// Summarizes the data on disk.
-    ///
-    /// Errors: the vote on disk cannot be read.
+    /// Summarizes the data on disk. Fails if the saved vote cannot be decoded.
     pub fn survey(&self) -> Result<OfflineSurvey, RaftStartError> {
         let state = self.store.state();
         let vote = state.vote.as_ref().map(decode_vote).transpose();
@@ -108,21 +108,21 @@ impl<M: StateMachine> OfflineServer<M> {
         })
     }
 
-    /// The state machine after applying the whole log.
+    /// Returns the state machine, with the whole log applied.
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// Mutable access to the state machine, to change it before [`Self::rewrite`].
+    /// Returns the state machine mutably, so that it can be changed before [`Self::rewrite`].
     pub fn machine_mut(&mut self) -> &mut M {
         &mut self.machine
     }
 
-    /// Replaces the membership by `members` and stores the current state machine as the state at the end of the log.
-    /// Durable on return.
+    /// Replaces the membership with `members` and saves the current state machine as a snapshot at the end of the log.
+    /// The change is durable when this returns.
     ///
-    /// Errors: [`RaftStartError`]. If the snapshot was not renamed yet, nothing has changed; afterwards the change is
-    /// complete.
+    /// Returns a [`RaftStartError`] on failure. The change is atomic and takes effect when the snapshot is renamed into
+    /// place.
     pub fn rewrite(mut self, members: Vec<SurveyedMember>) -> Result<(), RaftStartError> {
         let voters: BTreeSet<_> = members
             .iter()
@@ -157,7 +157,7 @@ impl<M: StateMachine> OfflineServer<M> {
         self.store.purge(
             up_to,
             Box::new(move |result| {
-                // The receiver waits below.
+                // The send cannot fail, because the receiver is awaited below.
                 let _ = done.send(result);
             }),
         )?;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn one_of_three_goes_on_alone_with_everything() {
+    async fn single_survivor_keeps_all_entries_after_membership_rewrite() {
         let options = Options {
             on_disk: true,
             ..Options::default()

@@ -1,7 +1,6 @@
-//! Servers of the cluster: their stable ids, and the data that the membership has about them.
+//! [`RaftId`] and [`Peer`], which identify and describe the servers of a cluster.
 //!
-//! Owns: [`RaftId`] and [`Peer`].
-//! Never: resolves an address; it only stores the last known one.
+//! Addresses are stored as last known and are not resolved here.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,21 +9,21 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-/// Identifies one server with one log, for as long as that log lives.
+/// Identifies a server for the lifetime of its log.
 ///
-/// A server that lost its log must rejoin with a new id: an empty log under an old id can split the cluster into two
-/// quorums.
+/// A server that has lost its log must rejoin with a new ID. Reusing the old ID with an empty log can split the cluster
+/// into two quorums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub Uuid);
 
 impl RaftId {
-    /// Creates an id from 16 bytes; `None` for any other length.
+    /// Creates an ID from 16 bytes. Returns `None` for any other length.
     #[must_use]
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Uuid::from_slice(bytes).ok().map(Self)
     }
 
-    /// The id as 16 bytes in a shareable buffer.
+    /// Returns the 16 bytes of the ID.
     pub(crate) fn to_bytes(self) -> Bytes {
         Bytes::copy_from_slice(self.0.as_bytes())
     }
@@ -64,9 +63,9 @@ pub struct Peer {
     pub id: RaftId,
     /// Node name of the server.
     pub name: String,
-    /// Last known `host:port` of its server port; the dialer may know a newer one.
+    /// Last known `host:port` of the server's RPC listener. The dialer may have a more recent address.
     pub address: String,
-    /// Public key that the id is bound to (SubjectPublicKeyInfo, DER); empty if there is none.
+    /// Public key bound to the ID (DER-encoded SubjectPublicKeyInfo). Empty if no key is used.
     #[serde(serialize_with = "write_key", deserialize_with = "read_key")]
     pub public_key: Bytes,
 }
@@ -103,7 +102,7 @@ impl Peer {
     }
 }
 
-/// A [`Peer`] without its id: openraft's membership has ids as keys.
+/// A [`Peer`] without its ID, which openraft stores separately as the map key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RaftServerData {
     pub(crate) name: String,
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_peers_survive_text_and_json() {
+    fn raft_id_and_peer_round_trip_through_string_and_json() {
         let id: RaftId = "6f1c5ef4-6ef5-4be0-8a4f-6a7a6a6a0001".parse().unwrap();
         assert_eq!(id.to_string().parse::<RaftId>().unwrap(), id);
         assert_eq!(RaftId::from_slice(&id.to_bytes()), Some(id));

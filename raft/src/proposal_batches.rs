@@ -1,11 +1,10 @@
-//! Collects proposals into batches while earlier ones are in flight (group commit).
+//! Batches proposals while earlier proposals are in flight (group commit).
 //!
-//! A batch costs the servers as much CPU time as about twenty proposals: each server writes it to disk, and each follower
-//! responds. openraft sends whatever has arrived, so its batches stay small if its thread runs as soon as it is woken,
-//! however many clients wait.
+//! The fixed CPU cost of a batch equals that of about twenty proposals, because every server writes the batch to disk
+//! and every follower responds. openraft replicates whatever has arrived when its thread wakes up, so without this
+//! module batches stay small even under high load.
 //!
-//! Owns: when proposals are handed to openraft.
-//! Never: reorders proposals, or holds one while few others are in flight.
+//! Proposals are never reordered, and are not delayed when only a few are in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,12 +18,12 @@ use tokio::time::timeout;
 use crate::net::OpenraftHandle;
 use crate::types::{OpaqueBytes, Types};
 
-/// A batch is complete when it has one in so many of all proposals in flight. So about this many batches overlap, and
-/// network, disks and state machines still work in parallel.
+/// Target number of concurrent batches. A batch is submitted once it contains `1 / BATCHES_IN_FLIGHT` of all in-flight
+/// proposals, so that network, disks and state machines still work in parallel.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// Maximum time that a batch is held. It limits the delay where a commit takes long, as between regions.
+/// Maximum time that a batch is delayed. Bounds the added latency when commits are slow, for example across regions.
 const HOLD_MAX: Duration = Duration::from_millis(5);
-/// Maximum number of proposals in the queue. Further ones wait for room.
+/// Capacity of the proposal queue. Callers wait when the queue is full.
 const QUEUE_MAX: usize = 4_096;
 
 /// The result of a proposal, as openraft reports it.
@@ -45,7 +44,7 @@ pub(crate) struct ProposalBatcher {
 
 #[derive(Default)]
 struct BatchProgress {
-    /// Number of proposals whose callers wait, including those that are held.
+    /// Number of proposals that are awaiting a result, including proposals not yet submitted to openraft.
     in_flight: AtomicUsize,
     /// Number of proposals that have not been handed to openraft.
     held: AtomicUsize,
@@ -65,7 +64,7 @@ impl BatchProgress {
     }
 }
 
-/// Counts a proposal as in flight until it is dropped.
+/// Counts a proposal as in flight until the guard is dropped.
 struct InFlightGuard<'a>(&'a BatchProgress);
 
 impl Drop for InFlightGuard<'_> {
@@ -86,7 +85,7 @@ impl ProposalQueue {
         (Self { sender, shared }, batcher)
     }
 
-    /// Proposes `body` and waits for the result. `None`: Raft has stopped. The caller limits the time.
+    /// Proposes `body` and waits for the result. Returns `None` if Raft has stopped. The caller must apply a timeout.
     pub(crate) async fn write(&self, body: OpaqueBytes) -> Option<ProposalResult> {
         let room = self.sender.reserve().await.ok()?;
         let (responder, result) = ProgressResponder::complete_only();
@@ -100,11 +99,12 @@ impl ProposalQueue {
 }
 
 impl ProposalBatcher {
-    /// Hands batches to openraft until it has stopped. Must run on its thread, so that it receives each batch at once.
+    /// Submits batches to openraft until it stops. Must run on openraft's thread, so that openraft sees each batch as a
+    /// whole.
     pub(crate) async fn run(mut self, raft: OpenraftHandle) {
         let mut batch = Vec::new();
         while self.next_batch(&mut batch).await {
-            // Without cooperative yielding, which would let openraft start on the first 128 proposals.
+            // Disable cooperative yielding, which would let openraft run after only the first 128 proposals.
             let handed_over = tokio::task::unconstrained(async {
                 for (body, responder) in batch.drain(..) {
                     raft.client_write_ff(body, Some(responder)).await.ok()?;
@@ -129,7 +129,7 @@ impl ProposalBatcher {
                     shared.completed.notified().await;
                 }
             };
-            // After the timeout, the batch leaves as it is.
+            // If the timeout expires, submit the incomplete batch.
             timeout(HOLD_MAX, completed).await.ok();
             batch.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(QUEUE_MAX));
         }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_proposals_are_not_held() {
+    async fn proposals_are_not_delayed_when_few_are_in_flight() {
         let (queue, mut batcher) = ProposalQueue::new();
         let mut writes = Vec::new();
         let mut batches = Vec::new();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_is_held_until_it_has_its_share_or_its_time_is_over() {
+    async fn batch_is_delayed_until_target_size_or_timeout() {
         let (queue, mut batcher) = ProposalQueue::new();
         let (mut first, mut second, mut third, mut fourth) = Default::default();
         let mut earlier = start(&queue, 20).await;
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proposal_ends_when_raft_stops() {
+    async fn pending_proposal_fails_when_raft_stops() {
         let (queue, batcher) = ProposalQueue::new();
         let mut held = start(&queue, 1).await;
         drop(batcher);

@@ -1,28 +1,28 @@
-//! Limits the number of proposals in flight, with a reserve for those that keep the cluster healthy.
+//! Limits the number of in-flight proposals, with reserved capacity for proposals that keep the cluster healthy.
 //!
-//! Owns: the number of proposals in flight, and the limit of each priority.
-//! Never: lets a proposal wait for a permit, or knows what a proposal contains.
+//! A proposal that exceeds the limit for its priority is rejected immediately rather than queued.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::error::ProposeError;
 
-/// A proposal counts once more for each of this size. Otherwise, thousands of large ones could fill the memory, and
-/// take longer to write to disk than `proposal_timeout`.
+/// A proposal uses one additional permit per this many bytes. This prevents thousands of large proposals from
+/// exhausting memory or taking longer than `proposal_timeout` to write.
 const BYTES_PER_PERMIT: usize = 64 * 1024;
-/// Number of proposals beyond `proposals_max` that may be in flight if they are not ordinary.
+/// Number of additional permits beyond `proposals_max` that are reserved for higher-priority proposals.
 const RESERVE: usize = 512;
-/// Part of the reserve that is left to essential proposals.
+/// Number of reserved permits that only essential proposals may use.
 const ESSENTIAL_RESERVE: usize = 128;
 
-/// Which proposals are refused first when too many are in flight.
+/// Priority of a proposal. Lower priorities are rejected first when too many proposals are in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalPriority {
-    /// Refused when `proposals_max` proposals are in flight.
+    /// Rejected when `proposals_max` proposals are in flight.
     Ordinary,
-    /// May also use most of the reserve. For health updates: many agents may send them at once.
+    /// May use most of the reserved permits. Intended for health updates, which many agents may send at the same time.
     Health,
-    /// May use the whole reserve. For sessions, which expire if they are not renewed, and for the leader's duties.
+    /// May use all reserved permits. Intended for the leader's background tasks and for sessions, which expire if they
+    /// are not renewed.
     Essential,
 }
 
@@ -36,7 +36,7 @@ impl ProposalPriority {
     }
 }
 
-/// Issues the permits of one node.
+/// Issues permits for in-flight proposals on one node.
 pub(crate) struct ProposalPermits {
     in_flight: AtomicUsize,
     ordinary_max: usize,
@@ -56,9 +56,9 @@ impl ProposalPermits {
         }
     }
 
-    /// Takes the permit for a proposal of this size.
+    /// Acquires a permit for a proposal of `size_bytes`.
     ///
-    /// Errors: [`ProposeError::Overloaded`] at the limit of `priority`.
+    /// Returns [`ProposeError::Overloaded`] if the limit for `priority` has been reached.
     pub(crate) fn take(
         &self,
         size_bytes: usize,
@@ -86,13 +86,13 @@ mod tests {
     use super::ProposalPriority::{Essential, Health, Ordinary};
     use super::*;
 
-    /// Takes permits until one is refused.
+    /// Acquires permits until the limit is reached.
     fn take_all(permits: &ProposalPermits, priority: ProposalPriority) -> Vec<ProposalPermit<'_>> {
         std::iter::from_fn(|| permits.take(100, priority).ok()).collect()
     }
 
     #[test]
-    fn ordinary_proposals_cannot_use_the_reserve() {
+    fn ordinary_proposals_cannot_use_reserved_permits() {
         let permits = ProposalPermits::new(3);
         let ordinary = take_all(&permits, Ordinary);
         let health = take_all(&permits, Health);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn large_proposals_count_several_times() {
+    fn large_proposal_uses_multiple_permits() {
         let permits = ProposalPermits::new(10);
         let large = permits.take(512 * 1024, Ordinary);
         assert_eq!(take_all(&permits, Ordinary).len(), 1);

@@ -1,11 +1,8 @@
-//! The leader's side of linearizable reads: confirms the leadership with a quorum, once for all reads that wait (Raft
+//! Leader side of linearizable reads. Confirms leadership with a quorum in one round for all waiting reads (Raft
 //! dissertation §6.4, "ReadIndex").
 //!
-//! A round first queries the votes of as few followers as make a quorum. If that fails, openraft's round decides, which
-//! involves all of them.
-//!
-//! Owns: the queue of reads that wait for a round.
-//! Never: serves a read from a round that started before the read arrived.
+//! A round first queries the votes of just enough followers for a quorum. If that fails, it falls back to openraft's
+//! confirmation, which contacts all followers. A read is never served by a round that started before the read arrived.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,7 +20,7 @@ use crate::peer::{Peer, RaftId};
 use crate::types::Types;
 use crate::votes::SavedVote;
 
-/// Maximum number of reads waiting for a round.
+/// Maximum number of reads waiting for a leadership confirmation.
 pub(crate) const WAITING_MAX: usize = 65_536;
 
 type ReadIndexResult = Result<u64, ReadIndexError>;
@@ -39,7 +36,7 @@ impl ReadIndexQueue {
         (Self(to), from)
     }
 
-    /// Waits for a round that starts after this call. The caller limits the time.
+    /// Returns the read index from the next confirmation round. The caller must apply a timeout.
     pub(crate) async fn index(&self) -> ReadIndexResult {
         let (to, answer) = oneshot::channel();
         self.0.try_send(to).map_err(|error| match error {
@@ -50,17 +47,18 @@ impl ReadIndexQueue {
     }
 }
 
-/// What a leader needs to answer reads.
+/// Serves read index requests from followers on the leader.
 #[derive(Clone)]
 pub(crate) struct LeaderReads {
-    /// Weak, because it has the log store, which must close with the last handle of the node.
+    /// A weak reference, because `Leadership` holds the log store, which must be closed when the last node handle is
+    /// dropped.
     pub(crate) leadership: Weak<Leadership>,
     pub(crate) queue: ReadIndexQueue,
     pub(crate) metrics: Arc<RaftMetrics>,
 }
 
 impl LeaderReads {
-    /// As a function, for the connections of followers.
+    /// Converts this into the callback used by the connection handlers.
     pub(crate) fn into_source(self) -> ReadIndexSource {
         Arc::new(move |follower, vote| {
             let reads = self.clone();
@@ -68,8 +66,8 @@ impl LeaderReads {
         })
     }
 
-    /// The index for which a read of `follower` waits. `vote`: the follower's, read after the read had begun. The caller
-    /// limits the time.
+    /// Returns the read index for a read on `follower`. `vote` is the follower's vote, sampled after the read started.
+    /// The caller must apply a timeout.
     async fn index_for(&self, follower: RaftId, vote: SavedVote) -> ReadIndexResult {
         let leadership = self.leadership.upgrade().ok_or_else(stopped)?;
         let index = leadership.read_index_without_request(Some((follower, vote)));
@@ -82,14 +80,15 @@ impl LeaderReads {
     }
 }
 
-/// Runs one round after the other; reads that arrive during a round wait for the next.
+/// Runs confirmation rounds sequentially. Reads that arrive during a round wait for the next round.
 pub(crate) struct ReadRoundRunner {
     pub(crate) raft: OpenraftHandle,
-    /// Weak, because it has the log store, which must close with the last handle of the node.
+    /// A weak reference, because `Leadership` holds the log store, which must be closed when the last node handle is
+    /// dropped.
     pub(crate) leadership: Weak<Leadership>,
     pub(crate) followers: FollowerVotes,
     pub(crate) metrics: Arc<RaftMetrics>,
-    /// Maximum time of openraft's round.
+    /// Timeout for the fallback confirmation through openraft.
     pub(crate) time_limit: Duration,
 }
 
@@ -106,7 +105,7 @@ impl ReadRoundRunner {
                 None => confirm(&self.raft, self.time_limit).await,
             };
             for reader in round.drain(..) {
-                // An error means that the reader no longer waits.
+                // A send error means that the read was cancelled.
                 reader.send(answer.clone()).ok();
             }
         }
@@ -141,7 +140,7 @@ async fn confirm(raft: &OpenraftHandle, time_limit: Duration) -> ReadIndexResult
     }
 }
 
-/// The server to forward a request to, if openraft knows it.
+/// Returns the leader to forward a request to, if known.
 pub(crate) fn leader_of(forward: ForwardToLeader<Types>) -> Option<Peer> {
     Some(Peer::new(forward.leader_id?, forward.leader_node?))
 }
@@ -155,7 +154,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_read_does_not_wait_for_a_runtime_that_stands_still() {
+    async fn read_can_time_out_and_fails_once_queue_is_dropped() {
         let (reads, waiting) = ReadIndexQueue::new();
         let answer = timeout(Duration::from_millis(5), reads.index()).await;
         assert!(answer.is_err(), "the caller's limit ends the wait");

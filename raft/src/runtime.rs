@@ -1,7 +1,5 @@
-//! Tasks and random numbers: tokio's, or in a simulation those of the current process.
-//!
-//! Owns: openraft's runtime.
-//! Never: starts a thread.
+//! The async runtime for openraft. Spawns tasks and generates random numbers through tokio, or through the current
+//! simulated process in a simulation.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -43,12 +41,13 @@ where
 }
 
 thread_local! {
-    /// Whether the future that was just polled is a [`with_own_timeout`].
+    /// True if the most recently polled future is a pending [`with_own_timeout`].
     static HAS_OWN_TIMEOUT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Exempts `work` from the timeout in which openraft awaits it; it must have its own. openraft has no setting for the timeout
-/// of a vote: it is the shortest election timeout, in which a voter with a slow disk can never reply.
+/// Exempts `work` from the timeout that openraft wraps around it. `work` must enforce a timeout itself.
+///
+/// openraft's vote timeout is fixed to the minimum election timeout, which is too short for a voter with a slow disk.
 pub(crate) async fn with_own_timeout<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     poll_fn(|cx| {
@@ -59,7 +58,7 @@ pub(crate) async fn with_own_timeout<T>(work: impl Future<Output = T>) -> T {
     .await
 }
 
-/// tokio's timeout, except around [`with_own_timeout`].
+/// A tokio timeout that does not fire while the inner future is inside [`with_own_timeout`].
 pub(crate) struct ExtensibleTimeout<F>(Pin<Box<tokio::time::Timeout<F>>>);
 
 impl<F: Future> Future for ExtensibleTimeout<F> {
@@ -67,7 +66,7 @@ impl<F: Future> Future for ExtensibleTimeout<F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         HAS_OWN_TIMEOUT.set(false);
-        // tokio polls the future first, also after the deadline.
+        // tokio polls the inner future even after the deadline, so the future keeps making progress.
         match (self.0.as_mut().poll(cx), HAS_OWN_TIMEOUT.take()) {
             (Poll::Ready(Err(_)), true) => Poll::Pending,
             (polled, _) => polled,
@@ -75,7 +74,7 @@ impl<F: Future> Future for ExtensibleTimeout<F> {
     }
 }
 
-/// openraft's runtime: tokio, except for what a simulation has to control.
+/// Runtime for openraft. Delegates to tokio, but lets a simulation control task scheduling and random numbers.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(TokioRuntime);
 
@@ -126,7 +125,7 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::is_panic(join_error)
     }
 
-    /// Called a few times per election, so a new generator each time costs nothing.
+    /// Creates a new generator on each call, which is cheap because this is only called a few times per election.
     fn thread_rng() -> StdRng {
         match current_process() {
             Some(process) => process.random_generator(),
@@ -151,7 +150,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_work_with_its_own_timeout_outlasts_that_of_openraft() {
+    async fn with_own_timeout_bypasses_openraft_timeout() {
         let limit = Duration::from_secs(1);
         let work = || tokio::time::sleep(Duration::from_secs(2));
         assert!(

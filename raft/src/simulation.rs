@@ -1,10 +1,10 @@
-//! Servers as processes of a simulation: on one thread, in a reproducible order, with seeded random numbers.
+//! Deterministic simulation of servers as processes that share one thread and use seeded random numbers. Processes can
+//! be paused and killed.
 //!
-//! When several tasks were woken together, tokio's own random numbers can decide which one runs first. A task of a
-//! simulation therefore does not run when tokio polls it, but when its turn comes: one task at a time, by number.
+//! When several tasks are woken together, tokio may pick their order at random. To make runs reproducible, a simulated
+//! task only makes progress when the scheduler selects it, one task at a time in order of task number.
 //!
-//! Owns: the turns of all tasks in a simulation; pausing and killing a process; its random numbers.
-//! Never: takes part in a real server. There is no current process there, and tasks belong to tokio alone.
+//! A real server has no current process, and its tasks are scheduled by tokio directly.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// Number of recorded tasks at which those that have ended are removed for the first time.
+/// Minimum length of the task list before finished tasks are pruned from it.
 const TASKS_PRUNE_MIN: usize = 64;
 
 thread_local! {
@@ -26,31 +26,32 @@ thread_local! {
     static CURRENT: RefCell<Option<SimulatedProcess>> = const { RefCell::new(None) };
 }
 
-/// The process to which the running task belongs; `None` outside of simulations.
+/// Returns the process of the running task, or `None` outside of a simulation.
 pub(crate) fn current_process() -> Option<SimulatedProcess> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// Lets the tasks of one simulation run one after the other. All of them must be on one current-thread runtime.
+/// Runs the tasks of a simulation one at a time in a deterministic order. All tasks must be on the same current-thread
+/// runtime.
 #[derive(Clone, Default)]
 pub struct SimulatedScheduler(Arc<Mutex<SchedulerState>>);
 
 #[derive(Default)]
 struct SchedulerState {
-    /// Tasks that were woken and wait for their turn, by number.
+    /// Tasks that are ready to run, keyed by task number.
     ready: BTreeMap<u64, Waker>,
     /// The task that may run now.
     turn: Option<u64>,
-    /// The last task that got a turn. The next one is the first ready task after it, so that none starves.
+    /// Number of the most recently scheduled task. Scheduling continues round-robin from here, so that no task starves.
     last: u64,
-    /// Number of tasks so far.
+    /// Total number of tasks spawned.
     tasks: u64,
-    /// Wakes the task that gives the turns.
+    /// Waker of the scheduler task.
     waker: Option<Waker>,
 }
 
 impl SimulatedScheduler {
-    /// Starts to schedule on the current tokio runtime, until that runtime ends.
+    /// Starts a scheduler on the current tokio runtime. It runs until that runtime shuts down.
     #[must_use]
     pub fn start() -> Self {
         let scheduler = Self::default();
@@ -59,7 +60,7 @@ impl SimulatedScheduler {
         scheduler
     }
 
-    /// A process without tasks. `seed` determines its random numbers.
+    /// Creates a process with no tasks. `seed` seeds its random number generator.
     #[must_use]
     pub fn process(&self, seed: u64) -> SimulatedProcess {
         SimulatedProcess {
@@ -81,7 +82,7 @@ impl SimulatedScheduler {
         state.tasks
     }
 
-    /// Whether it is this task's turn. If not, the task is woken again when it is.
+    /// Returns `true` if the task is scheduled to run. If not, queues the task to be woken when it is scheduled.
     fn take_turn(&self, number: u64, cx: &Context<'_>) -> bool {
         let mut state = self.0.lock();
         if state.turn == Some(number) {
@@ -97,8 +98,8 @@ impl SimulatedScheduler {
 }
 
 impl SchedulerState {
-    /// Gives the next ready task its turn. Tokio polls this again after that task, and after all tasks that were woken
-    /// before. So the tasks to choose from do not depend on the order in which they were woken.
+    /// Schedules the next ready task. tokio polls the scheduler again only after that task and all previously woken
+    /// tasks, so the set of ready tasks does not depend on the wake order.
     fn give_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
         let after_last = self.ready.range(self.last + 1..).next();
         let next = after_last.or_else(|| self.ready.first_key_value());
@@ -116,7 +117,8 @@ impl SchedulerState {
     }
 }
 
-/// A process in a simulation. The tasks that its tasks spawn belong to it too. Clones refer to the same process.
+/// A simulated process. Child tasks inherit the process of the task that spawned them. Clones refer to the same
+/// process.
 #[derive(Clone)]
 pub struct SimulatedProcess {
     scheduler: SimulatedScheduler,
@@ -125,17 +127,17 @@ pub struct SimulatedProcess {
 
 struct ProcessState {
     rng: StdRng,
-    /// All tasks that have not ended, and some that have.
+    /// Abort handles of all running tasks. May also contain finished tasks that have not been pruned yet.
     tasks: Vec<AbortHandle>,
     prune_at: usize,
     is_paused: bool,
     is_dead: bool,
-    /// Tasks that were woken during a pause, by number.
+    /// Tasks that were woken while the process was paused, keyed by task number.
     woken: BTreeMap<u64, Waker>,
 }
 
 impl SimulatedProcess {
-    /// Runs `work` as a task of this process. A process that was killed runs nothing.
+    /// Spawns `work` as a task of this process. If the process has been killed, the task is aborted immediately.
     pub fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -158,7 +160,7 @@ impl SimulatedProcess {
         task
     }
 
-    /// Ends the process at once, as SIGKILL does: its tasks never run again, and what they own is dropped.
+    /// Kills the process, like SIGKILL. All its tasks are aborted and dropped.
     pub fn kill(&self) {
         let tasks = {
             let mut state = self.state.lock();
@@ -171,12 +173,12 @@ impl SimulatedProcess {
         }
     }
 
-    /// Stops the process until [`Self::resume`], as SIGSTOP does. Time goes on.
+    /// Pauses the process until [`Self::resume`] is called, like SIGSTOP. The clock keeps advancing.
     pub fn pause(&self) {
         self.state.lock().is_paused = true;
     }
 
-    /// Ends a pause.
+    /// Resumes a paused process.
     pub fn resume(&self) {
         let woken = {
             let mut state = self.state.lock();
@@ -186,12 +188,12 @@ impl SimulatedProcess {
         woken.into_values().for_each(Waker::wake);
     }
 
-    /// A random number generator that depends only on the process's seed and the number of calls.
+    /// Returns a random number generator that depends only on the process's seed and the number of previous calls.
     pub(crate) fn random_generator(&self) -> StdRng {
         StdRng::from_rng(&mut self.state.lock().rng)
     }
 
-    /// Whether the task may run now.
+    /// Returns `true` if the task is scheduled and its process is not paused.
     fn may_run(&self, number: u64, cx: &Context<'_>) -> bool {
         if !self.scheduler.take_turn(number, cx) {
             return false;
@@ -257,7 +259,7 @@ mod tests {
         runtime.block_on(work)
     }
 
-    /// The order in which tasks run that wait for the same change.
+    /// Returns the order in which tasks run when they are woken by the same watch channel.
     async fn order_of_waiters() -> Vec<u64> {
         let process = SimulatedScheduler::start().process(1);
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -286,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_are_woken_together_run_in_the_same_order_each_time() {
+    fn tasks_woken_together_run_in_deterministic_order() {
         let first = simulate(order_of_waiters());
         assert_eq!(first.len(), 100);
         for _ in 0..20 {
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_process_stands_still_and_a_killed_one_drops_what_it_has() {
+    fn pause_suspends_tasks_and_kill_drops_tasks() {
         simulate(async {
             let process = SimulatedScheduler::start().process(1);
             let begun = Instant::now();

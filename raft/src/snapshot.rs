@@ -1,12 +1,11 @@
-//! Snapshots on disk (or in memory for `-dev`), written atomically and with a checksum.
+//! Atomic, checksummed snapshot storage on disk, or in memory for `-dev`.
 //!
-//! A snapshot is written and synced under a temporary name, then renamed. So a power failure leaves either a complete
-//! snapshot or a temporary directory, which the next start removes. The log keeps the entries that a snapshot replaces
-//! until it has its final name. `recovery` verifies and restores the newest one at the start.
+//! Each snapshot is stored as `<term>-<index>-<serial>/{state.bin,manifest.json}`. It is first written and synced in a
+//! `tmp-*` directory and then renamed. A power failure therefore leaves either a complete snapshot or a temporary
+//! directory, which is removed at the next startup. The log retains the covered entries until the rename. `startup`
+//! verifies and restores the newest snapshot.
 //!
-//! Owns: the snapshot directory: `<term>-<index>-<serial>/{state.bin,manifest.json}`, and `tmp-*` while a snapshot is
-//! being written or received.
-//! Never: interprets the state; runs on the Raft runtime (every operation blocks).
+//! All file operations block and must not run on the Raft runtime.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -29,11 +28,11 @@ const STATE_FILE: &str = "state.bin";
 const MANIFEST_FILE: &str = "manifest.json";
 const TEMPORARY: &str = "tmp-";
 const FORMAT: u32 = 1;
-/// Number of snapshots kept on disk: the current one and a fallback.
+/// Number of snapshots kept on disk: the current snapshot and one fallback.
 const KEPT: usize = 2;
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Content of a complete snapshot; on disk only a handle to it.
+/// Content of a complete snapshot, either as bytes in memory or as a reference to its files.
 #[derive(Clone, Debug)]
 pub(crate) enum SnapshotContent {
     Memory(Bytes),
@@ -67,7 +66,7 @@ impl SnapshotContent {
         if let Self::File { dir, .. } = self
             && is_temporary(dir)
         {
-            // If it was published (renamed) meanwhile, there is nothing to remove.
+            // Errors are ignored, because the directory no longer exists if the snapshot has been published.
             fs::remove_dir_all(dir).ok();
         }
     }
@@ -97,20 +96,22 @@ struct ManifestPosition {
     index: u64,
 }
 
-/// The last snapshot of a simulated server. It outlasts the process, as a synced file does. Clones share it.
+/// Snapshot storage of a simulated server. Like a synced file, it survives when the process is killed. Clones share the
+/// same storage.
 #[derive(Clone, Default)]
 pub struct SimulatedSnapshot(Arc<Mutex<Option<StoredSnapshot>>>);
 
 pub(crate) struct SnapshotStore {
     dir: Option<PathBuf>,
-    /// Higher than the serial of every existing snapshot. It orders snapshots of the same position (a recovery creates
-    /// a second one) independently of the clock, which may be set back.
+    /// Next serial number, greater than the serial of every existing snapshot. Serials order snapshots of the same log
+    /// position, which offline recovery can create, without relying on the wall clock.
     serial: AtomicU64,
     current: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 impl SnapshotStore {
-    /// Opens the directory and removes temporary files left by a crash. `None` keeps the latest snapshot in memory.
+    /// Opens the snapshot directory and removes temporary files left by a crash. If `dir` is `None`, the latest
+    /// snapshot is stored in memory.
     pub(crate) fn open(dir: Option<PathBuf>) -> io::Result<Self> {
         let mut serial = 0;
         if let Some(dir) = &dir {
@@ -130,7 +131,7 @@ impl SnapshotStore {
         })
     }
 
-    /// Keeps the latest snapshot in `kept`.
+    /// Creates a store for simulations that saves the latest snapshot in `kept`.
     pub(crate) fn simulated(kept: SimulatedSnapshot) -> Self {
         Self {
             dir: None,
@@ -143,7 +144,7 @@ impl SnapshotStore {
         self.current.lock().clone()
     }
 
-    /// Size of the current snapshot; 0 if there is none.
+    /// Returns the size of the current snapshot, or 0 if there is no snapshot.
     pub(crate) fn current_size_bytes(&self) -> u64 {
         let current = self.current.lock();
         current.as_ref().map_or(0, |it| it.data.size_bytes())
@@ -153,8 +154,8 @@ impl SnapshotStore {
         *self.current.lock() = Some(stored);
     }
 
-    /// Makes `stored` current unless a newer snapshot was installed while it was being built: an older one would not
-    /// help a follower to catch up.
+    /// Sets `stored` as the current snapshot, unless a newer snapshot was installed while it was being built. An
+    /// outdated snapshot would not let a follower catch up.
     fn set_newer(&self, stored: StoredSnapshot) {
         let mut current = self.current.lock();
         let is_newer = |old: &StoredSnapshot| old.meta.last_log_id <= stored.meta.last_log_id;
@@ -163,7 +164,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Directories of the stored snapshots, newest first.
+    /// Returns the directories of the stored snapshots, newest first.
     pub(crate) fn candidates(&self) -> io::Result<Vec<PathBuf>> {
         let Some(dir) = &self.dir else {
             return Ok(Vec::new());
@@ -176,9 +177,7 @@ impl SnapshotStore {
         Ok(found.into_iter().rev().map(|(_, path)| path).collect())
     }
 
-    /// Loads and verifies a snapshot.
-    ///
-    /// Errors: `InvalidData` if size or SHA-256 differ from the manifest.
+    /// Loads and verifies a snapshot. Fails with `InvalidData` if its size or SHA-256 does not match the manifest.
     pub(crate) fn load(&self, dir: &Path) -> io::Result<StoredSnapshot> {
         let manifest: SnapshotManifest =
             serde_json::from_slice(&fs::read(dir.join(MANIFEST_FILE))?)?;
@@ -217,7 +216,7 @@ impl SnapshotStore {
         self.publish(meta, data)
     }
 
-    /// Starts a snapshot that is written or received in pieces.
+    /// Begins a new snapshot that is written incrementally.
     pub(crate) fn begin(&self) -> io::Result<IncomingSnapshot> {
         let sink = match &self.dir {
             None => SnapshotSink::Memory(Vec::new()),
@@ -315,7 +314,7 @@ impl IncomingSnapshot {
         self.size_bytes
     }
 
-    /// Syncs content and manifest. The snapshot keeps its temporary name.
+    /// Writes the manifest and syncs all files. The snapshot keeps its temporary name until it is published.
     pub(crate) fn finish(&mut self, meta: &SnapshotMeta) -> io::Result<SnapshotContent> {
         let size_bytes = self.size_bytes;
         let sha256 = self.sha256();
@@ -498,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn the_two_newest_are_kept_and_read_back() {
+    fn two_newest_snapshots_are_retained_across_reopen() {
         let dir = tempfile::tempdir().unwrap();
         let snapshots = store(Some(dir.path()));
         for index in [9, 10, 100] {
@@ -527,14 +526,14 @@ mod tests {
     }
 
     #[test]
-    fn of_two_at_one_position_the_later_counts() {
+    fn most_recent_snapshot_wins_at_same_log_position() {
         let dir = tempfile::tempdir().unwrap();
         let newest = || {
             let snapshots = store(Some(dir.path()));
             let found = snapshots.candidates().unwrap();
             content(&snapshots.load(&found[0]).unwrap().data)
         };
-        // More than nine, to test that the order is numeric, not alphabetic.
+        // Write more than ten snapshots to check that serials are sorted numerically, not lexicographically.
         for n in 0..12 {
             let text = format!("the {n}th");
             let snapshots = store(Some(dir.path()));
@@ -546,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_found() {
+    fn load_rejects_corrupted_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let snapshots = store(Some(dir.path()));
         snapshots
@@ -561,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_leaves_nothing() {
+    fn failed_snapshot_write_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let snapshots = store(Some(dir.path()));
         snapshots
@@ -572,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_keeps_the_latest() {
+    fn in_memory_store_returns_latest_snapshot() {
         let snapshots = store(None);
         snapshots
             .write(meta(5), |to| to.write_all(b"five"))

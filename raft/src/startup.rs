@@ -1,8 +1,7 @@
-//! Startup: restores the newest valid snapshot, then replays the committed log. Not to be confused with `weft recover`,
-//! which replaces the membership after the quorum was lost (`offline`).
+//! Restores the newest valid snapshot and replays the committed log before openraft starts. The log is only read, never
+//! modified.
 //!
-//! Owns: the choice of the snapshot and the replay, before openraft starts.
-//! Never: writes to the log.
+//! This is unrelated to `weft recover`, which replaces the membership after quorum loss (see `offline`).
 
 use std::io;
 use std::path::PathBuf;
@@ -56,12 +55,13 @@ pub(crate) fn recover_through(
     Ok(recovered)
 }
 
-/// The newest valid snapshot. An older one is used only if the log has all entries after it.
+/// Returns the newest valid snapshot. If it is corrupt, falls back to an older snapshot, provided that the log contains
+/// all later entries.
 fn newest_usable(
     snapshots: &SnapshotStore,
     state: &LogState,
 ) -> Result<Option<StoredSnapshot>, RaftStartError> {
-    // Only in a simulation, whose snapshots cannot be damaged.
+    // A snapshot is only loaded at this point in simulations, where it needs no verification.
     if let Some(kept) = snapshots.current() {
         return Ok(Some(kept));
     }

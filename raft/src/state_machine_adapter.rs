@@ -1,8 +1,7 @@
-//! The state machine behind openraft's storage trait: passes batches to the applier and writes snapshots on separate
-//! threads.
+//! Adapts a `StateMachine` to openraft's state machine trait.
 //!
-//! Owns: the applied position, and when a snapshot is frozen.
-//! Never: runs work on the Raft runtime that takes longer than microseconds, or accesses files there.
+//! Tracks the applied position, passes batches to the applier and writes snapshots on separate threads. File I/O and
+//! work that takes longer than microseconds never run on the Raft runtime.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::types::{LogId, OpaqueBytes, SnapshotMeta, StoredMembership, Types};
 
 /// Implements openraft's state machine: keeps the applied position and membership, and passes the work to the applier.
 pub(crate) struct StateMachineAdapter {
-    /// Queue of the apply thread; `None` in a simulation, which has no threads.
+    /// Work queue of the apply thread. `None` in simulations, which use no threads.
     work: Option<mpsc::Sender<ApplyWork>>,
     inline: Arc<dyn InlineApplier>,
     snapshots: Arc<SnapshotStore>,
@@ -182,7 +181,8 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     ) -> io::Result<()> {
         let snapshots = self.snapshots.clone();
         let kept = meta.clone();
-        // On disk first: if the server fails before the state is restored, its next start restores it.
+        // Persist the snapshot before restoring it, so that it is restored at the next startup if the server crashes in
+        // between.
         let stored = on_thread("weft-snapshot", move || snapshots.publish(kept, snapshot)).await?;
         let next = meta.last_log_id.as_ref().map_or(0, |id| id.index + 1);
         self.ask(|done| ApplyWork::Restore {
@@ -206,7 +206,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
 
 /// Writes one frozen state on a separate thread.
 pub(crate) struct FrozenStateWriter {
-    /// In a mutex only because openraft requires builders to be `Sync`.
+    /// Wrapped in a mutex only because openraft requires snapshot builders to be `Sync`.
     frozen: Mutex<Option<io::Result<Box<dyn FrozenState>>>>,
     meta: SnapshotMeta,
     snapshots: Arc<SnapshotStore>,
@@ -231,9 +231,9 @@ impl RaftSnapshotBuilder<Types> for FrozenStateWriter {
         .await;
         let stored = match built {
             Ok(stored) => stored,
-            // openraft stops on an error here, and would do so after every restart while the disk is full, which would
-            // also end reads. Return the previous snapshot instead, or an empty one, which openraft ignores: the log
-            // still has the entries that the new one would cover.
+            // Returning an error would stop openraft, again after every restart while the disk is full, and make reads
+            // unavailable too. Return the previous or an empty snapshot instead, which openraft ignores. This is safe
+            // because the log still contains the entries.
             Err(cause) => {
                 tracing::error!(error = %cause, "cannot write a snapshot; the log keeps its entries");
                 let last = self.snapshots.current().unwrap_or_else(|| StoredSnapshot {
@@ -263,8 +263,8 @@ fn apply_thread_gone() -> io::Error {
     io::Error::other("the apply thread has ended (the state machine panicked)")
 }
 
-/// Runs blocking work on a separate thread, so that it blocks neither the Raft runtime nor its thread pool. A simulation
-/// has no threads, and runs it here.
+/// Runs blocking work on a dedicated thread, so that it blocks neither the Raft runtime nor its thread pool. In
+/// simulations, the work runs inline.
 pub(crate) async fn on_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -273,7 +273,7 @@ pub(crate) async fn on_thread<T: Send + 'static>(
         return work();
     }
     let (done, answer) = oneshot::channel();
-    // The receiver is gone if openraft cancelled the task; the work is complete nevertheless.
+    // The send fails if openraft has cancelled the task. The work still runs to completion.
     std::thread::Builder::new()
         .name(name.into())
         .spawn(move || drop(done.send(work())))?;
@@ -293,7 +293,8 @@ mod tests {
     use crate::state_machine::{CommittedEntry, FatalError};
     use crate::types::log_id;
 
-    /// Records what was applied, and on which thread. Bodies that begin with `l` are light.
+    /// State machine that records each applied index and the thread that applied it. Bodies that begin with `l` count
+    /// as light entries.
     #[derive(Clone, Default)]
     struct Notes(Arc<Mutex<Vec<(u64, ThreadId)>>>);
 
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_light_entries_are_applied_here_and_everything_else_on_the_thread() {
+    async fn only_small_batches_of_light_entries_are_applied_inline() {
         let notes = Notes::default();
         let here = std::thread::current().id();
         let machine = machine(&notes);
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_bytes_are_not_light() {
+    async fn batch_above_inline_byte_limit_is_applied_on_apply_thread() {
         let notes = Notes::default();
         let here = std::thread::current().id();
         let machine = machine(&notes);
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_disk_does_not_end_a_server_without_a_snapshot() {
+    async fn first_snapshot_failing_on_full_disk_is_not_fatal() {
         let machine = machine(&Notes::default());
         let frozen: Box<dyn FrozenState> = Box::new(FullDisk);
         let mut writer = FrozenStateWriter {
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_ends_the_machine_not_the_raft_thread() {
+    async fn panic_during_inline_apply_is_returned_as_error() {
         let machine = machine(&Notes::default());
         let (batch, next) = batch(0, &["l panic"]);
         let error = machine.apply_entries(batch, next).await.unwrap_err();

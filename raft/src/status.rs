@@ -1,7 +1,6 @@
-//! Status of a node and its cluster, as published to the rest of the server.
+//! [`RaftNodeStatus`], the status of a node and its cluster, and the task that publishes it.
 //!
-//! Owns: [`RaftNodeStatus`] and the task that updates it, which also pauses the election timer.
-//! Never: delays a proposal or read.
+//! The task also pauses openraft's election timer while it is not needed. It never delays proposals or reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ pub(crate) type OpenraftMetrics = openraft::RaftMetrics<Types>;
 /// Raft role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftRole {
-    /// Replicates the log without a vote; also a server that does not belong to a cluster yet.
+    /// Replicates the log but does not vote. Also the role of a server that has not joined a cluster yet.
     #[default]
     Learner,
     Follower,
@@ -38,20 +37,20 @@ pub enum RaftRole {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftMember {
     pub peer: Peer,
-    /// Whether it has a vote; during a joint change, in either voter set.
+    /// True if the member is a voter. During joint consensus, true if it is in either voter set.
     pub voter: bool,
-    /// Whether its vote belongs to a joint change in progress. It does not count before the change is complete, and the
-    /// old voters alone can complete it.
+    /// True if the member is being promoted by a joint consensus change in progress. Such a member does not count as a
+    /// voter until the change completes, which the old voters can do without it.
     pub incoming: bool,
-    /// Leader only: highest index known to be on the member's disk.
+    /// Highest index known to be persisted by the member. Only set on the leader.
     pub matched: Option<u64>,
-    /// Leader only: the term of the entry `matched`.
+    /// Term of the entry at `matched`. Only set on the leader.
     pub matched_term: Option<u64>,
-    /// Leader only: time since the member last replied.
+    /// Time since the member last replied. Only set on the leader.
     pub last_contact: Option<Duration>,
 }
 
-/// A node's view of the cluster, at most two heartbeats old. Indexes are 0 if there is none.
+/// A node's view of the cluster, at most two heartbeat intervals old. An index is 0 if there is no such entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftNodeStatus {
     /// Id of this server.
@@ -60,40 +59,41 @@ pub struct RaftNodeStatus {
     pub role: RaftRole,
     /// Current term.
     pub term: u64,
-    /// The current leader, if known. `None` after twenty heartbeats without contact to the leader, or on a leader
-    /// without contact to a quorum.
+    /// The current leader, if known. `None` if a follower has had no contact with the leader, or a leader has had no
+    /// contact with a quorum, for ten heartbeat intervals.
     pub leader: Option<Peer>,
     /// Index of the last log entry.
     pub last_log: u64,
-    /// Last entry that is known to be committed and in this server's log.
+    /// Index of the last entry in the local log that is known to be committed.
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
     /// Last entry covered by a snapshot.
     pub snapshot: u64,
-    /// The term of the entry `snapshot`.
+    /// Term of the last entry covered by the snapshot.
     pub snapshot_term: u64,
     /// Index of the last purged entry.
     pub purged: u64,
-    /// Follower: time since the last contact with the leader (`None`: never). Leader: 0.
+    /// Time since the last contact with the leader, or `None` if there has been no contact. Always zero on the leader.
     pub last_contact: Option<Duration>,
-    /// Leader: time since a quorum last replied (`None`: not yet).
+    /// Time since a quorum last replied to this leader, or `None` if no quorum has replied yet.
     pub quorum_ack: Option<Duration>,
     /// Log index of the current membership.
     pub membership_index: u64,
     /// Whether the current membership is committed, so that no change is in progress.
     pub membership_settled: bool,
-    /// Whether a change of voters is half done, so that both the old and the new set must agree to everything. If the
-    /// leader that started it fails, this remains so until [`crate::RaftNode::settle_membership`].
+    /// True during joint consensus, when decisions need a majority of both the old and the new voter set. If the leader
+    /// fails during the change, this remains true until [`crate::RaftNode::settle_membership`] is called.
     pub joint: bool,
-    /// Servers of the membership, by id.
+    /// Members of the cluster, sorted by ID.
     pub members: Vec<RaftMember>,
-    /// Why Raft has failed on this server; the server role must end. `None` after a regular shutdown.
+    /// The fatal error that stopped Raft, after which the server must shut down. `None` while running and after a clean
+    /// shutdown.
     pub fatal: Option<String>,
 }
 
 impl RaftNodeStatus {
-    /// `time_limit`: time without contact after which the leader counts as unknown.
+    /// Builds a status from openraft's metrics. The leader is reported as unknown after `time_limit` without contact.
     pub(crate) fn of(
         metrics: &OpenraftMetrics,
         since_leader_contact: Option<Duration>,
@@ -129,19 +129,19 @@ impl RaftNodeStatus {
         }
     }
 
-    /// Whether this server leads.
+    /// Returns `true` if this server is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == RaftRole::Leader
     }
 
-    /// The servers of the membership without this one.
+    /// Returns all members except this server.
     pub fn other_members(&self) -> impl Iterator<Item = &RaftMember> {
         self.members.iter().filter(|m| m.peer.id != self.id)
     }
 
-    /// Time since the quorum last replied to this leader. Zero on other servers, for the only voter, and for a new
-    /// leader.
+    /// Returns the time since a quorum last replied to this leader. Returns zero if this server is not the leader, is
+    /// the only voter, or has just been elected.
     #[must_use]
     pub fn quorum_silence(&self) -> Duration {
         let voters = self.members.iter().filter(|member| member.voter).count();
@@ -149,13 +149,14 @@ impl RaftNodeStatus {
         silence.unwrap_or_default()
     }
 
-    /// Whether a leader may accept proposals; always true on other servers.
+    /// Returns `true` if a quorum has replied recently enough for the leader to accept proposals. Always `true` on
+    /// non-leaders.
     pub(crate) fn is_quorum_responding(&self, heartbeat: Duration) -> bool {
         self.quorum_silence() < heartbeat * UNANSWERED_HEARTBEATS
     }
 
-    /// Whether subscribers are woken if this status follows `before`. Times of contact and most indexes change all the
-    /// time, and waking other threads for them would cost an idle server CPU time.
+    /// Returns `true` if the change from `before` should notify subscribers. Contact times and most indexes are
+    /// ignored, because they change constantly and the wakeups would waste CPU on an idle server.
     fn wakes_subscribers(&self, before: &Self, heartbeat: Duration) -> bool {
         let watched = |status: &Self| {
             (
@@ -171,8 +172,9 @@ impl RaftNodeStatus {
             || !self.peers().eq(before.peers())
     }
 
-    /// Whether openraft's ticks are needed. They only start elections, and each one wakes the thread.
-    /// A status is published at least every two heartbeats, so they run again long before an election is due.
+    /// Returns `true` if openraft's tick timer must run. Ticks only start elections, so they are disabled while the
+    /// leader is healthy to avoid wakeups. This is re-evaluated at least every two heartbeat intervals, long before an
+    /// election is due.
     fn needs_election_timer(&self, heartbeat: Duration) -> bool {
         let is_led = matches!(self.role, RaftRole::Leader | RaftRole::Follower);
         !is_led
@@ -186,9 +188,10 @@ impl RaftNodeStatus {
     }
 }
 
-/// Whether the known leader is current: a follower has had contact with it, or the leader with a quorum.
+/// Returns `true` if the last known leader is still active. On a follower this requires recent contact with the leader,
+/// and on the leader recent contact with a quorum.
 ///
-/// openraft reports a leader until the next vote, which never takes place if the quorum is lost.
+/// openraft keeps reporting a leader until the next election, which never happens if the quorum is lost.
 fn is_leader_current(
     metrics: &OpenraftMetrics,
     since_leader_contact: Option<Duration>,
@@ -197,13 +200,13 @@ fn is_leader_current(
     if metrics.state != ServerState::Leader {
         return since_leader_contact.is_some_and(|since| since <= time_limit);
     }
-    // A new leader has had no replies yet; the only voter never needs any.
+    // A newly elected leader has no acknowledgements yet, and a single voter does not need any.
     let alone = metrics.membership_config.membership().voter_ids().count() == 1;
     let acked = metrics.last_quorum_acked.as_ref();
     alone || acked.is_none_or(|at| at.elapsed() <= time_limit)
 }
 
-/// Why Raft has failed; `None` after a regular shutdown.
+/// Returns the fatal error that stopped Raft, if any. A clean shutdown is not an error.
 fn fatal(metrics: &OpenraftMetrics) -> Option<String> {
     match metrics.running_state.as_ref().err()? {
         Fatal::Stopped => None,
@@ -284,11 +287,11 @@ pub(crate) struct StatusPublisher {
     pub(crate) every: Duration,
 }
 
-/// Number of heartbeats without contact after which a leader counts as unknown: two and a half times the maximum
-/// election timeout, so that the others can have a new leader by then.
+/// Number of heartbeat intervals without contact after which the leader is reported as unknown. This is 2.5 times the
+/// maximum election timeout, so the other servers may have elected a new leader by then.
 pub(crate) const SILENT_HEARTBEATS: u32 = 10;
-/// Number of heartbeats without a reply of the quorum after which a leader accepts no new proposals. In normal
-/// operation replies are about one heartbeat old, and on slow networks up to three.
+/// Number of heartbeat intervals without a quorum response after which a leader stops accepting proposals. The last
+/// response is normally about one interval old, or up to three on slow networks.
 const UNANSWERED_HEARTBEATS: u32 = 3;
 
 impl StatusPublisher {
@@ -305,7 +308,8 @@ impl StatusPublisher {
                 self.on_change(&metrics, turn.as_ref(), &now);
                 turn = Some(now);
             }
-            // Publishing with openraft's report of each heartbeat saves a wake-up. The timeout below is for silence.
+            // Publish when openraft updates its metrics for a heartbeat, which saves a separate timer wakeup. The
+            // timeout below covers periods without updates.
             if turned || !running || published.elapsed() >= self.every / 4 {
                 published = Instant::now();
                 self.publish(&metrics, running);
@@ -331,7 +335,7 @@ impl StatusPublisher {
         }
         if !running {
             status.role = RaftRole::Stopped;
-            // A core that panicked leaves no reason in the metrics.
+            // If openraft's core task panicked, the metrics contain no error.
             if metrics.running_state.is_ok() {
                 status.fatal = Some("raft core ended without a reason".into());
             }

@@ -1,7 +1,7 @@
-//! openraft's log storage traits on top of a [`LogStore`].
+//! Implements openraft's log storage traits on top of a [`LogStore`].
 //!
-//! Owns: the order in which openraft's log and vote writes reach the store.
-//! Never: decides about durability; it reports what the store reports.
+//! Log and vote writes reach the store in the order in which openraft issues them. A write is reported as durable when
+//! the store reports it as durable.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,7 +21,7 @@ use crate::types::{
     position, to_log_entry,
 };
 
-/// Size of the bodies read from the log at once, in bytes.
+/// Maximum total size of the entry bodies fetched by one log read, in bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
 
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl LogAdapter {
         }
     }
 
-    /// The first kept entry if `from` is purged; otherwise `from`.
+    /// Returns `from`, or the first index still in the log if `from` has been purged.
     fn first_kept(&self, from: u64) -> io::Result<u64> {
         let Err(cause) = self.store.read(from, from.saturating_add(1), 1) else {
             return Ok(from);
@@ -83,7 +83,7 @@ impl LogAdapter {
     }
 }
 
-/// Reads a range in pieces, so that a long one is never completely in memory.
+/// Iterator that reads a range of entries in chunks, to bound memory usage.
 struct LogEntryReader {
     store: Arc<dyn LogStore>,
     next: u64,
@@ -118,14 +118,14 @@ impl RaftLogReader<Types> for LogAdapter {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<RaftEntry>> {
-        // If the range begins before the first kept entry, return the entries that exist (openraft's contract).
+        // openraft expects purged entries at the start of the range to be skipped rather than reported as an error.
         let mut entries = self.entries(range);
         entries.next = entries.next.max(self.first_kept(entries.next)?);
         entries.collect()
     }
 
-    // Feeds the state machine. Unlike above, a range that begins before the first kept entry is an error, so that no
-    // entry can be skipped.
+    // This stream feeds the state machine, so unlike `try_get_log_entries` it fails on purged entries instead of
+    // skipping them.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -176,7 +176,7 @@ impl RaftLogStorage<Types> for LogAdapter {
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         let begun = self.clock.monotonic();
         let (done, flushed) = oneshot::channel();
-        // If the receiver is gone, openraft is shutting down and does not wait for the result.
+        // The send only fails if openraft is shutting down and no longer needs the result.
         self.store.save_vote(
             encode_vote(vote),
             Box::new(move |result| drop(done.send(result))),
@@ -227,8 +227,8 @@ impl RaftLogStorage<Types> for LogAdapter {
     }
 }
 
-/// Truncations and purges are not awaited: the store keeps the order of calls, and refuses every later write once one
-/// has failed.
+/// Returns a flush callback that only logs errors. Truncations and purges need not be awaited, because the store
+/// preserves the call order and rejects all writes after a failure.
 fn report(what: &'static str) -> crate::log::FlushCallback {
     Box::new(move |result| {
         if let Err(cause) = result {

@@ -1,7 +1,6 @@
-//! Runs openraft's storage test suite on each of our log stores.
+//! Runs openraft's storage test suite against each log store.
 //!
-//! Owns: the builders that the suite needs.
-//! Never: part of the product. It is inside the crate because openraft's types are private to it.
+//! This is a unit test module because the crate does not export its openraft types.
 
 use std::io;
 use std::path::Path;
@@ -86,14 +85,14 @@ impl StoreBuilder<Types, LogAdapter, StateMachineAdapter, tempfile::TempDir> for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_log_passes() {
+async fn memory_log_passes_openraft_storage_suite() {
     Suite::test_all(SuiteStoreBuilder(|_| Arc::new(MemoryLog::new())))
         .await
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wal_passes() {
+async fn wal_passes_openraft_storage_suite() {
     let wal = |dir: &Path| -> Arc<dyn LogStore> {
         let options = WalOptions {
             segment_bytes: 64 * 1024,
@@ -105,7 +104,7 @@ async fn wal_passes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sled_log_passes() {
+async fn sled_log_passes_openraft_storage_suite() {
     let sled = |dir: &Path| -> Arc<dyn LogStore> {
         Arc::new(SledLog::open_dir(&dir.join("sled"), SledOptions::default()).unwrap())
     };

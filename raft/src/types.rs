@@ -1,11 +1,8 @@
-//! openraft's type parameters for this crate, and their encoding.
+//! The crate-private openraft type configuration, and the encoding of openraft's log IDs, votes and memberships.
 //!
-//! Owns: the conversion between openraft's ids, votes and memberships and ours.
-//! Never: leaves the crate; nothing here is public.
-//!
-//! weft uses one leader per term (`leader_id_std`): session expiry and the leader's duties are guarded by a term only,
-//! so a term must identify one leader. The cost is an occasional split vote, which pre-vote and random timeouts make
-//! rare.
+//! weft uses one leader per term (`leader_id_std`). Session expiry and the leader's background tasks are fenced by the
+//! term alone, so a term must identify a single leader. The cost is an occasional split vote, which pre-vote and
+//! randomized timeouts make rare.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -40,7 +37,7 @@ pub(crate) type RaftMembership = openraft::Membership<RaftId, RaftServerData>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 
-/// A payload or a reply: opaque bytes.
+/// Opaque bytes of a proposal or a reply.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct OpaqueBytes(pub(crate) Bytes);
 
@@ -80,7 +77,7 @@ pub(crate) fn term_of(id: &LogId) -> u64 {
     *id.leader_id
 }
 
-/// Position in the log store's form. `leader` is always 0, because the term identifies it.
+/// Converts a log ID to a `LogPosition`. `leader` is always 0, because the term already identifies the leader.
 pub(crate) fn position(id: &LogId) -> LogPosition {
     LogPosition {
         term: term_of(id),
@@ -96,7 +93,7 @@ pub(crate) fn from_position(position: LogPosition) -> LogId {
 const VOTE_FORMAT: u8 = 1;
 const VOTE_BYTES: usize = 1 + 8 + 16 + 1;
 
-/// Vote in the log store's form: format, term (big-endian), id, committed.
+/// Encodes a vote for the log store as format version, term (big-endian), server ID and committed flag.
 pub(crate) fn encode_vote(vote: &RaftVote) -> Bytes {
     let mut bytes = BytesMut::with_capacity(VOTE_BYTES);
     bytes.put_u8(VOTE_FORMAT);
@@ -185,7 +182,7 @@ fn peer_of(record: wire::Peer) -> io::Result<(RaftId, RaftServerData)> {
     ))
 }
 
-/// The payload as kind and bytes. A proposal's buffer is shared, not copied.
+/// Encodes an entry's payload as its kind and body. The buffer of a proposal is shared, not copied.
 pub(crate) fn encode_payload(entry: &RaftEntry) -> (EntryKind, Bytes) {
     match &entry.payload {
         openraft::EntryPayload::Blank => (EntryKind::Blank, Bytes::new()),
@@ -248,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_survive_their_bytes() {
+    fn vote_encoding_round_trips_and_rejects_malformed_input() {
         for vote in [new_vote(7, id(3), false), new_vote(u64::MAX, id(1), true)] {
             assert_eq!(decode_vote(&encode_vote(&vote)).unwrap(), vote);
         }
@@ -258,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_the_log() {
+    fn entries_round_trip_through_log_encoding() {
         let peers: BTreeMap<_, _> = (1..=4).map(|n| (id(n), node(n))).collect();
         let voters = |ids: &[u128]| ids.iter().map(|n| id(*n)).collect::<BTreeSet<_>>();
         let membership =
@@ -277,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_with_an_unknown_voter_is_refused() {
+    fn membership_with_unknown_voter_is_rejected() {
         let record = wire::Membership {
             voters: vec![wire::membership::Voters {
                 ids: vec![id(1).to_bytes()],

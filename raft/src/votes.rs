@@ -1,16 +1,14 @@
-//! What other servers may conclude from this server's votes: that no later leader was elected, and how long a leader's
-//! lease holds.
+//! Vote and lease tracking for linearizable reads. Voting decisions themselves are made by openraft.
 //!
-//! Owns: reading the saved vote, the duration of a lease, and the events that end one early.
-//! Never: decides about a vote; openraft does.
+//! A lease begins when the leader sends a heartbeat that a quorum then acknowledges. After accepting a heartbeat,
+//! openraft's followers neither grant a vote nor start an election for at least `election_max`. This module handles two
+//! exceptions:
 //!
-//! A lease begins when the leader sends a heartbeat that a quorum then acknowledges. openraft's followers grant no vote
-//! for at least `election_max` after they have accepted a heartbeat, and stand for election even later. Two cases are
-//! left to this module:
-//!
-//! - A server that restarts has forgotten its heartbeats. It stands for election after `election_min` at the earliest,
-//!   and here it also waits that long before it grants a vote. So a lease is shorter than `election_min`.
-//! - An election that the leader itself requests does not wait for its lease. The lease ends before the request.
+//! - A restarted server does not remember earlier heartbeats. It waits at least `election_min` before starting an
+//!   election, and this module makes it wait equally long before granting a vote. The lease is therefore shorter than
+//!   `election_min`.
+//! - A leadership transfer starts an election without waiting for the lease to expire. The leader therefore revokes its
+//!   lease before requesting the transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +21,7 @@ use crate::log::{LogPosition, LogStore};
 use crate::peer::RaftId;
 use crate::types::{RaftVote, decode_vote};
 
-/// The server for which a server has voted last, and the term of that vote.
+/// A server's most recent vote, consisting of the term and the server that it voted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedVote {
     pub term: u64,
@@ -39,25 +37,27 @@ impl SavedVote {
     }
 }
 
-/// A leadership that reads can rely on once enough other voters confirm it.
+/// The current leadership term and what is needed to confirm it for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderTerm {
-    /// The vote by which servers confirm it.
+    /// The vote that a follower must have in order to confirm this leader.
     pub(crate) vote: SavedVote,
-    /// The membership's entry. Its index alone does not identify it: another leader may have replaced it.
+    /// Log position of the current membership entry. The index alone is ambiguous, because another leader may have
+    /// overwritten that entry.
     pub(crate) membership: Option<LogPosition>,
-    /// Number of other voters that make a quorum together with this server.
+    /// Number of other voters needed to form a quorum with this server.
     pub(crate) needed: usize,
 }
 
-/// This server's votes, as far as leases and linearizable reads rely on them.
+/// Tracks this server's vote and lease for linearizable reads.
 pub(crate) struct VoteRecord {
     store: Arc<dyn LogStore>,
-    /// Maximum age of the acknowledged heartbeats on which a read by lease relies.
+    /// Lease duration, measured from when the last heartbeat acknowledged by a quorum was sent.
     lease: Duration,
-    /// This server may have accepted heartbeats just before its restart: it grants no vote until then.
+    /// Deadline before which no vote is granted, because this server may have acknowledged heartbeats just before it
+    /// restarted.
     silent_until: Option<Instant>,
-    /// Leaders of lower terms have no lease any more.
+    /// Lowest term in which a lease is valid. Leases of earlier terms have been revoked.
     lease_term_min: AtomicU64,
 }
 
@@ -67,34 +67,34 @@ impl VoteRecord {
         let had_leader = vote.is_some_and(|vote| decode_vote(&vote).is_ok_and(|it| it.committed));
         Self {
             store,
-            // Not multiplied by `raft_multiplier`, which may be lower on another server. A quarter of the time is left
-            // for clocks that run at different speeds.
+            // The lease is not scaled by `raft_multiplier`, because another server may use a lower value. A quarter of
+            // the timeout is reserved as a margin for clock drift.
             lease: config.election_min * 3 / 4,
             silent_until: had_leader.then(|| Instant::now() + config.election_min),
             lease_term_min: AtomicU64::new(0),
         }
     }
 
-    /// The saved vote. No reply to a candidate leaves this server before the vote is visible here.
+    /// Returns the saved vote. A new vote is always visible here before the reply to the candidate is sent.
     pub(crate) fn saved(&self) -> Option<SavedVote> {
         let vote = decode_vote(self.store.state().vote.as_ref()?).ok()?;
         Some(SavedVote::of(&vote))
     }
 
-    /// Waits until no leader relies on heartbeats that this server accepted before its restart.
+    /// Waits until any leader lease based on heartbeats acknowledged before this server's restart has expired.
     pub(crate) async fn wait_after_restart(&self) {
         if let Some(until) = self.silent_until {
             sleep_until(until).await;
         }
     }
 
-    /// Ends the lease of this server's leadership in any term below `term`.
+    /// Revokes this server's leader lease for all terms below `term`.
     pub(crate) fn end_leases_before(&self, term: u64) {
         self.lease_term_min.fetch_max(term, Ordering::AcqRel);
     }
 
-    /// Whether this server, the leader of `term`, has a lease. `since_sent`: time since it began to send the last
-    /// heartbeat that a quorum has acknowledged.
+    /// Returns `true` if this server holds a valid lease as the leader of `term`. `since_sent` is the time since it
+    /// started sending the last heartbeat that a quorum acknowledged.
     pub(crate) fn has_lease(&self, term: u64, since_sent: Duration) -> bool {
         since_sent < self.lease && term >= self.lease_term_min.load(Ordering::Acquire)
     }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_ends_when_the_clock_jumps() {
+    async fn lease_expires_when_clock_advances_past_lease_duration() {
         let record = record(None);
         let sent = Instant::now();
         assert!(record.has_lease(3, sent.elapsed()));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_ends_with_a_vote_for_a_later_term() {
+    async fn lease_is_revoked_by_vote_in_later_term() {
         let record = record(None);
         record.end_leases_before(4);
         assert!(!record.has_lease(3, Duration::ZERO));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_server_that_had_a_leader_is_silent_after_a_restart() {
+    async fn voting_is_delayed_after_restart_only_if_server_had_leader() {
         for (saved, is_silent) in [
             (None, false),
             (Some(new_vote(2, id(3), false)), false),

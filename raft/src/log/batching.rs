@@ -1,8 +1,8 @@
-//! The common part of the two durable stores: the log's state in memory, the newest entries, the write queue, and the
-//! writer thread.
+//! Frontend shared by the two durable log stores: in-memory log state, a cache of recent entries, the write queue and
+//! the writer thread.
 //!
-//! Owns: the order of calls, when a callback runs, the cache, and poisoning after a failed write.
-//! Never: knows a file format; an [`LogEngine`] makes a batch durable.
+//! The frontend preserves the order of calls, runs the flush callbacks and poisons the store after a failed write. It
+//! is independent of the file format: a [`LogEngine`] persists each batch.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,12 +17,12 @@ use super::error::LogError;
 use super::stats::LogStats;
 use super::{FlushCallback, LogEntry, LogPosition, LogState, LogUsage};
 
-/// Size of the entry bodies, in bytes, at which a batch is closed.
+/// Maximum total size of the entry bodies in a write batch, in bytes.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Capacity, in entries, above which a mostly empty cache is shrunk.
 const CACHE_SHRINK_SLOTS: usize = 1_024;
 
-/// Location of a durable entry. `unit` 0 means: not written yet.
+/// On-disk location of an entry. `unit` is 0 if the entry has not been written yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RecordLocation {
     /// Segment number (1 in a store without segments).
@@ -49,9 +49,10 @@ pub(super) struct QueuedChange {
 /// Changes that an engine makes durable together.
 pub(super) struct WriteBatch<'a> {
     pub(super) queued: &'a [QueuedChange],
-    /// The committed position to write at the end; `Some` only if it changed and its entry is in the log by then.
+    /// Commit position to write at the end of the batch. Set only if the position changed and the log contains that
+    /// entry once the batch is written.
     pub(super) committed: Option<Option<LogPosition>>,
-    /// Filled by the engine: one location per appended entry, in order.
+    /// Output buffer to which the engine adds the location of each appended entry, in order.
     pub(super) locations: &'a mut Vec<RecordLocation>,
 }
 
@@ -59,11 +60,11 @@ pub(super) struct WriteBatch<'a> {
 pub(super) trait LogEngine: Send + 'static {
     /// Writes everything in `batch` and makes it durable. After an error the store is poisoned.
     fn commit(&mut self, batch: WriteBatch<'_>) -> io::Result<()>;
-    /// Frees space that durable purges made unused. Runs after the callbacks.
+    /// Reclaims the disk space of purged entries. Called after the flush callbacks have run.
     fn free_unused_space(&mut self) -> io::Result<()>;
     /// Called when the queue has been empty for a while after a batch.
     fn idle(&mut self) -> io::Result<()>;
-    /// The store is being closed cleanly.
+    /// Called when the store is shut down cleanly.
     fn close(&mut self) -> io::Result<()>;
 }
 
@@ -82,27 +83,27 @@ pub(super) trait EntryFetcher: Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub(super) struct RecoveredLog {
     pub(super) tail: LogBounds,
-    /// One location per entry.
+    /// On-disk location of each entry, in index order.
     pub(super) locations: VecDeque<RecordLocation>,
 }
 
-/// The log without its entries: its bounds, vote and committed position.
+/// Log metadata: the index range, the vote and the commit position.
 ///
-/// The same functions update it on the caller's side, in the engine and in recovery, so that all three agree.
+/// The frontend, the engine and recovery all update it through the same methods, which keeps them consistent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogBounds {
     pub(super) state: LogState,
-    /// Index of the first entry, or of the next one if the log is empty.
+    /// Index of the first entry. If the log is empty, the index of the next entry to be appended.
     pub(super) first: u64,
 }
 
 impl LogBounds {
-    /// Index of the next entry.
+    /// Returns the index of the next entry to be appended.
     pub(super) fn next(&self) -> u64 {
         next_index(self.state.last).max(self.first)
     }
 
-    /// Number of entries.
+    /// Returns the number of entries in the log.
     pub(super) fn len(&self) -> u64 {
         self.next() - self.first
     }
@@ -144,14 +145,14 @@ impl LogBounds {
     }
 }
 
-/// Settings of the common part.
+/// Cache size and idle timeout of a `LogFrontend`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogStoreLimits {
     pub(super) cache_bytes: usize,
     pub(super) idle_after: Duration,
 }
 
-/// The common part of a durable store: handles all calls and owns the writer.
+/// Engine-independent part of a durable log store. Handles all `LogStore` calls and owns the writer.
 pub(super) struct LogFrontend {
     shared: Arc<FrontendShared>,
     fetch: Box<dyn EntryFetcher>,
@@ -161,7 +162,7 @@ pub(super) struct LogFrontend {
 
 enum WriterOwner {
     Thread(Option<JoinHandle<()>>),
-    /// Writes when [`LogFrontend::write_queued`] is called.
+    /// There is no writer thread. Changes are written when [`LogFrontend::write_queued`] is called.
     Caller(Mutex<LogQueueWriter>),
 }
 
@@ -180,26 +181,26 @@ struct FrontendState {
     cache_bytes: usize,
     queue: VecDeque<QueuedChange>,
     committed_changed: bool,
-    /// Queued appends without a location yet, in the order of the queue.
+    /// Appends that have not been assigned an on-disk location yet, in queue order.
     unplaced: VecDeque<UnlocatedAppend>,
     waiting: bool,
     closing: bool,
     poisoned: Option<String>,
 }
 
-/// One queued append, and how many of its entries later truncations left in the log.
+/// A queued append. `alive` is the number of its entries that have not been truncated since it was queued.
 struct UnlocatedAppend {
     first: u64,
     count: u64,
     alive: u64,
 }
 
-/// Index that follows `last`; 0 for an empty log.
+/// Returns the index that follows `last`, or 0 for an empty log.
 pub(super) fn next_index(last: Option<LogPosition>) -> u64 {
     last.map_or(0, |p| p.index + 1)
 }
 
-/// Checks that an append continues the log without a gap; the very first one may start at any index.
+/// Checks that `entries` continue the log without a gap. The first append to a new log may start at any index.
 pub(super) fn check_follows(
     last: Option<LogPosition>,
     entries: &[LogEntry],
@@ -225,9 +226,9 @@ pub(super) fn check_follows(
     Ok(())
 }
 
-/// Lowers the committed position to the last entry if a truncation went below it.
+/// Clamps the commit position to the last entry after a truncation.
 ///
-/// Raft never does this; the log stays consistent if a caller does.
+/// Raft never truncates committed entries, but this keeps the log consistent if another caller does so.
 pub(super) fn lower_committed(state: &mut LogState) {
     if let Some(committed) = state.committed
         && committed.index >= next_index(state.last)
@@ -260,7 +261,8 @@ impl LogFrontend {
         })
     }
 
-    /// As [`Self::start`], without a thread: the caller makes the changes durable with [`Self::write_queued`].
+    /// Like [`Self::start`], but does not spawn a writer thread. The caller must persist changes with
+    /// [`Self::write_queued`].
     pub(super) fn without_thread(
         engine: Box<dyn LogEngine>,
         fetch: Box<dyn EntryFetcher>,
@@ -277,7 +279,8 @@ impl LogFrontend {
         }
     }
 
-    /// Does what the writer thread does in one turn, if there is no such thread. Returns whether changes were queued.
+    /// Runs one iteration of the writer loop on the calling thread and returns `true` if a batch was written. Does
+    /// nothing if the store has a writer thread.
     pub(super) fn write_queued(&self) -> bool {
         match &self.writer {
             WriterOwner::Thread(_) => false,
@@ -511,7 +514,8 @@ impl FrontendState {
         Ok((Vec::with_capacity(to - from), stored, cached))
     }
 
-    /// Stores the locations of entries that are durable now, except those truncated or purged since.
+    /// Records the on-disk locations of newly written entries. Skips entries that were truncated or purged during the
+    /// write.
     fn store_locations(&mut self, queued: &[QueuedChange], locations: &[RecordLocation]) {
         let mut locations = locations.iter();
         for one in queued {
@@ -553,7 +557,7 @@ impl FrontendState {
     }
 }
 
-/// Makes queued changes durable, usually on a thread of its own.
+/// Persists queued changes, usually on a dedicated thread.
 struct LogQueueWriter {
     shared: Arc<FrontendShared>,
     engine: Box<dyn LogEngine>,
@@ -623,7 +627,8 @@ impl LogQueueWriter {
         }
     }
 
-    /// Makes one batch durable, or marks the end of the log if nothing is queued. Returns whether there was a batch.
+    /// Writes one batch, or marks the end of the log if the queue is empty. Returns `true` if there was a batch to
+    /// write.
     fn write_queued(&mut self) -> bool {
         let batch = {
             let mut inner = self.shared.inner.lock();
@@ -645,7 +650,7 @@ impl LogQueueWriter {
         had_batch
     }
 
-    /// Waits for the next work.
+    /// Blocks until the writer has work to do.
     fn wait(&self, restless: bool) -> WriterWork {
         let mut inner = self.shared.inner.lock();
         loop {
@@ -726,13 +731,13 @@ impl LogQueueWriter {
         Ok(())
     }
 
-    /// Writes a committed position that no append has carried.
+    /// Writes the commit position if it has changed since the last batch.
     fn write_committed(&mut self) -> io::Result<()> {
         let committed = self.shared.inner.lock().take_committed();
         self.write(&[], committed)
     }
 
-    /// Refuses all further calls and fails those in the queue.
+    /// Poisons the store, so that all queued and future calls fail.
     fn poison(&self, error: &io::Error) {
         let queued = {
             let mut inner = self.shared.inner.lock();
@@ -771,10 +776,11 @@ impl FrontendState {
         WriterWork::Batch(batch, self.take_committed())
     }
 
-    /// The committed position, if it changed and its entry is in the log. A log that ends before its own committed
-    /// position must always mean data loss, never a moment between two calls.
+    /// Returns the commit position to write, if it changed and the log contains that entry. This guarantees that a
+    /// persisted commit position beyond the end of the log always indicates data loss.
     fn take_committed(&mut self) -> Option<Option<LogPosition>> {
-        // `tail` includes the queued changes, which reach the disk only after this position.
+        // Wait until the queue is empty. `tail` includes queued changes, so the commit position could otherwise reach
+        // the disk before its entry.
         if !self.queue.is_empty() {
             return None;
         }

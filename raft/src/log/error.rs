@@ -1,22 +1,20 @@
-//! Errors of a log on disk, with a remedy for the operator.
-//!
-//! Owns: the text, the remedy and the stable reason id of every error.
-//! Never: decides anything; it only reports what a store found.
+//! Errors of the on-disk log. Each error has a stable reason ID and, where possible, recovery instructions for the
+//! operator.
 
 use std::io;
 
 use super::LogPosition;
 
-/// Remedy for a log that has lost data.
+/// Recovery instructions appended to errors that indicate data loss.
 const REMEDY: &str = "this server must not vote with it: stop it, move the raft folder away and start \
                       again so that it rejoins as a new learner; the other servers keep the data";
 
-/// Why a log was not opened, read or written.
+/// Error returned when opening, reading or writing a log fails.
 ///
-/// [`super::LogStore`] returns it inside an [`io::Error`]; [`LogError::of`] extracts it.
+/// [`super::LogStore`] methods wrap it in an [`io::Error`]. Use [`LogError::of`] to extract it.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// Another process has locked the folder. Nothing changed.
+    /// The log directory is locked by another process. Nothing was changed.
     #[error(
         "the log folder is in use by {}: {file} is locked; stop that process or choose another data_dir",
         holder.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
@@ -26,23 +24,23 @@ pub enum LogError {
         /// Process id in the lock file.
         holder: Option<u32>,
     },
-    /// The operating system refused an operation while the log was being opened. No data was lost.
+    /// An I/O error occurred while opening the log. No data was lost.
     #[error("cannot {operation} {file}")]
     Io {
-        /// The file or folder.
+        /// Path of the affected file or directory.
         file: String,
-        /// Verb with which the message begins: `open`, `read`, `create`, …
+        /// The operation that failed, such as `open`, `read` or `create`.
         operation: &'static str,
         #[source]
         source: io::Error,
     },
-    /// Data that was durable is damaged. Nothing was changed on disk.
+    /// Previously synced data is corrupt. Nothing was changed on disk.
     #[error("{file} is corrupt at offset {offset}: {what}; {REMEDY}")]
     Corrupt {
         file: String,
         /// Byte offset of the first error.
         offset: u64,
-        /// What is wrong at that offset.
+        /// Description of the corruption.
         what: String,
     },
     /// A required file does not exist. Nothing was changed on disk.
@@ -50,10 +48,10 @@ pub enum LogError {
     Missing {
         /// The missing file.
         file: String,
-        /// What shows that it should exist.
+        /// The evidence that the file should exist.
         what: String,
     },
-    /// The log ends before a position that it recorded as committed. Nothing was changed on disk.
+    /// The log ends before its recorded commit position. Nothing was changed on disk.
     #[error(
         "{file} ends at offset {offset} with entry {}, before entry {} which was recorded as committed: \
          this server refuses to vote; {REMEDY}",
@@ -63,7 +61,7 @@ pub enum LogError {
     TailLost {
         /// Last file of the log.
         file: String,
-        /// End of the valid records in that file.
+        /// Offset at which the valid records in `file` end.
         offset: u64,
         /// Last entry in the log.
         last: Option<LogPosition>,
@@ -81,28 +79,28 @@ pub enum LogError {
         /// Highest version that this binary supports.
         supported: u32,
     },
-    /// An earlier write or fsync failed; the store refuses all further calls.
+    /// An earlier write or fsync failed, so the store rejects all further calls.
     #[error(
         "the log stopped after a failed write, nothing is retried: {cause}; check the disk, then restart this server"
     )]
     Poisoned {
-        /// The first error.
+        /// Message of the error that poisoned the store.
         cause: String,
     },
-    /// The requested range begins before the first kept entry. Nothing changed.
+    /// The requested range starts at an entry that has been purged. Nothing was changed.
     #[error("log entry {index} is purged, the first one kept is {first}; a snapshot covers it")]
     Purged {
-        /// First index requested.
+        /// First index of the requested range.
         index: u64,
-        /// First index kept.
+        /// First index still in the log.
         first: u64,
     },
-    /// An append does not continue the log. Nothing changed.
+    /// The appended entries are not contiguous with the log. Nothing was changed.
     #[error("log entry {index} does not follow the last one, expected {expected}")]
     Gap {
-        /// First index that does not fit.
+        /// Index of the first out-of-sequence entry.
         index: u64,
-        /// Index that must come next.
+        /// Index that was expected instead.
         expected: u64,
     },
     /// The body exceeds the size limit of a record. Nothing changed.
@@ -118,7 +116,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// A stable reason id, for logs, metrics and `weft explain`.
+    /// Returns a stable, machine-readable ID for this error, used in logs, metrics and `weft explain`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -135,7 +133,8 @@ impl LogError {
         }
     }
 
-    /// Whether the log lost data that was durable, so that this server must rejoin as a new learner.
+    /// Returns `true` if the log has lost synced data, in which case this server must rejoin the cluster as a new
+    /// learner.
     #[must_use]
     pub fn must_rejoin(&self) -> bool {
         matches!(

@@ -1,7 +1,6 @@
-//! The log for `-dev`: in memory only, lost when the process ends.
+//! In-memory log store for `-dev` mode. Its contents are lost when the process exits.
 //!
-//! Owns: entries, vote, committed and purged positions.
-//! Never: touches a disk; `flushed` is called before each call returns.
+//! Performs no disk I/O, so the `flushed` callback runs before each call returns.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +25,7 @@ struct MemoryLogState {
 }
 
 impl MemoryLog {
-    /// An empty log.
+    /// Creates an empty log.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

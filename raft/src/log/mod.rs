@@ -1,10 +1,10 @@
-//! The durable Raft log: one trait, three stores.
+//! The durable Raft log: the `LogStore` trait and its three implementations.
 //!
-//! Owns: entries, vote, committed position and purge position, and when each of them is durable.
-//! Never: depends on openraft or tokio, or interprets a payload.
+//! A store persists the entries, the vote, the commit position and the purge position. This module does not depend on
+//! openraft or tokio, and treats payloads as opaque bytes.
 //!
-//! [`WriteAheadLog`] is the default, [`SledLog`] an alternative, [`MemoryLog`] serves `-dev`. The first two share `batching`
-//! (state, newest entries, one writer thread) and differ in the engine that this thread drives.
+//! [`WriteAheadLog`] is the default store, [`SledLog`] is an alternative, and [`MemoryLog`] is used in `-dev` mode. The
+//! two on-disk stores share the frontend in `batching` and differ only in their storage engine.
 
 mod batching;
 pub mod disk;
@@ -25,25 +25,25 @@ pub use sled_store::{SledLog, SledOptions};
 pub use stats::{LogStats, StatsReading};
 pub use wal::{WalOptions, WriteAheadLog};
 
-/// Identifies an entry for Raft's comparison of logs: by term and leader, then index.
+/// Identifies a log entry. Positions are compared by term, then leader, then index.
 ///
-/// `leader` is the 16 bytes of the proposing leader's Raft id. openraft needs it only if a term can have several
-/// leaders; weft has one leader per term and stores 0.
+/// `leader` is the 16-byte Raft ID of the leader that proposed the entry. openraft only needs it if a term can have
+/// several leaders. weft has one leader per term and stores 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
     /// Term of the leader that created the entry.
     pub term: u64,
-    /// Raft id (UUID) of that leader; 0 if the term alone identifies it.
+    /// Raft ID (UUID) of the leader that created the entry, or 0 if the term alone identifies the leader.
     pub leader: u128,
     /// Log index.
     pub index: u64,
 }
 
-/// Type of an entry's body, known without decoding it.
+/// Kind of an entry, stored separately so that it is available without decoding the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// No payload: the first entry of a new leader.
+    /// An empty entry, which a new leader appends at the start of its term.
     Blank = 1,
     /// An application command.
     Normal = 2,
@@ -51,7 +51,7 @@ pub enum EntryKind {
     Membership = 3,
 }
 
-/// One log entry. The body is shared, not copied, on its way to disk and peers.
+/// A log entry. The body is reference-counted, so it can be passed to the disk and to peers without being copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Term, leader and index.
@@ -64,62 +64,63 @@ pub struct LogEntry {
 /// Called once a write is durable or has failed. May run on another thread.
 pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// State of a log apart from its entries.
+/// Log metadata: the purge position, the last position, the vote and the commit position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// Last purged position: everything up to it is covered by a snapshot.
+    /// Position of the last purged entry. All entries up to this position are covered by a snapshot.
     pub purged: Option<LogPosition>,
-    /// Last entry, or `purged` if there is none.
+    /// Position of the last entry. Equals `purged` if the log is empty.
     pub last: Option<LogPosition>,
     pub vote: Option<Bytes>,
-    /// Last position known to be committed; may lag behind the cluster's.
+    /// Last position known to be committed. May lag behind the cluster's commit index.
     pub committed: Option<LogPosition>,
 }
 
-/// A durable log. Writes take effect in the order of the calls; callers serialize them.
+/// A durable log. Writes take effect in call order, and callers must not issue them concurrently.
 ///
-/// After a failed write or fsync a store is *poisoned*: every later write fails, nothing is retried (a retried fsync
-/// may report success for lost pages), and the server role ends.
+/// A failed write or fsync *poisons* the store: every later write fails and the server shuts down. Nothing is retried,
+/// because a retried fsync may report success even though pages were lost.
 pub trait LogStore: Send + Sync + 'static {
-    /// The current state, including writes that are not durable yet.
+    /// Returns the current state, including writes that are not durable yet.
     fn state(&self) -> LogState;
 
-    /// Makes `entries` readable immediately and durable soon; then calls `flushed`. The entries must continue the log
-    /// without a gap.
+    /// Appends `entries`, which must continue the log without a gap. The entries are readable immediately, and
+    /// `flushed` is called once they are durable.
     fn append(&self, entries: Vec<LogEntry>, flushed: FlushCallback) -> io::Result<()>;
 
-    /// Removes every entry after `last` (all if `None`). `flushed` as in `append`.
+    /// Removes every entry after `last`, or all entries if `last` is `None`. Calls `flushed` once the change is
+    /// durable.
     fn truncate_after(&self, last: Option<LogPosition>, flushed: FlushCallback) -> io::Result<()>;
 
-    /// Removes every entry up to and including `up_to`, which may be beyond the last entry (after a snapshot was
-    /// installed). `flushed` as in `append`.
+    /// Removes every entry up to and including `up_to`. After a snapshot is installed, `up_to` may be beyond the last
+    /// entry. Calls `flushed` once the change is durable.
     fn purge(&self, up_to: LogPosition, flushed: FlushCallback) -> io::Result<()>;
 
-    /// Saves the vote. It must not be used before `flushed` was called with `Ok`.
+    /// Saves the vote. The caller must not act on the vote until `flushed` has been called with `Ok`.
     fn save_vote(&self, vote: Bytes, flushed: FlushCallback) -> io::Result<()>;
 
     /// Saves the committed position; it becomes durable with the next synced write.
     fn save_committed(&self, committed: Option<LogPosition>) -> io::Result<()>;
 
-    /// Reads entries with `start <= index < end`, in order, up to `max_bytes` of bodies (but at least one entry if
-    /// there is one). A range that begins before the first kept entry is an error.
+    /// Reads the entries with `start <= index < end`, in order, up to a total body size of `max_bytes`. The first entry
+    /// is returned even if it exceeds that size. Fails if `start` has been purged.
     fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
 
-    /// Size of the log on disk and in entries.
+    /// Returns the disk usage and the number of entries of the log.
     fn usage(&self) -> LogUsage;
 
-    /// From now on, changes fail instead of waiting for room on the disk. Called before a shutdown, which waits for
-    /// changes.
+    /// Makes pending and future writes fail instead of waiting for free disk space. Call this before shutdown, which
+    /// would otherwise block on those writes.
     fn stop_waiting(&self) {}
 }
 
 /// Size of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogUsage {
-    /// Bytes of the segments in use.
+    /// Total size of the segments in use, in bytes.
     pub disk_bytes: u64,
-    /// Bytes of the kept entries' bodies.
+    /// Total size of the bodies of all retained entries, in bytes.
     pub body_bytes: u64,
-    /// Number of kept entries.
+    /// Number of retained entries.
     pub entries: u64,
 }

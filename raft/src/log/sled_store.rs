@@ -1,12 +1,13 @@
 //! An alternative log store on top of sled, with the same guarantees as the WAL.
 //!
-//! Owns: the keys, the chunking, and the fsync that sled omits.
-//! Never: relies on `flush` alone. On Linux sled 0.34 ends it with `sync_file_range`, which neither flushes the disk's
-//! cache nor writes metadata, so a flushed write may be lost in a power cut. Every commit is therefore followed by an
-//! `fdatasync` of the `db` file on our own descriptor.
+//! sled's `flush` is not sufficient for durability. On Linux, sled 0.34 implements it with `sync_file_range`, which
+//! neither flushes the disk cache nor writes metadata, so a flushed write may be lost in a power cut. Every commit is
+//! therefore followed by an `fdatasync` of the `db` file on a separate file descriptor.
+//!
+//! Key layout:
 //!
 //! ```text
-//! 'e' index(8, big-endian) chunk(4, big-endian) → chunk of an entry; the first one begins with
+//! 'e' index(8, big-endian) chunk(4, big-endian) → chunk of an entry; the first chunk begins with
 //!       crc(4) len(4) kind(1) term(8) leader(16), little-endian, crc over the rest and the body
 //! 'm' name → vote, purged, committed
 //! ```
@@ -32,13 +33,13 @@ use super::error::LogError;
 use super::stats::{LogStats, StatsReading};
 use super::{EntryKind, FlushCallback, LogEntry, LogPosition, LogState, LogStore, LogUsage};
 
-/// Bytes of a body per value. sled keeps up to 17 values in a page and moves pages above 128 KiB to separate files,
-/// which a sync of `db` does not cover.
+/// Maximum number of body bytes per sled value. sled stores up to 17 values in a page and moves pages larger than 128
+/// KiB to separate files, which are not covered by a sync of `db`.
 const CHUNK_BYTES: usize = 4 << 10;
 const HEAD_BYTES: usize = 33;
 /// Maximum number of keys removed in one batch.
 const REMOVALS_MAX: usize = 4_096;
-/// Number of attempts to take sled's lock, and the pause between them.
+/// Number of attempts to acquire sled's lock, and the delay between attempts.
 const OPEN_ATTEMPTS: u32 = 200;
 const OPEN_PAUSE: Duration = Duration::from_millis(25);
 const VOTE: &[u8] = b"mvote";
@@ -54,7 +55,7 @@ pub struct SledOptions {
     pub page_cache_bytes: u64,
     /// Idle time after which an unsaved committed position is written. Default 500 ms.
     pub idle_after: Duration,
-    /// Measures the duration of syncs.
+    /// Clock used to measure sync durations.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -77,9 +78,10 @@ pub struct SledLog {
 }
 
 impl SledLog {
-    /// Opens the log in `dir`, or creates one.
+    /// Opens the log in `dir`, creating it if necessary.
     ///
-    /// Errors: [`LogError`]. If [`LogError::must_rejoin`] is true, this server must not vote with its log.
+    /// On failure, returns a [`LogError`]. If [`LogError::must_rejoin`] is true, this server must not vote with this
+    /// log.
     pub fn open_dir(dir: &Path, options: SledOptions) -> Result<Self, LogError> {
         let failed = |operation: &'static str| {
             let file = dir.display().to_string();
@@ -130,20 +132,21 @@ impl SledLog {
         Ok(Self { front, disk, stats })
     }
 
-    /// The current counters. sled does not report what it writes: `written_bytes` counts keys and values.
+    /// Returns the current statistics. sled does not report its physical writes, so `written_bytes` only counts keys
+    /// and values.
     #[must_use]
     pub fn stats(&self) -> StatsReading {
         self.stats.reading()
     }
 
-    /// Free space on the file system that contains the log.
+    /// Returns the total and available space of the file system that contains the log.
     pub fn space(&self) -> io::Result<DiskSpace> {
         self.disk.space()
     }
 }
 
-/// Opens the database. A handle that this process just dropped may remain in one of sled's threads and keep sled's
-/// lock, so opening is retried. Our own lock, which keeps other processes out, is already held.
+/// Opens the database, retrying while sled's lock is held. A background thread of sled can briefly hold that lock after
+/// this process has dropped a previous handle. Other processes are already excluded by the log directory lock.
 fn open_db(dir: &Path, page_cache_bytes: u64) -> Result<sled::Db, LogError> {
     let config = sled::Config::new()
         .path(dir)
@@ -182,7 +185,7 @@ fn open_error(dir: &Path, error: sled::Error) -> LogError {
     }
 }
 
-/// The database and the format of the entries in it.
+/// Stores and decodes log entries in a sled database.
 #[derive(Clone)]
 struct SledStore {
     db: sled::Db,
@@ -273,7 +276,7 @@ impl SledStore {
         bytes
     }
 
-    /// Removes the keys in `range`, a limited number per batch.
+    /// Removes the keys in `range`, in batches of at most `REMOVALS_MAX`.
     fn remove(&self, range: std::ops::Range<[u8; 13]>) -> io::Result<()> {
         loop {
             let mut batch = SledBatch::default();
@@ -351,7 +354,7 @@ impl EntryFetcher for SledStore {
     }
 }
 
-/// The engine on the writer thread.
+/// `LogEngine` implementation for sled. Runs on the writer thread.
 struct SledEngine {
     store: SledStore,
     file: File,
@@ -366,7 +369,7 @@ struct SledEngine {
 }
 
 impl SledEngine {
-    /// Calls sled's flush, then the fsync that it omits.
+    /// Flushes sled and then fsyncs its files, because sled's flush does not fsync.
     fn make_durable(&mut self) -> io::Result<()> {
         self.store.db.flush()?;
         let began = self.clock.monotonic();
@@ -378,8 +381,8 @@ impl SledEngine {
         Ok(())
     }
 
-    /// Syncs the separate files in which sled stores oversized pages. Chunking should prevent such pages; if one exists
-    /// nevertheless, it must be durable too.
+    /// Syncs the blob files in which sled stores oversized pages. Chunking should prevent such pages, but any that do
+    /// exist must also be durable.
     fn sync_blobs(&mut self) -> io::Result<()> {
         let dir = self.dir.join("blobs");
         let mut fresh = false;
@@ -404,7 +407,7 @@ impl SledEngine {
         }
     }
 
-    /// Syncs every file and folder that sled created while opening.
+    /// Syncs every file and directory that sled created while opening the database.
     fn sync_everything(&mut self) -> io::Result<()> {
         for item in std::fs::read_dir(&self.dir)? {
             let path = item?.path();
@@ -479,7 +482,7 @@ impl LogEngine for SledEngine {
     }
 }
 
-/// The fixed part of an entry.
+/// Fixed-size header of a stored entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SledEntryHeader {
     len: u32,
@@ -537,7 +540,7 @@ fn parse_key(name: &[u8]) -> Option<(u64, u32)> {
     ))
 }
 
-/// An empty value means `None`.
+/// Encodes a log position. `None` is encoded as an empty value.
 fn encode_position(position: Option<LogPosition>) -> Vec<u8> {
     position.map_or_else(Vec::new, |p| {
         let mut out = Vec::with_capacity(32);

@@ -1,18 +1,19 @@
-//! Counters of a log store.
+//! Log store statistics: bytes written, number and duration of syncs, and batch sizes.
 //!
-//! Owns: bytes written, the number and duration of syncs, batch sizes.
-//! Never: defines a metric name or label; the exporter does.
+//! Metric names and labels are defined by the exporter.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Upper bounds of the histogram of fsync durations, in microseconds; one more bucket has the rest.
+/// Upper bucket bounds of the fsync duration histogram, in microseconds. Larger values are counted in an additional
+/// overflow bucket.
 pub const FSYNC_BOUNDS_MICROS: [u64; 14] = [
     50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 409_600,
     1_638_400,
 ];
 
-/// Upper bounds of the histogram of batch sizes, in queued calls; one more bucket has the rest.
+/// Upper bucket bounds of the batch size histogram, in calls per batch. Larger values are counted in an additional
+/// overflow bucket.
 pub const BATCH_BOUNDS_CALLS: [u64; 9] = [1, 2, 4, 8, 16, 32, 64, 128, 256];
 
 /// Live counters, shared between the store and its exporter.
@@ -30,7 +31,7 @@ pub struct LogStats {
     disk_bytes: AtomicU64,
 }
 
-/// Values of [`LogStats`] at one time. Counting starts when the store is opened.
+/// A point-in-time copy of [`LogStats`]. Counters start at zero when the store is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatsReading {
     /// Number of fsync and fdatasync calls.
@@ -43,20 +44,21 @@ pub struct StatsReading {
     pub entries: u64,
     /// Number of batches; each is made durable with one sync.
     pub batches: u64,
-    /// Number of queued calls in these batches.
+    /// Total number of log calls across all batches.
     pub calls: u64,
     /// Total duration of fsync calls, in microseconds.
     pub fsync_micros: u64,
-    /// fsync calls by duration, with the bounds [`FSYNC_BOUNDS_MICROS`]; not cumulative.
+    /// Non-cumulative histogram of fsync durations, with the bucket bounds [`FSYNC_BOUNDS_MICROS`].
     pub fsync_buckets: [u64; 15],
-    /// Batches by number of calls, with the bounds [`BATCH_BOUNDS_CALLS`]; not cumulative.
+    /// Non-cumulative histogram of calls per batch, with the bucket bounds [`BATCH_BOUNDS_CALLS`].
     pub batch_buckets: [u64; 10],
     /// Current size of the store's files in bytes.
     pub disk_bytes: u64,
 }
 
 impl LogStats {
-    /// The current values. The counters are read one by one, so they may differ by a batch.
+    /// Returns the current values. The counters are not read atomically as a group, so some may already include a batch
+    /// that is missing from the rest.
     #[must_use]
     pub fn reading(&self) -> StatsReading {
         StatsReading {
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_falls_into_the_first_bucket_that_holds_it() {
+    fn bucket_upper_bounds_are_inclusive() {
         for (value, expected) in [(0, 0), (50, 0), (51, 1), (1_638_400, 13), (1_638_401, 14)] {
             assert_eq!(bucket(&FSYNC_BOUNDS_MICROS, value), expected, "{value} us");
         }

@@ -1,7 +1,7 @@
-//! A replication stream to one peer, as a stream of its replies.
+//! Pipelined log replication to one peer, exposed as a stream of the peer's replies.
 //!
-//! Owns: the requests in flight, when buffered frames are written, detecting a peer that stopped responding.
-//! Never: dials, or retries.
+//! Limits the requests in flight, decides when buffered frames are flushed and detects an unresponsive peer. Connecting
+//! and retrying are left to the caller.
 
 use std::future::Future;
 use std::io;
@@ -22,10 +22,12 @@ use crate::wire::{self, frame::Kind};
 
 /// Maximum number of append requests in flight to one peer.
 const IN_FLIGHT_MAX: usize = 64;
-/// Size of encoded requests that the socket has not taken, in bytes, at which no more are encoded.
+/// Maximum size of the output buffer, in bytes. No further requests are encoded until the socket has drained the buffer
+/// below this size.
 const OUTPUT_MAX_BYTES: usize = 4 * 1024 * 1024;
-/// How long a new commit index waits to be sent together with entries, unless [`PeerTransport::expedite_commits`] was called. This
-/// saves two frames and four thread switches per write when writes follow each other.
+/// How long a commit index update is delayed so that it can be sent together with new entries. For back-to-back writes,
+/// this saves two frames and four context switches per write. [`PeerTransport::expedite_commits`] temporarily disables
+/// the delay.
 const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
 
 /// Whether buffered output is being delayed.
@@ -46,21 +48,22 @@ pub(super) struct AppendSession<'s, S> {
     id: u64,
     input: Option<S>,
     in_flight: usize,
-    /// Index of the last entry sent to the peer; a reply with a higher one is invalid.
+    /// Index of the last entry sent to the peer. A reply with a higher index is invalid.
     sent_upto: u64,
     time_limit: Duration,
-    /// When to check next whether the connection is dead.
+    /// Timer for the next connection liveness check.
     deadline: Pin<Box<Sleep>>,
     /// Whether the buffered output contains entries.
     urgent: bool,
-    /// Until when output without entries is delayed.
+    /// Timer that ends the delay for buffered output that contains no entries.
     delay_timer: Pin<Box<Sleep>>,
     output_delay: OutputDelay,
     ended: bool,
 }
 
 impl<'s, S> AppendSession<'s, S> {
-    /// `id` distinguishes its replies from those of earlier sessions on the same connection.
+    /// Creates a session. `id` distinguishes replies to this session from replies to earlier sessions on the same
+    /// connection.
     pub(super) fn new(
         conn: &'s mut Option<RaftConnection>,
         transport: &'s PeerTransport,
@@ -113,7 +116,7 @@ impl<'s, S> AppendSession<'s, S> {
         Ok(())
     }
 
-    /// Whether the peer responds on a newer connection, but no longer on this one.
+    /// Returns `true` if the peer has stopped responding on this connection but responds on a newer connection.
     fn is_superseded(&self) -> bool {
         let answered = self.conn.as_ref().and_then(RaftConnection::last_reply_at);
         answered.is_some_and(|answered| self.transport.is_superseded(self.peer, answered))
@@ -121,9 +124,9 @@ impl<'s, S> AppendSession<'s, S> {
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendSession<'_, S> {
-    /// Writes the buffered output. A commit index without entries is delayed so that it can be sent with entries. A
-    /// heartbeat is sent after the other tasks have run, since clients wait for the apply that the same commit
-    /// triggers.
+    /// Flushes the buffered output. A commit index update without entries is delayed so that it can be sent with later
+    /// entries. A heartbeat yields to other tasks first, so that it does not delay applying the committed entries that
+    /// clients are waiting for.
     fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(conn) = self.conn.as_mut() else {
             return Poll::Ready(Ok(()));
@@ -201,7 +204,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendSession<'_, S>
                 self.transport.record_first_reply(self.peer);
             }
             match answer {
-                // Reply to an earlier, abandoned session.
+                // Ignore replies to an earlier, abandoned session.
                 Kind::AppendReply(reply) if reply.session != self.id => {}
                 Kind::AppendReply(reply) => {
                     let beyond = |at: wire::LogId| at.index > self.sent_upto;
@@ -283,7 +286,8 @@ mod tests {
         RaftId(uuid::Uuid::from_u128(n))
     }
 
-    /// An append request after entry `previous`: with the commit index `committed`, and with entry `carried` if given.
+    /// Builds an append request that follows entry `previous` and has the commit index `committed`. If `carried` is
+    /// set, the request contains one entry with that index.
     fn request(previous: u64, committed: u64, carried: Option<u64>) -> AppendEntriesRequest<Types> {
         AppendEntriesRequest {
             vote: new_vote(1, id(1), true),
@@ -301,7 +305,7 @@ mod tests {
         }
     }
 
-    /// A session, the source of its requests, and the remote end, which never replies.
+    /// Test fixture with both ends of a connection. The remote end never replies.
     struct Scene {
         transport: Arc<PeerTransport>,
         near: Option<RaftConnection>,
@@ -330,7 +334,7 @@ mod tests {
             }
         }
 
-        /// Sends the items of `requests`; returns how long the first `frames` frames took to arrive.
+        /// Sends `requests` and returns how long it took for the first `frames` frames to arrive.
         async fn arrivals(
             &mut self,
             requests: mpsc::UnboundedReceiver<AppendEntriesRequest<Types>>,
@@ -353,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_index_waits_to_be_sent_with_entries() {
+    async fn commit_index_update_is_delayed_unless_sent_with_entries() {
         let mut scene = Scene::new().await;
         let (send, requests) = mpsc::unbounded();
         send.unbounded_send(request(7, 7, None)).unwrap();

@@ -1,7 +1,7 @@
-//! The client side: one [`PeerLink`] per purpose and peer, connected on first use.
+//! Client side of the peer transport. There is one [`PeerLink`] per peer and purpose, which connects on first use.
 //!
-//! Owns: connections to peers, the pool of idle ones, reconnecting, timeouts.
-//! Never: retries a request, except on a new connection when an idle one turns out to be closed.
+//! Handles connection pooling, reconnects and timeouts. A request is only retried if a pooled connection turns out to
+//! be closed.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -43,14 +43,14 @@ use crate::wire::{self, transfer_reply};
 pub(super) type RpcResult<T> = Result<T, RPCError<Types>>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<Types>;
 
-/// How long after [`PeerTransport::expedite_commits`] new commit indexes are sent immediately.
+/// How long commit index updates are sent without delay after a call to [`PeerTransport::expedite_commits`].
 const EXPEDITE_PERIOD: Duration = Duration::from_millis(20);
-/// Maximum number of idle connections kept per peer (vote, heartbeat, append and snapshot take and return them).
+/// Maximum number of idle connections pooled per peer.
 const IDLE_MAX: usize = 4;
-/// Pause after a failed connection attempt; short, since a restarted server must hear from its leader soon.
+/// Retry delay when a peer is unreachable. Kept short so that the leader reaches a restarted server quickly.
 const PAUSE_ABSENT: Duration = Duration::from_millis(50);
-/// First and longest pause after a refused connection; the pause doubles with every further refusal. Each attempt costs
-/// the peer a handshake, and the causes of refusals are seldom transient.
+/// Initial and maximum backoff when a peer rejects the connection. The backoff doubles with each rejection, because
+/// every attempt costs the peer a handshake and rejections are rarely transient.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
 
 /// How often an append stream checks whether its connection is dead.
@@ -59,7 +59,7 @@ pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// State of a peer after a failed connection attempt.
 #[derive(Clone, Copy)]
 struct FailedConnection {
-    /// Number of consecutive refusals.
+    /// Number of consecutive connection attempts that the peer has rejected.
     refusals: u32,
     retry_at: Instant,
 }
@@ -73,18 +73,19 @@ pub(crate) struct PeerTransport {
     time_limit: Duration,
     dialer: Arc<dyn RaftDialer>,
     idle: Mutex<BTreeMap<RaftId, Vec<RaftConnection>>>,
-    /// The newest membership, in case an address changed after a link was created.
+    /// Peers in the latest membership. Used when dialing, because an address may have changed since the link was
+    /// created.
     peers: Mutex<BTreeMap<RaftId, Peer>>,
     /// Peers to which the last connection attempt failed.
     failed: Mutex<BTreeMap<RaftId, FailedConnection>>,
-    /// When each peer last sent its first reply on a new connection.
+    /// For each peer, the time of the first reply on its most recent connection.
     reconnected_at: Mutex<BTreeMap<RaftId, Instant>>,
     started: Instant,
     /// Time in milliseconds after `started` until which commit indexes are sent immediately.
     expedite_until: AtomicU64,
     /// The highest commit index that was sent to any peer.
     sent_commit: AtomicU64,
-    /// Whether this server has had all committed entries since its start, as a leader confirmed.
+    /// True once a leader has confirmed, since startup, that this server has all committed entries.
     has_caught_up: AtomicBool,
     pub(crate) elections: Arc<ElectionBackoff>,
 }
@@ -121,17 +122,18 @@ impl PeerTransport {
         until != 0 && self.started.elapsed() < Duration::from_millis(until)
     }
 
-    /// Records a commit index before it is sent. Peers may show clients everything up to it.
+    /// Records a commit index before it is sent to a peer, which may then serve reads up to that index.
     pub(super) fn record_sent_commit(&self, index: u64) {
         self.sent_commit.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// The highest commit index that any peer may have received from this server.
+    /// Returns the highest commit index that any peer may have received from this server.
     pub(crate) fn sent_commit(&self) -> u64 {
         self.sent_commit.load(Ordering::Acquire)
     }
 
-    /// Records that this server has all committed entries: a leader has replaced what its disk may have lost.
+    /// Records that this server has all committed entries, so any entries that its disk may have lost have been
+    /// restored by a leader.
     pub(super) fn record_caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Relaxed);
     }
@@ -159,8 +161,10 @@ impl PeerTransport {
         self.reconnected_at.lock().insert(peer, Instant::now());
     }
 
-    /// Whether an older connection to `peer`, with the last reply at `answered`, is dead: it had been silent for a
-    /// while when the peer replied on a newer connection, and still is. A peer that was only suspended replies on both.
+    /// Returns `true` if a connection to `peer` that received its last reply at `answered` should be considered dead.
+    ///
+    /// That is the case if the connection was already silent for a while when the peer replied on a newer connection,
+    /// and is still silent. A peer that was merely paused would reply on both connections.
     pub(super) fn is_superseded(&self, peer: RaftId, answered: Instant) -> bool {
         let renewed = self.reconnected_at.lock().get(&peer).copied();
         renewed.is_some_and(|at| {
@@ -180,7 +184,7 @@ impl PeerTransport {
         }
     }
 
-    /// Connects to a peer, after a pause if the last attempt failed: openraft retries immediately.
+    /// Connects to a peer. Backs off first if the last attempt failed, because openraft retries immediately.
     async fn connect(self: Arc<Self>, peer: Peer) -> io::Result<RaftConnection> {
         let failed = self.failed.lock().get(&peer.id).copied();
         if let Some(failed) = failed {
@@ -221,7 +225,8 @@ impl PeerTransport {
     }
 }
 
-/// Whether the peer itself refused this server. An error of the operating system means that the peer was not reached.
+/// Returns `true` if the peer rejected the connection. OS errors, timeouts and an unexpected EOF count as an
+/// unreachable peer instead.
 fn is_refusal(cause: &io::Error) -> bool {
     let is_broken = matches!(
         cause.kind(),
@@ -230,7 +235,7 @@ fn is_refusal(cause: &io::Error) -> bool {
     cause.raw_os_error().is_none() && !is_broken
 }
 
-/// Pause before the next attempt after this many consecutive refusals.
+/// Returns the backoff before the next connection attempt, given the number of consecutive rejections.
 fn pause(refusals: u32) -> Duration {
     let (first, most) = PAUSE_REFUSED;
     match refusals {
@@ -250,12 +255,13 @@ impl RaftNetworkFactory<Types> for PeerLinkFactory {
     }
 }
 
-/// The connection to one peer for one purpose.
+/// A connection to one peer, dedicated to one kind of traffic such as heartbeats or replication.
 pub(crate) struct PeerLink {
     transport: Arc<PeerTransport>,
     peer: Peer,
     session: u64,
-    // In mutexes only because openraft requires links to be `Sync`; accessed through `get_mut`.
+    // These fields are wrapped in mutexes only because openraft requires links to be `Sync`. They are accessed through
+    // `get_mut`.
     conn: Mutex<Option<RaftConnection>>,
     dialing: Mutex<Option<JoinHandle<io::Result<RaftConnection>>>>,
 }
@@ -279,8 +285,9 @@ impl PeerLink {
         }
     }
 
-    /// Ensures that there is a connection. Dialing continues if the caller gives up: openraft waits for one heartbeat
-    /// only, which may be less than a TLS handshake takes on a slow network.
+    /// Returns the connection, dialing the peer if necessary. Dialing continues in the background if the caller is
+    /// cancelled, because openraft only waits for one heartbeat interval, which may be too short for a TLS handshake on
+    /// a slow network.
     async fn connected(&mut self) -> io::Result<&mut RaftConnection> {
         self.replace_silent();
         if self.conn.get_mut().is_none() {
@@ -296,15 +303,16 @@ impl PeerLink {
         Ok(self.conn.get_mut().as_mut().expect("set above"))
     }
 
-    /// Dials a second connection when the current one is silent, and replaces it once the new one is open: the route
-    /// may be broken, and the dialer may find another. A peer that is only slow continues to reply on the old one
-    /// meanwhile.
+    /// Replaces an unresponsive connection. The route may be broken, and the dialer may find a different route. The old
+    /// connection remains in use until the new connection is established, so a peer that is merely slow can still
+    /// reply.
     fn replace_silent(&mut self) {
         let limit = self.transport.time_limit / 2;
         let Some(conn) = self.conn.get_mut() else {
             return;
         };
-        // A connection without any reply so far gets the full timeout: dialing again would not help such a peer.
+        // A connection that has never received a reply is given the full timeout, because redialing would not help in
+        // that case.
         if conn.last_reply_at().is_none() || conn.silent_for() < limit {
             if let Some(dialing) = self.dialing.get_mut().take() {
                 dialing.abort();
@@ -328,7 +336,7 @@ impl PeerLink {
     async fn call(&mut self, request: Kind) -> io::Result<Kind> {
         if let Some(conn) = self.transport.take_idle(self.peer.id) {
             match self.call_on(conn, request.clone()).await {
-                // The connection may have been closed while it was idle; retry once on a new one.
+                // The pooled connection may have been closed while it was idle, so retry once on a new connection.
                 Err(cause) if cause.kind() != io::ErrorKind::TimedOut => {}
                 answer => return answer,
             }
@@ -338,8 +346,8 @@ impl PeerLink {
         self.call_on(conn, request).await
     }
 
-    /// Whether the peer's saved vote is for the leader of `vote`. If the caller gives up, the connection is closed, so
-    /// that no late reply is taken for that to a later query.
+    /// Returns `true` if the peer's persisted vote is for the leader in `vote`. If this future is dropped, the
+    /// connection is closed, so that a late reply cannot be mistaken for the reply to a later query.
     pub(super) async fn confirms(&mut self, vote: &RaftVote) -> io::Result<bool> {
         self.connected().await?;
         let mut conn = self.conn.get_mut().take().expect("connected above");
@@ -356,10 +364,10 @@ impl PeerLink {
         Ok(reply.is_ok())
     }
 
-    /// Asks the leader for the index that a linearizable read waits for. `vote`: of this server. `None`: the peer does not
-    /// lead. If the caller gives up, the connection is closed, as in [`Self::confirms`].
+    /// Requests the read index for a linearizable read from the leader. `vote` is this server's vote. Returns `None` if
+    /// the peer is not the leader. If this future is dropped, the connection is closed, as in [`Self::confirms`].
     ///
-    /// Errors: [`io::ErrorKind::Unsupported`] if the peer has an older version.
+    /// Fails with [`io::ErrorKind::Unsupported`] if the peer uses an older protocol version.
     pub(super) async fn read_index(&mut self, vote: &RaftVote) -> io::Result<Option<u64>> {
         if !self.connected().await?.answers_read_queries() {
             return Err(io::ErrorKind::Unsupported.into());
@@ -388,7 +396,7 @@ impl PeerLink {
         Ok(answer)
     }
 
-    /// The peer's vote and last log entry. Like a pre-vote, this changes nothing there.
+    /// Fetches the peer's vote and last log ID. Like a pre-vote, this does not change the peer's state.
     pub(super) async fn compare_logs(
         &mut self,
         request: &VoteRequest<Types>,
@@ -400,7 +408,7 @@ impl PeerLink {
         self.ask_vote(request).await
     }
 
-    /// Asks for a vote for this server.
+    /// Sends a vote or pre-vote request with this server as the candidate.
     async fn stand(
         &mut self,
         request: &VoteRequest<Types>,
@@ -580,7 +588,7 @@ mod tests {
     use crate::net::RaftStream;
     use crate::net::peer_filter::PeerFilter;
 
-    /// Dials a server with another Raft id than the peer's, as after it lost its log.
+    /// Dialer that reaches a server with an unexpected Raft ID, which simulates a peer that has lost its log.
     #[derive(Default)]
     struct Replaced(AtomicUsize);
 
@@ -604,7 +612,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_refuses_is_dialed_ever_less_often() {
+    async fn dialing_backs_off_when_peer_rejects_connections() {
         let dialer = Arc::new(Replaced::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer.clone());
         let peer = Peer {
@@ -622,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_only_down_is_looked_for_often() {
+    fn unreachable_peer_is_redialed_without_exponential_backoff() {
         assert!(!is_refusal(&io::Error::from_raw_os_error(111)));
         assert!(!is_refusal(&io::ErrorKind::UnexpectedEof.into()));
         assert!(is_refusal(&io::Error::other("certificate unknown")));
@@ -630,7 +638,7 @@ mod tests {
         assert_eq!(pause(50), PAUSE_REFUSED.1);
     }
 
-    /// Replies to the hello, then reads every byte and never replies again.
+    /// Dialer for a peer that completes the handshake and then never replies.
     #[derive(Default)]
     struct FallsSilent(AtomicUsize);
 
@@ -651,7 +659,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn heartbeats_that_are_given_up_still_find_the_connection_dead() {
+    async fn dead_connection_is_detected_even_when_heartbeats_are_cancelled() {
         let dialer = Arc::new(FallsSilent::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer.clone());
         let peer = Peer {
@@ -678,7 +686,8 @@ mod tests {
         }
     }
 
-    /// Whether a heartbeat gets its reply before the next one is due: openraft waits no longer.
+    /// Sends a heartbeat and returns `true` if the reply arrives within one heartbeat interval, which is openraft's
+    /// timeout.
     async fn send_heartbeat(link: &mut PeerLink) -> bool {
         let sent = async {
             let requests = futures::stream::iter([heartbeat()]);
@@ -689,7 +698,8 @@ mod tests {
         matches!(timeout(HEARTBEAT, sent).await, Ok(Some(Ok(_))))
     }
 
-    /// The first two connections fall silent after one reply, as when a route breaks; later ones work.
+    /// Dialer that simulates a broken route. The first two connections stop responding after one reply, and later
+    /// connections work.
     #[derive(Default)]
     struct Reroutes(AtomicUsize);
 
@@ -720,7 +730,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_broken_route_is_left_by_heartbeats_and_then_by_entries() {
+    async fn heartbeat_and_append_links_abandon_broken_route_before_timeout() {
         let dialer = Arc::new(Reroutes::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer);
         let peer = Peer {

@@ -1,7 +1,7 @@
-//! One connection: reads and writes frames, and performs the initial hello.
+//! A framed connection to a peer, including the initial hello handshake.
 //!
-//! Owns: the buffers, so that a dropped future never leaves a partial frame.
-//! Never: interprets requests.
+//! The buffers belong to the connection, so dropping a future never leaves a partial frame on the stream. Requests are
+//! interpreted by the caller.
 
 use std::future::poll_fn;
 use std::io;
@@ -21,28 +21,28 @@ use crate::peer::RaftId;
 use crate::types::corrupt;
 use crate::wire::{self, frame::Kind};
 
-/// Version 2 has read queries.
+/// Current protocol version. Version 2 added read index queries.
 pub(super) const VERSION: u32 = 2;
 const READ_BYTES: usize = 64 * 1024;
-/// Maximum size of the hello in bytes: an unidentified peer must not make this server buffer more.
+/// Maximum size of the hello frame, in bytes. Limits the memory that an unidentified peer can consume.
 const HELLO_MAX_BYTES: usize = 4 * 1024;
 
 pub(super) struct RaftConnection {
     stream: Box<dyn RaftStream>,
     input: BytesMut,
     output: BytesMut,
-    /// Whether output was written to the stream but may not be flushed yet (TLS buffers).
+    /// True if data was written to the stream but may still be buffered, for example by TLS.
     unflushed: bool,
-    /// Number of bytes written to the stream so far.
+    /// Total number of bytes written to the stream.
     taken_bytes: u64,
     frame_max_bytes: usize,
     /// The peer's protocol version; 0 on the accepting side.
     peer_version: u32,
-    /// Number of outstanding replies, including those that no task waits for any more.
+    /// Number of replies still expected, including replies to cancelled requests.
     outstanding_replies: usize,
     /// When the last frame arrived, or when the first outstanding request was sent.
     last_received_at: Instant,
-    /// Time of the last reply; `None` before the first one.
+    /// Time of the last reply, or `None` if no reply has been received.
     last_reply_at: Option<Instant>,
 }
 
@@ -62,7 +62,7 @@ impl RaftConnection {
         }
     }
 
-    /// Counts a pushed request that has one reply.
+    /// Records that a reply is expected for a buffered request.
     pub(super) fn expect_answer(&mut self) {
         if self.outstanding_replies == 0 {
             self.last_received_at = Instant::now();
@@ -70,8 +70,8 @@ impl RaftConnection {
         self.outstanding_replies += 1;
     }
 
-    /// How long the peer has sent nothing although a reply is outstanding. Independent of the requests' own timeouts: a
-    /// heartbeat is abandoned long before its connection counts as dead.
+    /// Returns how long the peer has been silent while a reply is outstanding. This is independent of per-request
+    /// timeouts, because a heartbeat times out long before its connection is considered dead.
     pub(super) fn silent_for(&self) -> Duration {
         if self.outstanding_replies == 0 {
             Duration::ZERO
@@ -80,12 +80,12 @@ impl RaftConnection {
         }
     }
 
-    /// Time of the last reply to a request counted by [`Self::expect_answer`].
+    /// Returns the time of the last reply to a request recorded with [`Self::expect_answer`].
     pub(super) fn last_reply_at(&self) -> Option<Instant> {
         self.last_reply_at
     }
 
-    /// Opens the protocol as the dialing side: sends this server's id and the id of the intended peer.
+    /// Performs the client side of the handshake, sending this server's ID and the expected ID of the peer.
     pub(super) async fn dialed(
         stream: Box<dyn RaftStream>,
         opening: &HelloParameters,
@@ -109,12 +109,12 @@ impl RaftConnection {
         Ok(conn)
     }
 
-    /// Whether the peer, which this server has dialed, knows read queries.
+    /// Returns `true` if the peer supports read index queries. Only meaningful on outgoing connections.
     pub(super) fn answers_read_queries(&self) -> bool {
         self.peer_version >= 2
     }
 
-    /// Opens the protocol as the accepting side. Returns the connection and the peer's id.
+    /// Performs the server side of the handshake. Returns the connection and the peer's ID.
     pub(super) async fn accepted(
         stream: Box<dyn RaftStream>,
         gate: &PeerFilter,
@@ -161,7 +161,7 @@ impl RaftConnection {
         self.taken_bytes
     }
 
-    /// Writes the buffered frames. Ready when all of them were flushed.
+    /// Writes and flushes all buffered frames.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.output.is_empty() {
             let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))?;
@@ -220,10 +220,11 @@ impl RaftConnection {
             return Ok(None);
         }
         self.input.advance(4);
-        // Decoding from the shared buffer keeps entry bodies as slices of it.
+        // Decode from the shared buffer, so that entry bodies are zero-copy slices of it.
         let body = self.input.split_to(length).freeze();
         let frame = wire::Frame::decode(body).map_err(|cause| corrupt(&cause.to_string()))?;
-        // An unknown kind comes from a later version. Ignoring it would leave the sender waiting.
+        // An unknown frame kind was sent by a newer version. Treat it as an error, because ignoring it would leave the
+        // sender waiting for a reply.
         frame
             .kind
             .map(Some)
@@ -304,7 +305,7 @@ mod tests {
         }
     }
 
-    /// Server 2 has 1 and 2 as members, and 5 in its pool.
+    /// Builds the peer filter of server 2, with servers 1 and 2 as Raft members and server 5 in the gossip pool.
     fn gate() -> PeerFilter {
         let gate = PeerFilter::new(id(2));
         gate.set_members([id(1), id(2)].into());
@@ -312,7 +313,7 @@ mod tests {
         gate
     }
 
-    /// Server 2 of "dc1" is dialed with `opening`.
+    /// Runs the handshake against server 2 of "dc1", using `opening` on the client side.
     async fn meet(
         opening: HelloParameters,
     ) -> (
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_right_server_is_welcomed_and_frames_pass_whole() {
+    async fn handshake_succeeds_and_large_frame_arrives_intact() {
         let (near, far) = meet(opening(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, from) = far.unwrap();
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_server_gets_the_reason() {
+    async fn rejected_handshake_reports_reason_on_both_sides() {
         for (opening, reason) in [
             (opening(1, 3, "dc1"), "raft_wrong_server"),
             (opening(1, 2, "dc2"), "raft_wrong_cluster"),
@@ -369,14 +370,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_of_the_pool_is_welcomed_before_it_is_a_member_here() {
+    async fn handshake_accepts_gossip_pool_server_that_is_not_raft_member() {
         let (near, far) = meet(opening(5, 2, "dc1")).await;
         assert!(near.is_ok());
         assert_eq!(far.unwrap().1, id(5));
     }
 
     #[tokio::test]
-    async fn nonsense_ends_the_connection() {
+    async fn malformed_hello_closes_connection() {
         for bytes in [
             &b"\xff\xff\xff\xffGET / HTTP/1.1"[..],
             &b"\x00\x00\x00\x02\x12\x00"[..],
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_beyond_the_limit_is_refused_before_it_is_held() {
+    async fn oversized_frame_is_rejected_before_buffering() {
         let (near, far) = meet(opening(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, _) = far.unwrap();

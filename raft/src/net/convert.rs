@@ -1,7 +1,4 @@
-//! Conversion between openraft's messages and frames.
-//!
-//! Owns: the field-by-field mapping.
-//! Never: does IO.
+//! Conversions between openraft messages and wire frames. Performs no I/O.
 
 use std::io;
 
@@ -26,7 +23,8 @@ pub(super) fn log_id_record(id: &LogId) -> wire::LogId {
     }
 }
 
-/// Maximum valid term or index. No log reaches it; adding to higher values from a peer could overflow.
+/// Maximum term or index accepted from a peer. No real log reaches this value, and arithmetic on larger values could
+/// overflow.
 const POSITION_MAX: u64 = 1 << 62;
 
 pub(super) fn log_id_of(record: wire::LogId) -> io::Result<LogId> {
@@ -71,11 +69,11 @@ pub(super) fn append_record(session: u64, request: AppendEntriesRequest<Types>) 
     }
 }
 
-/// Session of appends that only query whether the peer's vote is for their leader. Those of openraft begin with 1. An
-/// older version treats such a query as a heartbeat, which has the same reply.
+/// Session ID that marks an append as a vote query, which only checks whether the peer has voted for the sender.
+/// Replication sessions start at 1. Older versions treat a vote query as a heartbeat and send the same reply.
 pub(super) const VOTE_QUERY: u64 = 0;
 
-/// Query whether the peer's vote is for the leader of `vote`.
+/// Builds a request that checks whether the peer has voted for the leader in `vote`.
 pub(super) fn vote_query(vote: &RaftVote) -> wire::Append {
     wire::Append {
         session: VOTE_QUERY,
@@ -126,7 +124,7 @@ fn kind_of(kind: u32) -> io::Result<EntryKind> {
         .ok_or_else(|| corrupt(&format!("entry kind {kind} is not known to this version")))
 }
 
-/// Converts a follower's reply; `Err` has the reason why Raft stopped on it.
+/// Converts a follower's append result to a wire reply. An `Err` contains the reason why Raft stopped on the follower.
 pub(super) fn append_reply_record(
     session: u64,
     result: Result<StreamAppendResult<Types>, String>,
@@ -262,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_at_the_end_of_all_numbers_are_refused() {
+    fn terms_and_indexes_above_maximum_are_rejected() {
         assert!(append_of(append(4, 5, 1)).is_ok());
         for (previous, entry, term) in [
             (u64::MAX, 0, 1),

@@ -1,8 +1,8 @@
-//! Confirmation by followers that their vote is still for this leader, which is all that a linearizable read needs.
-//! Neither side involves openraft, whose heartbeats pass through several tasks on each of them.
+//! Confirms leadership for linearizable reads by checking that followers still have this leader as their vote.
 //!
-//! Owns: the connections for this, and which followers are queried: as few as make a quorum.
-//! Never: concludes that the leadership is lost. Without a confirmation in time, openraft's own round decides.
+//! Only as many followers as needed for a quorum are queried. The queries bypass openraft on both sides, because its
+//! heartbeats pass through several tasks. A failed confirmation does not imply that leadership was lost: the read falls
+//! back to openraft's confirmation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use crate::votes::LeaderTerm;
 
 pub(crate) struct FollowerVotes {
     transport: Arc<PeerTransport>,
-    /// Maximum time for the replies. It follows the time that they take, so that reads lose little if a follower is
-    /// down, and still get their replies on a slow network.
+    /// Timeout for the replies. Adapts to the observed latency, so that a failed follower delays reads only briefly and
+    /// a slow network does not cause timeouts.
     time_limit: Duration,
-    /// Range of `time_limit`.
+    /// Lower and upper bounds for `time_limit`.
     time_limit_min: Duration,
     time_limit_max: Duration,
-    /// The membership to which `links` belong.
+    /// Log position of the membership for which `links` was built.
     membership: Option<LogPosition>,
-    /// The other voters; the first ones are queried.
+    /// Links to the other voters. Queries are sent to the links at the front of the list.
     links: Vec<PeerLink>,
 }
 
@@ -43,7 +43,7 @@ impl FollowerVotes {
         }
     }
 
-    /// Replaces the connections if the membership has changed. `voters`: the voters except this server.
+    /// Rebuilds the links if the membership has changed. `voters` returns all voters except this server.
     pub(crate) fn update(&mut self, term: &LeaderTerm, voters: impl FnOnce() -> Vec<Peer>) {
         if self.membership != term.membership || self.links.len() < term.needed {
             let link = |peer| PeerLink::new(self.transport.clone(), peer);
@@ -52,7 +52,7 @@ impl FollowerVotes {
         }
     }
 
-    /// Whether enough followers for a quorum confirm the leadership, after this call.
+    /// Queries enough followers to form a quorum and returns `true` if each of them confirms this server's leadership.
     pub(crate) async fn confirm(&mut self, term: &LeaderTerm) -> bool {
         let vote = new_vote(term.vote.term, term.vote.leader, true);
         let time_limit = self.time_limit;
@@ -63,7 +63,7 @@ impl FollowerVotes {
         let confirmed = replies.len() == term.needed
             && replies.iter().all(|reply| matches!(reply, Ok(Ok(true))));
         if !confirmed && !self.links.is_empty() {
-            // One of them may be down: use others next time.
+            // One of the queried followers may be down, so rotate to different followers for the next query.
             self.links.rotate_left(1);
         }
         let taken = if confirmed {

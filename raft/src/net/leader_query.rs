@@ -1,7 +1,7 @@
-//! A follower's question to the leader: up to which entry must a linearizable read see the log?
+//! Lets a follower request the read index for a linearizable read from the leader.
 //!
-//! Owns: the connection for it, and the time limit.
-//! Never: retries. Without an answer, the caller has slower ways to find the leader.
+//! The query uses a dedicated connection, has a timeout and is not retried. If it fails, the caller falls back to a
+//! slower way of reaching the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::votes::SavedVote;
 pub(crate) struct LeaderQuery {
     transport: Arc<PeerTransport>,
     time_limit: Duration,
-    /// The leader that was asked last, and the connection to it.
+    /// ID of the most recently queried leader, and the link to that leader.
     link: Mutex<Option<(RaftId, PeerLink)>>,
 }
 
@@ -31,7 +31,8 @@ impl LeaderQuery {
         }
     }
 
-    /// The index for which a read waits that began before this call; `None` if `leader` has not confirmed one in time.
+    /// Returns the read index for reads that started before this call, or `None` if `leader` does not confirm an index
+    /// before the timeout.
     pub(crate) async fn read_index(&self, leader: Peer, vote: SavedVote) -> Option<u64> {
         let asking = async {
             let mut known = self.link.lock().await;

@@ -1,11 +1,11 @@
-//! The Raft protocol between servers: length-prefixed protobuf frames on streams that the caller has secured.
+//! The Raft wire protocol: length-prefixed protobuf frames over streams secured by the caller.
 //!
-//! Owns: the messages (hello, append, vote, transfer, snapshot), their limits and timeouts.
-//! Never: resolves a name, does TLS, or opens a socket; a [`RaftDialer`] does.
+//! This module defines the messages (hello, append, vote, transfer, snapshot) with their limits and timeouts. Name
+//! resolution, TLS and sockets are provided by a [`RaftDialer`].
 //!
-//! Plain frames instead of HTTP/2: the appends to one peer are one ordered stream in each direction, so HTTP/2's
-//! framing, header compression and flow control would only cost CPU time (ADR 5). Heartbeats and votes never queue
-//! behind appends, nor appends behind snapshots, because each purpose has its own connection.
+//! The protocol uses plain frames rather than HTTP/2. Appends to a peer form a single ordered stream in each direction,
+//! so HTTP/2 framing, header compression and flow control would only cost CPU time (ADR 5). Heartbeats, votes, appends
+//! and snapshots use separate connections to avoid head-of-line blocking.
 
 mod append;
 mod client;
@@ -42,11 +42,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> RaftStream for T {}
 
 /// Opens streams to peers.
 pub trait RaftDialer: Send + Sync + 'static {
-    /// Connects to `peer`. Its `address` is the last known one; the dialer may know a newer one.
+    /// Connects to `peer`. `peer.address` is the last known address, and the dialer may use a more recent address
+    /// instead.
     ///
-    /// The remote server must prove `peer.public_key` (if keys are used) and pass the stream to
+    /// The remote server must authenticate with `peer.public_key` (if keys are used) and pass the stream to
     /// [`crate::RaftNode::serve`]. The future is polled on the Raft runtime and dropped after a timeout.
     ///
-    /// Errors: any failure to connect; it is retried after a pause.
+    /// If connecting fails, the caller retries after a delay.
     fn dial(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>>;
 }

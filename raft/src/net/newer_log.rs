@@ -1,12 +1,11 @@
-//! Elections after a restart: whether another voter has a newer log than the candidate.
+//! Protects elections after a restart by checking whether another voter has a newer log than the candidate.
 //!
-//! Owns: the requests to the other voters.
-//! Never: refuses a candidate because a voter does not respond.
+//! A disk can lose entries that it reported as synced, or be restored from an older image. The affected server cannot
+//! detect this. It could become leader, or help elect a leader, without entries that it had acknowledged and that
+//! another server still has.
 //!
-//! A disk can lose entries that it has reported as synced, or be restored from an older image. The server has confirmed
-//! these entries, and would now help to elect a leader without them, or become one, although another server still has
-//! them. It cannot notice the loss itself. So voters ask each other if they or the candidate have restarted and not caught
-//! up with a leader since.
+//! To prevent this, a voter queries the other voters before granting its vote if the voter or the candidate has not
+//! caught up with a leader since restarting. A voter that does not respond never causes a candidate to be rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ use crate::types::{LogId, RaftMembership, Types, new_vote, term_of};
 pub(super) struct NewerLogCheck {
     id: RaftId,
     transport: Arc<PeerTransport>,
-    /// Maximum time for the replies.
+    /// Timeout for the replies of the other voters.
     time_limit: Duration,
 }
 
@@ -33,13 +32,15 @@ impl NewerLogCheck {
         Self {
             id: config.id,
             transport,
-            // A candidate waits twice as long for this server's reply.
+            // Use half of the time that a candidate waits for this server's reply.
             time_limit: config.election_min * config.multiplier / 2,
         }
     }
 
-    /// Records that this log agrees with that of the leader of `term` up to `matched`. No check is needed any more once
-    /// this includes all that was ever committed: `committed` does so if the leader has written it itself.
+    /// Records that the local log matches the log of the leader of `term` up to `matched`.
+    ///
+    /// This server is caught up once `matched` reaches `committed` and that entry is from the leader's current term,
+    /// because it then has every entry that was ever committed.
     pub(super) fn record_match(&self, term: u64, matched: Option<LogId>, committed: Option<LogId>) {
         let is_complete = committed.is_some_and(|id| term_of(&id) == term) && matched >= committed;
         if is_complete && !self.transport.has_caught_up() {
@@ -47,8 +48,9 @@ impl NewerLogCheck {
         }
     }
 
-    /// The reply to a candidate whose log is older than that of another voter, or in whose term there is a leader.
-    /// `is_restarted`: whether the candidate has not caught up with a leader since its start.
+    /// Returns a vote rejection if another voter has a newer log than the candidate or follows a leader in the
+    /// candidate's term or later. `is_restarted` is true if the candidate has not caught up with a leader since it
+    /// started.
     pub(super) async fn refusal(
         &self,
         membership: &RaftMembership,
@@ -69,7 +71,8 @@ impl NewerLogCheck {
         let calls = peers.map(|peer| {
             let mut link = PeerLink::new(self.transport.clone(), peer);
             let query = query.clone();
-            // In a task, so that a connection that takes longer is ready for the next request.
+            // Spawn a task, so that a slow connection attempt continues after the timeout and can be used by the next
+            // request.
             let reply = spawn(async move { link.compare_logs(&query).await });
             timeout(self.time_limit, reply)
         });
@@ -108,12 +111,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restarted_server_has_caught_up_once_it_has_all_committed_entries() {
+    async fn restarted_server_is_caught_up_after_receiving_all_committed_entries() {
         let config = RaftNodeConfig::new(RaftId::default(), "dc1");
         let transport = PeerTransport::new(&config, Arc::new(NoPeers));
         let check = NewerLogCheck::new(&config, transport.clone());
         for (matched, committed) in [
-            // A new leader does not know yet what was committed before its term.
+            // A new leader's commit index may be outdated until it commits an entry of its current term.
             (Some(log_id(3, 7)), Some(log_id(3, 7))),
             (Some(log_id(3, 7)), None),
             (Some(log_id(3, 7)), Some(log_id(4, 9))),

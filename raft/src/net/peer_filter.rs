@@ -1,10 +1,8 @@
-//! Access control for Raft connections: which servers may send requests to this one.
+//! Access control for incoming Raft connections, based on the peer's Raft ID. Authentication is done by TLS, which
+//! proves that the client is a server of this cluster.
 //!
-//! Owns: the ids of the current membership and of the gossip pool.
-//! Never: authenticates; TLS proves that a client is a server of this cluster.
-//!
-//! The gossip pool counts beside the membership because a server's own membership may be outdated: a server that was
-//! down while others were replaced must still accept a leader it does not know, and vote for it.
+//! Both Raft members and servers in the gossip pool are allowed, because the local membership may be outdated. A server
+//! that was down while other servers were replaced must still accept an unknown leader and vote for it.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +41,8 @@ impl PeerFilter {
         self.known.lock().pool = pool;
     }
 
-    /// Whether `id` may connect. A server without a membership accepts every id, so that it can be added to a cluster.
+    /// Returns `true` if `id` is allowed to connect. A server without a membership accepts every ID, so that it can be
+    /// added to a cluster.
     pub(super) fn knows(&self, id: RaftId) -> bool {
         let known = self.known.lock();
         known.members.is_empty() || known.members.contains(&id) || known.pool.contains(&id)

@@ -1,7 +1,6 @@
-//! The server side: one task per accepted connection.
+//! Server side of the peer transport. Runs one task per accepted connection and passes the requests to openraft.
 //!
-//! Owns: the accepted connections and their number; when the leader last sent an append.
-//! Never: decides; every request is passed to openraft.
+//! Also limits the number of connections and tracks the time of the last append from the leader.
 
 use std::future::poll_fn;
 use std::io;
@@ -33,8 +32,8 @@ use crate::types::Types;
 use crate::votes::{SavedVote, VoteRecord};
 use crate::wire::{self, frame::Kind, transfer_reply};
 
-/// Number of missing heartbeats after which connections to the leader may be dead. This is 500 ms unless
-/// `raft_multiplier` is set, longer than the pauses of a busy machine.
+/// Number of missed heartbeats after which connections to the leader are suspected to be dead. Corresponds to 500 ms
+/// with the default `raft_multiplier`, which is longer than typical stalls on a busy machine.
 pub(crate) const LONG_SILENCE_HEARTBEATS: u32 = 5;
 
 pub(crate) type OpenraftHandle = openraft::Raft<Types, StateMachineAdapter>;
@@ -42,11 +41,12 @@ pub(crate) type OpenraftHandle = openraft::Raft<Types, StateMachineAdapter>;
 /// Maximum number of requests per connection that wait for openraft's reply.
 const IN_FLIGHT_MAX: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum interval between warnings about connections refused for the same reason.
+/// Minimum interval between warnings about connections that are rejected for the same reason.
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(60);
-/// Size of unsent replies, in bytes, at which no more requests are read from a connection.
+/// Maximum size of unsent replies, in bytes. The server stops reading requests from a connection that reaches this
+/// limit.
 const OUTPUT_MAX_BYTES: usize = 1024 * 1024;
-/// Idle time after which a connection is closed; the client dials again when it needs one.
+/// Idle timeout for a connection. The client reconnects on demand.
 const IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// Serves accepted connections.
@@ -64,20 +64,22 @@ pub(crate) struct RaftAcceptor {
     metrics: Arc<RaftMetrics>,
     clock: Arc<dyn Clock>,
     connections: AtomicUsize,
-    /// Monotonic time in microseconds, plus one; 0 means never.
+    /// Monotonic time of the last append from a leader, in microseconds plus one. 0 if there has been no such append.
     leader_contact_micros: AtomicU64,
-    /// Value of `leader_contact_micros` at the start of the last long silence that has ended; 0 means none.
+    /// Value of `leader_contact_micros` just before the most recent long gap in leader contact, recorded when the gap
+    /// ends. 0 if there has been no such gap.
     silence_began_micros: AtomicU64,
     long_silence: Duration,
-    /// The last logged reason for refusing a connection, and when it was logged.
+    /// Reason and time of the last rejected connection that was logged as a warning.
     refusal: Mutex<Option<(String, Duration)>>,
 }
 
-/// Returns the index for which a read waits, by the follower that asks and its vote. `None`: this server does not lead.
+/// Callback that returns the read index for a follower, given that follower's ID and vote. Returns `None` if this
+/// server is not the leader.
 pub(crate) type ReadIndexSource =
     Arc<dyn Fn(RaftId, SavedVote) -> BoxFuture<'static, Option<u64>> + Send + Sync>;
 
-/// What an acceptor uses of its node.
+/// Components of the node that a `RaftAcceptor` depends on.
 pub(crate) struct AcceptorDependencies {
     pub(crate) raft: OpenraftHandle,
     pub(crate) votes: Arc<VoteRecord>,
@@ -111,7 +113,7 @@ impl RaftAcceptor {
         }
     }
 
-    /// Logs a refused connection as a warning once per interval, since clients retry.
+    /// Logs a rejected connection. Repeated warnings with the same reason are throttled, because clients retry.
     fn log_refusal(&self, cause: &io::Error) {
         let why = cause.to_string();
         let now = self.clock.monotonic();
@@ -127,12 +129,13 @@ impl RaftAcceptor {
         }
     }
 
-    /// Time since a leader's append was last accepted; `None` before the first.
+    /// Returns the time since an append from a leader was last accepted, or `None` if there has been no such append.
     pub(crate) fn since_leader_contact(&self) -> Option<Duration> {
         self.since(&self.leader_contact_micros)
     }
 
-    /// Time since the start of the last long silence that ended with an append from a leader.
+    /// Returns the time since the start of the most recent long gap in leader contact. Only gaps that have ended are
+    /// considered.
     pub(crate) fn since_silence_began(&self) -> Option<Duration> {
         self.since(&self.silence_began_micros)
     }
@@ -151,7 +154,7 @@ impl RaftAcceptor {
         }
     }
 
-    /// Serves one connection until it ends.
+    /// Serves one connection until it is closed.
     pub(crate) async fn serve(self: Arc<Self>, stream: Box<dyn RaftStream>) {
         if self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
             self.connections.fetch_sub(1, Ordering::Relaxed);
@@ -293,7 +296,8 @@ impl RaftAcceptor {
         match answer {
             Ok(response) => {
                 if response.vote_granted && !record.pre_vote {
-                    // Before the candidate can count this vote.
+                    // Revoke this server's lease before replying, so that the lease has ended by the time the candidate
+                    // counts this vote.
                     let term = SavedVote::of(&response.vote).term;
                     self.votes.end_leases_before(term);
                 }
@@ -352,7 +356,8 @@ impl RaftAcceptor {
             snapshot: data,
         };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-        // An installed snapshot has been renamed by now; one that was refused must be removed here.
+        // Remove the temporary files if the snapshot was rejected. This is a no-op for an installed snapshot, which has
+        // already been renamed.
         received.discard();
         Ok(match installed {
             Ok(response) => wire::SnapshotReply {
@@ -367,7 +372,8 @@ impl RaftAcceptor {
     }
 }
 
-/// Checks that a request is made in the sender's own name, and that the sender was not removed since it connected.
+/// Checks that the server ID in a request matches the sender, and that the sender has not been removed from the cluster
+/// since it connected.
 fn check_sender(gate: &PeerFilter, request: &Kind, from: RaftId) -> io::Result<()> {
     if !gate.knows(from) {
         let why = format!(
@@ -398,7 +404,7 @@ struct ConnectionWatchdog {
     seen: WatchdogReading,
 }
 
-/// State at the last tick.
+/// Connection state recorded at the watchdog's last tick.
 #[derive(Default)]
 struct WatchdogReading {
     requests: u64,
@@ -408,7 +414,8 @@ struct WatchdogReading {
 }
 
 impl ConnectionWatchdog {
-    /// `time_limit`: maximum time in which no reply is read; `idle`: maximum time without a request.
+    /// Creates a watchdog. `time_limit` is how long the client may leave replies unread, and `idle` is how long it may
+    /// send no requests.
     fn new(time_limit: Duration, idle: Duration) -> Self {
         let mut tick = interval(time_limit);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -452,7 +459,7 @@ fn timed_out(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, why)
 }
 
-/// Sends the finished replies, in the order of their requests, until the next request has arrived.
+/// Polls for the next request, and meanwhile sends completed replies in request order.
 fn poll_request(
     conn: &mut RaftConnection,
     answers: &mut FuturesOrdered<BoxFuture<'static, Kind>>,
@@ -494,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_with_a_foreign_id_or_from_removed_servers_are_refused() {
+    fn requests_with_spoofed_id_or_from_removed_servers_are_rejected() {
         let requests = |n| {
             [
                 Kind::Append(wire::Append {
@@ -530,7 +537,7 @@ mod tests {
         }
     }
 
-    /// An accepted connection, and the client's raw end of it; the pipe holds 1,000 bytes.
+    /// Returns an accepted connection and the raw client end of its 1,000-byte pipe.
     async fn accepted() -> (RaftConnection, DuplexStream) {
         let (mut near, far) = duplex(1_000);
         let hello = Kind::Hello(wire::Hello {
@@ -576,7 +583,7 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(2);
 
     #[tokio::test]
-    async fn an_idle_connection_is_closed() {
+    async fn idle_connection_is_closed() {
         let (mut conn, mut near) = accepted().await;
         near.write_all(&request()).await.unwrap();
         assert!(next(&mut conn, SHORT, LONG).await.is_ok());
@@ -585,7 +592,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_with_unread_replies_is_closed() {
+    async fn connection_is_closed_when_client_does_not_read_replies() {
         let (mut conn, mut near) = accepted().await;
         near.write_all(&request()).await.unwrap();
         let data = bytes::Bytes::from(vec![0; OUTPUT_MAX_BYTES + 2_000]);

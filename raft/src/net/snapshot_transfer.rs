@@ -1,7 +1,7 @@
-//! Transfer of snapshots between servers, in both directions.
+//! Sends and receives snapshots in chunks, verified by a checksum.
 //!
-//! Owns: chunking, the checksum, the threads that read and write the files. A simulation has no threads, and uses tasks.
-//! Never: blocks the Raft runtime on a disk.
+//! File I/O runs on dedicated threads, so that it never blocks the Raft runtime. Simulations use tasks instead of
+//! threads.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::state_machine_adapter::on_thread;
 use crate::types::{RaftVote, SnapshotMeta, corrupt};
 use crate::wire::{self, frame::Kind};
 
-/// Maximum number of chunks between the disk thread and the runtime.
+/// Maximum number of chunks buffered between the disk thread and the runtime.
 const CHUNKS_AHEAD: usize = 4;
-/// Timeout for the reply: the peer restores the whole state before it replies.
+/// Timeout for the reply to a snapshot. It is long because the peer restores its entire state before replying.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Sends a snapshot and returns the vote in the peer's reply.
@@ -74,7 +74,7 @@ enum SnapshotPiece {
 
 fn read_ahead(data: SnapshotContent) -> io::Result<mpsc::Receiver<io::Result<SnapshotPiece>>> {
     let (to, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    // If the receiver is gone, sending was abandoned.
+    // Reading stops when the receiver is dropped, which happens if the transfer is abandoned.
     if current_process().is_some() {
         let mut pieces = SnapshotPieces::new(data);
         spawn(async move {
@@ -97,7 +97,7 @@ fn read_ahead(data: SnapshotContent) -> io::Result<mpsc::Receiver<io::Result<Sna
     Ok(chunks)
 }
 
-/// Reads a snapshot in pieces; an error is the last one.
+/// Iterator over the chunks of a snapshot. Ends after the first error.
 struct SnapshotPieces {
     data: SnapshotContent,
     from: Option<Box<dyn Read + Send>>,
@@ -145,7 +145,7 @@ impl Iterator for SnapshotPieces {
     }
 }
 
-/// Receives the chunks after a [`wire::SnapshotBegin`]; the content is verified and synced.
+/// Receives the chunks that follow a [`wire::SnapshotBegin`], verifies the snapshot and syncs it to disk.
 pub(super) async fn receive(
     conn: &mut RaftConnection,
     begin: &wire::SnapshotBegin,
@@ -189,7 +189,7 @@ pub(super) async fn receive(
                 _ => return Err(corrupt("another message type in the middle of a snapshot")),
             };
             let ended = matches!(received, ReceivedSnapshotPiece::End(_));
-            // If the writer has failed, its own result has the reason.
+            // A send error means that the writer has failed. The cause is reported through the writer's result.
             if to.send(received).await.is_err() || ended {
                 drop(to);
                 return Ok(());
@@ -206,7 +206,8 @@ enum ReceivedSnapshotPiece {
     End(Bytes),
 }
 
-/// Writes a piece; `None`: the sender has ended the transfer. Returns the content after the last piece.
+/// Writes one piece of a snapshot and returns the complete content after the last piece. `piece` is `None` if the
+/// transfer was aborted.
 fn write_piece(
     incoming: &mut IncomingSnapshot,
     piece: Option<ReceivedSnapshotPiece>,

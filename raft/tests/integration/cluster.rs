@@ -1,4 +1,4 @@
-//! Clusters in one process: election, replication, failures, membership, snapshots, restarts.
+//! In-process cluster tests covering elections, replication, failures, membership changes, snapshots and restarts.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const DISK: Options = Options {
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_elect_and_replicate() {
+async fn three_servers_elect_leader_and_replicate_entries() {
     let world = World::cluster(3, Options::default()).await;
     let leader = world.leader().await;
     let mut last = 0;
@@ -39,7 +39,7 @@ async fn three_servers_elect_and_replicate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_and_heartbeats_update_the_status_without_waking_subscribers() {
+async fn applying_entries_updates_status_without_waking_subscribers() {
     let world = World::cluster(1, Options::default()).await;
     let node = world.node(world.leader().await);
     let is_applied = async |index| {
@@ -63,7 +63,7 @@ async fn entries_and_heartbeats_update_the_status_without_waking_subscribers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_names_the_leader() {
+async fn follower_rejects_requests_with_leader_hint() {
     let world = World::cluster(3, Options::default()).await;
     let leader = world.leader().await;
     let follower = (leader + 1) % 3;
@@ -97,7 +97,7 @@ async fn a_follower_names_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_survives_losing_the_leader() {
+async fn committed_write_survives_leader_failure() {
     let mut world = World::cluster(3, Options::default()).await;
     let old = world.leader().await;
     let index = world.put("before").await;
@@ -113,7 +113,7 @@ async fn a_write_survives_losing_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_off_leader_serves_no_read_and_accepts_no_write() {
+async fn partitioned_leader_rejects_reads_and_writes() {
     let options = Options {
         on_disk: false,
         tune: |config| config.proposal_timeout = Duration::from_secs(2),
@@ -130,7 +130,7 @@ async fn a_cut_off_leader_serves_no_read_and_accepts_no_write() {
         .unwrap()
         .index;
 
-    // It may still consider itself the leader, but must not confirm it to a reader.
+    // The old leader may still consider itself the leader, but it must not confirm a read index.
     let stale = world.node(old).read_index().await;
     assert!(
         matches!(
@@ -156,7 +156,7 @@ async fn a_cut_off_leader_serves_no_read_and_accepts_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_see_what_was_written_before_them() {
+async fn read_index_covers_all_earlier_writes() {
     let world = World::cluster(3, Options::default()).await;
     let leader = world.leader().await;
     for n in 0..50 {
@@ -174,7 +174,7 @@ async fn reads_see_what_was_written_before_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_followers_vote_confirms_the_leader_of_three() {
+async fn follower_vote_confirms_read_index_in_three_server_cluster() {
     let world = World::cluster(3, Options::default()).await;
     let written = world.put("before").await;
     let leader = world.leader().await;
@@ -184,7 +184,7 @@ async fn a_followers_vote_confirms_the_leader_of_three() {
     let vote = world.node(follower).saved_vote().unwrap();
     assert_eq!(vote.leader, id(leader));
 
-    // No other voter can confirm the leader now.
+    // Isolate the leader, so that it cannot get a confirmation from any other voter.
     world.isolate(leader);
     let node = world.node(leader);
     let confirmed = node.read_index_for(id(follower), vote).await;
@@ -195,7 +195,7 @@ async fn a_followers_vote_confirms_the_leader_of_three() {
     };
     for (voter, vote) in [
         (id(follower), later),
-        (id(leader), vote), // its own vote does not count twice
+        (id(leader), vote), // the leader's vote must not count twice
         (id(7), vote),      // not a member
     ] {
         let refused = node.read_index_for(voter, vote).await;
@@ -204,8 +204,8 @@ async fn a_followers_vote_confirms_the_leader_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_gets_the_index_of_a_read_from_the_leader() {
-    // Of three servers the follower's vote is enough, of five the leader needs another one.
+async fn follower_obtains_read_index_from_leader() {
+    // With three servers, the follower's vote completes the quorum. With five, the leader must query another follower.
     for count in [3, 5] {
         let world = World::cluster(count, Options::default()).await;
         let leader = world.leader().await;
@@ -214,7 +214,7 @@ async fn a_follower_gets_the_index_of_a_read_from_the_leader() {
             let written = world.put("before").await;
             let index = async {
                 loop {
-                    // The first connection may take longer than a read waits for it.
+                    // Retry, because establishing the first connection may exceed the query timeout.
                     if let Some(index) = follower.read_index_of_leader().await {
                         return index;
                     }
@@ -229,7 +229,7 @@ async fn a_follower_gets_the_index_of_a_read_from_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_ends_before_there_is_another_leader() {
+async fn lease_expires_before_new_leader_is_elected() {
     let world = World::cluster(3, Options::default()).await;
     let written = world.put("before").await;
     let old = world.leader().await;
@@ -252,7 +252,7 @@ async fn a_lease_ends_before_there_is_another_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_far_from_the_others_keeps_its_lease() {
+async fn leader_keeps_lease_on_high_latency_network() {
     let options = Options {
         on_disk: false,
         tune: |config| config.multiplier = 4,
@@ -263,7 +263,7 @@ async fn a_leader_far_from_the_others_keeps_its_lease() {
     // A round trip takes 300 ms, and a heartbeat is sent every 400 ms.
     world.delay(Duration::from_millis(150));
     for _ in 0..2 {
-        // Longer than a lease, without a write that would extend it.
+        // Stay idle for longer than a lease, so that only heartbeats can renew it.
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let node = world.node(leader);
         node.propose(Bytes::from_static(b"far")).await.unwrap();
@@ -273,7 +273,7 @@ async fn a_leader_far_from_the_others_keeps_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_joins_votes_and_leaves() {
+async fn learner_can_be_added_promoted_demoted_and_removed() {
     let mut world = World::cluster(3, Options::default()).await;
     let leader = world.leader().await;
     let index = world.put("early").await;
@@ -316,7 +316,7 @@ async fn member(world: &World, at: usize, n: usize) -> weft_raft::RaftMember {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_on_request() {
+async fn transfer_leader_moves_leadership_to_another_voter() {
     let world = World::cluster(3, Options::default()).await;
     let old = world.leader().await;
     world.put("x").await;
@@ -340,7 +340,8 @@ const SNAPPY: fn(&mut weft_raft::RaftNodeConfig) = |config| {
     config.snapshot_entries = 200;
     config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 300;
-    // `fill` needs one leader throughout, and its bursts share two threads with the heartbeats of all servers.
+    // Use longer timeouts. `fill` needs a stable leader, and its write bursts compete with the heartbeats of all
+    // servers for two threads.
     config.multiplier = 5;
 };
 
@@ -366,7 +367,7 @@ async fn purged(world: &World, n: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_follower_gets_a_snapshot() {
+async fn replacement_server_catches_up_from_snapshot() {
     for on_disk in [false, true] {
         let mut world = World::cluster(
             3,
@@ -381,7 +382,7 @@ async fn a_wiped_follower_gets_a_snapshot() {
         fill(&world, 1_000).await;
         purged(&world, leader).await;
         let node = world.node(leader).clone();
-        // A server that lost its log gets a new identity: the old id is removed, and a new server joins.
+        // A server that has lost its log must rejoin with a new ID, so remove the old ID and add a new server.
         node.remove(id(lost)).await.unwrap();
         world.stop(lost).await;
         let new = world.add();
@@ -396,7 +397,7 @@ async fn a_wiped_follower_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_fell_behind_the_log_catches_up() {
+async fn follower_catches_up_after_leader_purged_missing_entries() {
     let mut world = World::cluster(
         3,
         Options {
@@ -414,14 +415,14 @@ async fn a_follower_that_fell_behind_the_log_catches_up() {
     world.start(slow).unwrap();
     let index = world.put("after").await;
     world.agree(slow, world.leader().await, index).await;
-    // A snapshot that was received is on the server's disk too.
+    // Restart the follower to check that the received snapshot was persisted.
     world.stop(slow).await;
     world.start(slow).unwrap();
     world.agree(slow, world.leader().await, index).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_disk_has_lost_synced_entries_catches_up() {
+async fn follower_catches_up_after_disk_loses_synced_entries() {
     let options = Options {
         on_disk: true,
         ..Options::default()
@@ -448,10 +449,10 @@ async fn a_follower_whose_disk_has_lost_synced_entries_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_server_is_elected_without_a_write_that_one_disk_has_lost() {
+async fn acknowledged_write_survives_election_after_one_disk_rolls_back() {
     let options = Options {
         on_disk: true,
-        // The only server with the write is the last one to stand for election.
+        // Give server 0, the only server that will have the write, the longest election timeout.
         tune: |config| {
             if config.id == id(0) {
                 config.election_min = Duration::from_secs(1);
@@ -484,7 +485,7 @@ async fn no_server_is_elected_without_a_write_that_one_disk_has_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_is_there_after_all_servers_restart() {
+async fn state_is_preserved_across_full_cluster_restart() {
     let mut world = World::cluster(
         3,
         Options {
@@ -514,14 +515,15 @@ async fn everything_is_there_after_all_servers_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_servers_move_and_form_again() {
+async fn cluster_recovers_after_all_servers_change_address() {
     let mut world = World::cluster(3, DISK).await;
     let index = world.put("before").await;
     for n in 0..3 {
         world.stop(n).await;
         world.move_to(n, &format!("10.1.0.{n}:8300"));
     }
-    // Gossip gives the dialer the new addresses of the others; here only the leader learns of one change.
+    // In production, the dialer gets the new addresses from gossip. Simulate that by aliasing the old addresses, and
+    // update only one address in the membership.
     for n in 0..3 {
         world.start(n).unwrap();
         world.alias(n, &format!("10.0.0.{n}:8300"));
@@ -544,7 +546,7 @@ async fn all_servers_move_and_form_again() {
     for n in 0..3 {
         world.wait_status(n, "knew the new address", known).await;
     }
-    // Only the new address works now: the leader reaches the server there.
+    // Remove the alias, so that the leader can only reach the server at its new address.
     world.unalias(&format!("10.0.0.{moved}:8300"));
     world.isolate(moved);
     world.heal();
@@ -553,7 +555,7 @@ async fn all_servers_move_and_form_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_server_is_back_at_once() {
+async fn single_server_regains_leadership_after_restart() {
     let mut world = World::cluster(1, DISK).await;
     let index = world.put("x").await;
     world.stop(0).await;
@@ -564,7 +566,7 @@ async fn a_single_server_is_back_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_falls_back_or_is_named() {
+async fn corrupt_snapshot_falls_back_to_older_snapshot_or_fails_startup() {
     let mut world = World::cluster(
         1,
         Options {
@@ -575,7 +577,7 @@ async fn a_damaged_snapshot_falls_back_or_is_named() {
     .await;
     fill(&world, 1_000).await;
     purged(&world, 0).await;
-    // If the older snapshot were far behind, the server would take a third one after falling back to it.
+    // Take two snapshots close together, so that falling back to the older snapshot does not trigger a third.
     world.put("almost").await;
     world.node(0).snapshot().await.unwrap();
     let end = world.put("end").await;
@@ -625,7 +627,7 @@ fn damage(snapshot: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_are_named_and_a_fatal_state_machine_ends_raft() {
+async fn proposal_limits_are_enforced_and_fatal_apply_error_stops_raft() {
     let options = Options {
         on_disk: false,
         tune: |config| {

@@ -8,6 +8,6 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn damaged_logs() {
+fn log_recovery_fuzz_corpus_replays_without_failure() {
     replay("log_recovery", checks::log_recovery);
 }

@@ -1,5 +1,5 @@
-//! Requirements on every log store: append, read, truncate, purge, vote, committed position; and the same after
-//! reopening the store.
+//! Conformance tests that every log store must pass. They cover append, read, truncate, purge, the vote and the commit
+//! position, both before and after reopening the store.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use weft_raft::log::{
     SledOptions, WalOptions, WriteAheadLog,
 };
 
-/// A kind of store, and how to reopen it.
+/// A log store implementation under test, with the state needed to reopen it.
 enum Store {
     Memory(Option<Arc<MemoryLog>>),
     Wal(tempfile::TempDir),
@@ -40,7 +40,7 @@ impl Store {
         }
     }
 
-    /// Reopens the store as a new process would; a memory store is simply kept.
+    /// Reopens the store, as after a process restart. For the memory store, returns the same instance.
     fn open(&mut self) -> Arc<dyn LogStore> {
         match self {
             Self::Memory(kept) => Arc::clone(kept.get_or_insert_default()) as Arc<dyn LogStore>,
@@ -59,7 +59,7 @@ impl Store {
     }
 }
 
-/// Segments and cache are so small that every test exceeds their limits.
+/// Returns options with very small segments and cache, so that tests exercise segment rotation and cache eviction.
 fn small() -> WalOptions {
     WalOptions {
         segment_bytes: 16 << 10,
@@ -88,7 +88,7 @@ fn entry(term: u64, index: u64, len: usize) -> LogEntry {
     }
 }
 
-/// Makes one call and waits until it is durable.
+/// Runs a log operation and waits until it is durable.
 fn durable(call: impl FnOnce(weft_raft::log::FlushCallback) -> io::Result<()>) {
     let (done, waits) = mpsc::channel();
     call(Box::new(move |outcome| done.send(outcome).unwrap())).unwrap();
@@ -128,7 +128,7 @@ fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>, (u64, u64)) {
 }
 
 #[test]
-fn an_empty_log_knows_nothing() {
+fn new_log_has_default_state_and_no_entries() {
     check(|log| {
         assert_eq!(log.state(), LogState::default());
         assert_eq!(log.read(0, 10, 100).unwrap(), []);
@@ -137,7 +137,7 @@ fn an_empty_log_knows_nothing() {
 }
 
 #[test]
-fn entries_read_back_as_they_were_written() {
+fn read_returns_appended_entries() {
     check(|log| {
         let entries: Vec<LogEntry> = (0..300)
             .map(|i| entry(1, i, (i as usize * 13) % 700))
@@ -155,7 +155,7 @@ fn entries_read_back_as_they_were_written() {
 }
 
 #[test]
-fn an_append_is_readable_before_it_is_durable() {
+fn appended_entry_is_readable_before_flush() {
     check(|log| {
         let (done, waits) = mpsc::channel();
         log.append(
@@ -169,7 +169,7 @@ fn an_append_is_readable_before_it_is_durable() {
 }
 
 #[test]
-fn a_read_stops_before_its_bytes_but_yields_one_entry() {
+fn read_respects_byte_limit_but_returns_at_least_one_entry() {
     check(|log| {
         append(log, (0..10).map(|i| entry(1, i, 100)).collect());
         for (max_bytes, expected) in [
@@ -191,7 +191,7 @@ fn a_read_stops_before_its_bytes_but_yields_one_entry() {
 }
 
 #[test]
-fn a_gap_is_refused_and_changes_nothing() {
+fn non_contiguous_append_is_rejected_without_changing_log() {
     check(|log| {
         append(log, vec![entry(1, 0, 1), entry(1, 1, 1)]);
         for wrong in [
@@ -210,7 +210,7 @@ fn a_gap_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_truncated_tail_can_be_written_again() {
+fn truncated_entries_can_be_overwritten() {
     check(|log| {
         append(log, (0..50).map(|i| entry(1, i, 40)).collect());
         durable(|flushed| log.truncate_after(Some(at(1, 19)), flushed));
@@ -231,7 +231,7 @@ fn a_truncated_tail_can_be_written_again() {
 }
 
 #[test]
-fn truncating_everything_leaves_the_purged_position() {
+fn truncating_all_entries_resets_last_to_purge_position() {
     check(|log| {
         append(log, (0..5).map(|i| entry(1, i, 4)).collect());
         durable(|flushed| log.truncate_after(None, flushed));
@@ -245,7 +245,7 @@ fn truncating_everything_leaves_the_purged_position() {
 }
 
 #[test]
-fn calls_queued_together_take_effect_in_order() {
+fn queued_operations_take_effect_in_order() {
     check(|log| {
         let (done, waits) = mpsc::channel();
         for round in 0..40_u64 {
@@ -275,7 +275,7 @@ fn calls_queued_together_take_effect_in_order() {
 }
 
 #[test]
-fn a_purge_forgets_the_beginning() {
+fn purge_removes_entries_up_to_given_index() {
     check(|log| {
         append(log, (0..400).map(|i| entry(1, i, 100)).collect());
         durable(|flushed| log.purge(at(1, 349), flushed));
@@ -302,7 +302,7 @@ fn a_purge_forgets_the_beginning() {
 }
 
 #[test]
-fn a_purge_gives_disk_space_back() {
+fn purge_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let log = WriteAheadLog::open_dir(dir.path(), small()).unwrap();
     append(&log, (0..2_000).map(|i| entry(1, i, 100)).collect());
@@ -323,7 +323,7 @@ fn a_purge_gives_disk_space_back() {
 }
 
 #[test]
-fn a_purge_beyond_the_end_moves_the_log_there() {
+fn purge_beyond_last_entry_advances_log_position() {
     check(|log| {
         append(log, (0..10).map(|i| entry(1, i, 100)).collect());
         durable(|flushed| log.purge(at(4, 1_000), flushed));
@@ -335,7 +335,7 @@ fn a_purge_beyond_the_end_moves_the_log_there() {
 }
 
 #[test]
-fn vote_and_committed_are_kept() {
+fn vote_and_commit_position_persist_across_reopen() {
     check(|log| {
         durable(|flushed| log.save_vote(Bytes::from_static(b"term 1 for me"), flushed));
         append(log, (0..4).map(|i| entry(1, i, 10)).collect());
@@ -347,7 +347,7 @@ fn vote_and_committed_are_kept() {
 }
 
 #[test]
-fn committed_alone_is_kept_by_an_orderly_close() {
+fn commit_position_is_persisted_on_clean_close() {
     check(|log| {
         append(log, (0..4).map(|i| entry(1, i, 10)).collect());
         log.save_committed(Some(at(1, 2))).unwrap();
@@ -355,7 +355,7 @@ fn committed_alone_is_kept_by_an_orderly_close() {
 }
 
 #[test]
-fn vote_and_committed_outlive_the_segments_they_were_written_to() {
+fn vote_and_commit_position_survive_segment_removal() {
     check(|log| {
         durable(|flushed| log.save_vote(Bytes::from_static(b"vote"), flushed));
         for i in 0..600 {
@@ -370,7 +370,7 @@ fn vote_and_committed_outlive_the_segments_they_were_written_to() {
 }
 
 #[test]
-fn bodies_larger_than_a_segment_fit() {
+fn entries_larger_than_segment_are_stored() {
     check(|log| {
         let entries: Vec<LogEntry> = [3, 70_000, 0, 200_000, 9_000, 8_192]
             .iter()
@@ -385,12 +385,12 @@ fn bodies_larger_than_a_segment_fit() {
 }
 
 #[test]
-fn an_empty_append_is_acknowledged() {
+fn empty_append_is_acknowledged() {
     check(|log| append(log, Vec::new()));
 }
 
 #[test]
-fn two_holders_of_one_folder_are_refused() {
+fn opening_locked_log_directory_fails() {
     let dir = tempfile::tempdir().unwrap();
     let pid = std::process::id().to_string();
     let held = WriteAheadLog::open_dir(dir.path(), small()).unwrap();
@@ -410,7 +410,7 @@ fn two_holders_of_one_folder_are_refused() {
 }
 
 #[test]
-fn the_last_handle_may_be_dropped_inside_a_callback() {
+fn last_handle_can_be_dropped_inside_flush_callback() {
     let dir = tempfile::tempdir().unwrap();
     let log = Arc::new(WriteAheadLog::open_dir(dir.path(), small()).unwrap());
     let (done, waits) = mpsc::channel();

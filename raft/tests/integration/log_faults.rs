@@ -1,7 +1,7 @@
-//! The write-ahead log under power cuts, damage and IO errors.
+//! Fault injection tests for the write-ahead log: power cuts, corruption and I/O errors.
 //!
-//! Replay one case: `WEFT_SEED=123 cargo test -p weft-raft --test integration log_faults::power_cuts`.
-//! Long form: `WEFT_LOG_ROUNDS=50000 cargo test --release -p weft-raft --test integration log_faults::`.
+//! To replay one case, run `WEFT_SEED=123 cargo test -p weft-raft --test integration log_faults::power_cuts`. For an
+//! extended run, use `WEFT_LOG_ROUNDS=50000 cargo test --release -p weft-raft --test integration log_faults::`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +32,8 @@ impl SeededRandom {
     }
 }
 
-/// Number of rounds of a randomized test.
+/// Returns the seeds for a randomized test. `WEFT_SEED` selects a single seed, and `WEFT_LOG_ROUNDS` overrides the
+/// number of rounds.
 fn rounds(default: u64) -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     match number("WEFT_SEED") {
@@ -58,7 +59,7 @@ fn open(disk: &FaultDisk) -> Result<WriteAheadLog, LogError> {
     WriteAheadLog::open(Arc::new(disk.clone()), options())
 }
 
-/// A log that marks its end whenever its queue is empty, so that marks get torn too.
+/// Opens a log that writes an end marker as soon as its queue is empty, so that power cuts also tear marker records.
 fn open_restless(disk: &FaultDisk) -> Result<WriteAheadLog, LogError> {
     WriteAheadLog::open(
         Arc::new(disk.clone()),
@@ -98,7 +99,7 @@ impl Call {
     }
 }
 
-/// A random call that a Raft node might make next on a log in `state`.
+/// Generates a random operation that a Raft node could validly perform next on `log`.
 fn random_call(random: &mut SeededRandom, log: &MemoryLog, term: &mut u64) -> Call {
     let state = log.state();
     let next = state.last.map_or(0, |p| p.index + 1);
@@ -108,7 +109,7 @@ fn random_call(random: &mut SeededRandom, log: &MemoryLog, term: &mut u64) -> Ca
         .max(state.purged.map_or(0, |p| p.index + 1));
     match random.below(20) {
         0 | 1 if next > committed => {
-            // A follower truncates entries that a new leader does not have, but never committed ones.
+            // Like a real follower, only truncate uncommitted entries.
             *term += 1;
             let keep = committed + random.below(next - committed);
             Call::Truncate(keep.checked_sub(1).map(|index| match state.purged {
@@ -151,7 +152,7 @@ fn random_entry(random: &mut SeededRandom, term: u64, index: u64) -> LogEntry {
     }
 }
 
-/// The content of a log as its user sees it.
+/// Returns the state and all entries of `log`.
 fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     let state = log.state();
     let next = state.last.map_or(0, |p| p.index + 1);
@@ -160,13 +161,14 @@ fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     (state, entries)
 }
 
-/// The calls made on a disk before it failed, and how many of them, in order, were acknowledged.
+/// The operations issued before the disk failed. The first `acked` operations were acknowledged.
 struct LogRun {
     calls: Vec<Call>,
     acked: usize,
 }
 
-/// Makes random calls until the disk fails or `count` are made; waits for some of them and lets others queue up.
+/// Issues up to `count` random operations, stopping early if the disk fails. Randomly waits for completion, so that
+/// batch sizes vary.
 fn live(
     random: &mut SeededRandom,
     disk: &FaultDisk,
@@ -204,7 +206,7 @@ fn live(
         call.on(base, Box::new(|_| ())).unwrap();
         under_way += u64::from(!matches!(call, Call::Committed(_)));
         log_run.calls.push(call);
-        // Sometimes wait for all calls so far, sometimes let them queue up.
+        // Randomly either wait for all pending operations or let them queue up.
         let steps_to_wait = if random.below(3) == 0 { under_way } else { 0 };
         for _ in 0..steps_to_wait {
             under_way -= 1;
@@ -216,7 +218,7 @@ fn live(
     Some(log_run)
 }
 
-/// The state after `calls` on top of `base`.
+/// Builds a reference log by applying `calls` on top of `base`.
 fn replay(base: &(LogState, Vec<LogEntry>), calls: &[Call]) -> MemoryLog {
     let log = MemoryLog::new();
     let (state, entries) = base;
@@ -233,7 +235,8 @@ fn replay(base: &(LogState, Vec<LogEntry>), calls: &[Call]) -> MemoryLog {
     log
 }
 
-/// The comparable part: without a missing vote and the committed position, which may lag.
+/// Returns the log contents normalized for comparison. A missing vote counts as empty, and the commit position is
+/// ignored because it may lag.
 fn comparable(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     let (mut state, entries) = picture(log);
     state.vote.get_or_insert_default();
@@ -241,9 +244,10 @@ fn comparable(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     (state, entries)
 }
 
-/// After a power cut the log must equal the model after some number of calls, at least the acknowledged ones.
+/// Asserts that the recovered log equals the reference log after some prefix of the operations that includes all
+/// acknowledged operations.
 ///
-/// One append may be kept in part: its entries are separate records.
+/// The last append may survive partially, because its entries are separate records.
 fn check_survivor(
     log: &WriteAheadLog,
     base: &(LogState, Vec<LogEntry>),
@@ -280,7 +284,7 @@ fn check_survivor(
 }
 
 #[test]
-fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
+fn power_cuts_preserve_acknowledged_writes() {
     for seed in rounds(60) {
         let mut random = SeededRandom::new(seed + 1);
         let mut disk = FaultDisk::new();
@@ -297,7 +301,7 @@ fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
                 acked: 0,
             });
             if random.below(3) == 0 {
-                // Only the process ended: its writes still exist, but are not durable yet.
+                // Simulate a process crash without a power cut. Unsynced writes remain visible but are not durable.
                 disk.plan(FaultPlan::default());
             } else {
                 disk = disk.after_power_cut(seed * 31 + cut);
@@ -316,8 +320,9 @@ fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
 }
 
 #[test]
-fn every_change_is_survived_by_a_cut_right_there() {
-    // A fixed sequence that rotates, truncates, purges and recycles; the power is cut at each change in turn.
+fn log_recovers_from_power_cut_at_every_disk_operation() {
+    // Run a fixed workload that rotates, truncates, purges and recycles, and cut the power at each disk operation in
+    // turn.
     let story = |random: &mut SeededRandom, disk: &FaultDisk| {
         let mut term = 1;
         live(random, disk, &MemoryLog::new(), 50, &mut term)
@@ -346,7 +351,7 @@ fn every_change_is_survived_by_a_cut_right_there() {
     }
 }
 
-/// A log with several segments, closed cleanly: its files and its content.
+/// Builds a cleanly closed log with several segments. Returns its files and its expected contents.
 fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
     let disk = FaultDisk::new();
     let log = open(&disk).unwrap();
@@ -381,7 +386,7 @@ fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
     (disk.contents(), kept)
 }
 
-/// Opens damaged files and reads everything back.
+/// Opens a log from possibly corrupted files and returns its contents.
 fn reopen(files: &BTreeMap<String, Vec<u8>>) -> Result<(LogState, Vec<LogEntry>), LogError> {
     open(&FaultDisk::of(files)).map(|log| picture(&log))
 }
@@ -426,7 +431,7 @@ fn flipped_bits_are_detected_or_harmless() {
 }
 
 #[test]
-fn each_live_byte_is_guarded() {
+fn corrupting_any_byte_never_changes_log_silently() {
     let (files, kept) = sample();
     let step = if is_long_form() { 5 } else { 29 };
     let mut guarded = 0;
@@ -447,7 +452,7 @@ fn each_live_byte_is_guarded() {
 }
 
 #[test]
-fn shortened_files_are_detected() {
+fn truncated_segment_files_are_detected() {
     let (files, kept) = sample();
     let names: Vec<&String> = files.keys().collect();
     for seed in rounds(60) {
@@ -464,7 +469,7 @@ fn shortened_files_are_detected() {
 }
 
 #[test]
-fn a_missing_file_is_detected() {
+fn missing_segment_file_is_detected() {
     let (files, _) = sample();
     for name in files.keys().filter(|name| name.starts_with("segment-")) {
         let mut damaged = files.clone();
@@ -477,7 +482,7 @@ fn a_missing_file_is_detected() {
     }
 }
 
-/// The disk of a log that was not closed, as a killed process leaves it.
+/// Returns the files of a log that was not closed cleanly, as after the process is killed.
 fn killed(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
     let disk = FaultDisk::new();
     let log = open(&disk).unwrap();
@@ -505,12 +510,12 @@ fn killed(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-/// Size in the file of a record with the 100-byte body of [`killed`].
+/// On-disk size of a record written by [`killed`], which has a 100-byte body.
 const RECORD: usize = 160;
 const FIRST: usize = 4_096;
 
 #[test]
-fn a_torn_tail_is_dropped() {
+fn recovery_drops_torn_last_record() {
     let mut files = killed(3, true);
     let segment = files.get_mut("segment-0000000000000001.wal").unwrap();
     segment[FIRST + 2 * RECORD + 90] ^= 1;
@@ -523,8 +528,9 @@ fn a_torn_tail_is_dropped() {
 }
 
 #[test]
-fn the_remains_of_a_torn_write_are_never_read_as_entries() {
-    // Records of exactly one page, so that what follows the first lies beyond its padding.
+fn leftovers_of_torn_write_are_not_recovered_later() {
+    // Each record fills exactly one page, so that rewriting the first record does not overwrite the later records with
+    // padding.
     let page = |index: u64| LogEntry {
         position: at(1, index),
         kind: EntryKind::Normal,
@@ -555,7 +561,7 @@ fn the_remains_of_a_torn_write_are_never_read_as_entries() {
 }
 
 #[test]
-fn a_bad_record_before_a_later_batch_is_a_hole() {
+fn invalid_record_before_later_batch_is_reported_as_corruption() {
     let mut files = killed(3, true);
     let name = "segment-0000000000000001.wal";
     files.get_mut(name).unwrap()[FIRST + RECORD + 90] ^= 1;
@@ -570,8 +576,9 @@ fn a_bad_record_before_a_later_batch_is_a_hole() {
 }
 
 #[test]
-fn a_committed_position_ahead_of_the_log_waits_for_its_entry() {
-    // The committed position of a snapshot may be saved before the purge that moves the log there.
+fn commit_position_is_not_persisted_until_log_reaches_it() {
+    // When a snapshot is installed, its commit position may be saved before the purge that advances the log to that
+    // position.
     let disk = FaultDisk::new();
     let log = open(&disk).unwrap();
     log.save_committed(Some(at(1, 9))).unwrap();
@@ -598,7 +605,7 @@ fn a_committed_position_ahead_of_the_log_waits_for_its_entry() {
 }
 
 #[test]
-fn two_logs_do_not_mix() {
+fn segment_from_another_log_is_rejected() {
     let (mut files, _) = sample();
     let disk = FaultDisk::new();
     let log = WriteAheadLog::open(
@@ -625,7 +632,7 @@ fn two_logs_do_not_mix() {
 }
 
 #[test]
-fn a_newer_format_is_distinguished_from_damage() {
+fn newer_format_is_reported_as_version_error() {
     let (mut files, _) = sample();
     let name = files.keys().next().unwrap().clone();
     let bytes = files.get_mut(&name).unwrap();
@@ -663,7 +670,7 @@ fn append_until_error(log: &WriteAheadLog, max: u64) -> (u64, Option<String>) {
 }
 
 #[test]
-fn a_failed_write_or_sync_ends_the_log() {
+fn failed_write_or_sync_poisons_log() {
     let mut ended = 0;
     for number in 0..60 {
         for plan in [
@@ -681,7 +688,7 @@ fn a_failed_write_or_sync_ends_the_log() {
             disk.plan(plan);
             let (acked, error) = append_until_error(&log, 200);
             let Some(error) = error else {
-                // The error hit the helper thread; its incomplete spare file is simply not used.
+                // The fault hit the preallocation thread, which only discards its incomplete spare file.
                 assert_eq!(picture(&log).0.last, Some(at(1, acked - 1)));
                 continue;
             };
@@ -711,7 +718,7 @@ fn a_failed_write_or_sync_ends_the_log() {
 }
 
 #[test]
-fn stats_count_what_was_done() {
+fn stats_count_entries_bytes_and_syncs() {
     let log = open(&FaultDisk::new()).unwrap();
     let (acked, _) = append_until_error(&log, 50);
     let stats = log.stats();

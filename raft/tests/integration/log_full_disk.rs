@@ -1,4 +1,4 @@
-//! The write-ahead log on a disk that has no room for its next segment.
+//! Tests of the write-ahead log on a disk that is too full for the next segment.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -9,7 +9,8 @@ use weft_raft::log::disk::fault::{FaultDisk, FaultPlan};
 use weft_raft::log::{EntryKind, LogEntry, LogPosition, LogStore, WalOptions, WriteAheadLog};
 
 const SEGMENT_BYTES: u64 = 8 << 10;
-/// More changes of the disk than beginning a segment takes, so only retries reach this number.
+/// Number of disk operations that indicates that the log is retrying. Creating a segment without retries takes fewer
+/// operations.
 const RETRY_CHANGES: u64 = 16;
 
 type Flushed = mpsc::Receiver<io::Result<()>>;
@@ -45,7 +46,7 @@ fn append(log: &WriteAheadLog, index: u64, bytes: usize) -> Flushed {
     flushed
 }
 
-/// Appends until the log waits for room. Returns the index of the entry that waits.
+/// Appends entries until the log blocks on a full disk. Returns the index of the blocked entry and its flush receiver.
 fn append_until_waiting(log: &WriteAheadLog, disk: &FaultDisk) -> (u64, Flushed) {
     for index in 0..1_000 {
         let changes = disk.changes();
@@ -76,7 +77,7 @@ fn without_room_for_names() -> FaultPlan {
 }
 
 #[test]
-fn the_log_waits_for_room_and_continues() {
+fn append_blocks_on_full_disk_and_resumes_when_space_is_freed() {
     for plan in [without_room_for_files(), without_room_for_names()] {
         let disk = FaultDisk::new();
         let log = open(&disk);
@@ -98,7 +99,7 @@ fn the_log_waits_for_room_and_continues() {
 }
 
 #[test]
-fn the_next_segment_is_prepared_if_there_is_room_for_a_while() {
+fn spare_file_is_preallocated_when_space_is_briefly_available() {
     let disk = FaultDisk::new();
     let log = open(&disk);
     disk.plan(FaultPlan {
@@ -113,7 +114,7 @@ fn the_next_segment_is_prepared_if_there_is_room_for_a_while() {
         }
     };
     append(&log, 0, 300).recv().unwrap().unwrap();
-    // The entry's write and sync; the spare file's creation and removal.
+    // Wait for four disk operations: the entry's write and sync, and the spare file's creation and removal.
     wait_until(&|| disk.changes() >= 4 && disk.contents().len() == 1);
 
     disk.plan(FaultPlan::default());
@@ -138,7 +139,7 @@ fn the_next_segment_is_prepared_if_there_is_room_for_a_while() {
 }
 
 #[test]
-fn closing_ends_the_wait_and_loses_nothing() {
+fn close_on_full_disk_fails_blocked_append_and_keeps_earlier_entries() {
     let disk = FaultDisk::new();
     disk.plan(without_room_for_files());
     let log = open(&disk);
@@ -151,7 +152,7 @@ fn closing_ends_the_wait_and_loses_nothing() {
 }
 
 #[test]
-fn too_many_queued_entries_end_the_wait() {
+fn blocked_appends_fail_when_queued_bytes_exceed_limit() {
     let disk = FaultDisk::new();
     disk.plan(without_room_for_files());
     let log = open(&disk);
@@ -162,9 +163,9 @@ fn too_many_queued_entries_end_the_wait() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_recycled_is_removed() {
+fn segment_is_removed_when_recycling_fails() {
     let disk = FaultDisk::new();
-    // Without threads, no spare file is prepared, so the first unused segment would become one.
+    // Without threads, no spare file is preallocated, so the log tries to recycle the first unused segment.
     let log = WriteAheadLog::open_without_threads(Arc::new(disk.clone()), options()).unwrap();
     for index in 0..3 {
         append(&log, index, 3_000);

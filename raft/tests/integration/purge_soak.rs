@@ -1,6 +1,7 @@
-//! Snapshots and purges under full load, with followers that come and go: openraft issue 2116.
+//! Soak test of snapshots and purges under full load while followers restart. Guards against openraft#2116.
 //!
-//! Long form: `WEFT_RAFT_SOAK_SECONDS=1800 cargo test --release -p weft-raft --test integration purge_soak::`.
+//! For an extended run, use `WEFT_RAFT_SOAK_SECONDS=1800 cargo test --release -p weft-raft --test integration
+//! purge_soak::`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +11,8 @@ use crate::world::{Options, World};
 use bytes::Bytes;
 use weft_raft::{ProposeError, RaftNodeConfig};
 
-/// Small on purpose: many snapshots and purges, and a follower that is away misses the log's start.
+/// Deliberately low thresholds, so that snapshots and purges are frequent and a stopped follower falls behind the start
+/// of the log.
 const BUSY: fn(&mut RaftNodeConfig) = |config| {
     config.snapshot_entries = 500;
     config.snapshot_interval = Duration::ZERO;
@@ -21,7 +23,7 @@ const BUSY: fn(&mut RaftNodeConfig) = |config| {
 const WRITERS: usize = 64;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn purging_under_load_stops_no_server_and_loses_nothing() {
+async fn purging_under_load_causes_no_crash_or_data_loss() {
     let seconds = std::env::var("WEFT_RAFT_SOAK_SECONDS")
         .ok()
         .and_then(|text| text.parse().ok())
@@ -50,7 +52,8 @@ async fn purging_under_load_stops_no_server_and_loses_nothing() {
                 ))
             })
             .collect();
-        // Every other round a follower misses half of it and has to catch up, by log or snapshot.
+        // In every other round, stop a follower for half of the round, so that it has to catch up from the log or a
+        // snapshot.
         let follower = (leader + 1 + (away % 2) as usize) % 3;
         if away % 2 == 1 {
             world.stop(follower).await;
@@ -83,7 +86,8 @@ async fn purging_under_load_stops_no_server_and_loses_nothing() {
             .await;
         assert_eq!(status.fatal, None);
     }
-    // Unknown outcomes may have been applied as well; nothing acknowledged may be missing.
+    // Every acknowledged write must be present. There may be more entries, because proposals with an unknown outcome
+    // may also have been applied.
     assert!(world.journal(leader).0.len() as u64 > acknowledged.load(Ordering::Relaxed));
     println!(
         "{} acknowledged, {} kept",

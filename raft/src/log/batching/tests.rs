@@ -1,4 +1,4 @@
-//! Tests of the common part of the stores, with an engine that writes only when the test permits it.
+//! Tests of `LogFrontend`, using an engine that blocks each write until the test releases it.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -6,14 +6,14 @@ use std::sync::mpsc;
 use super::*;
 use crate::log::EntryKind;
 
-/// Only a writer thread that panicked takes this long.
+/// Generous timeout that only expires if the writer thread has panicked.
 const LONG: Duration = Duration::from_secs(30);
 
 /// The durable entries, by offset.
 type Disk = Arc<Mutex<BTreeMap<u32, LogEntry>>>;
 
 struct Gated {
-    /// One message for each batch that may be written.
+    /// Each message received on this channel allows one batch to be written.
     go: mpsc::Receiver<()>,
     disk: Disk,
 }
@@ -72,14 +72,15 @@ impl EntryFetcher for FromDisk {
 }
 
 struct World {
-    /// Declared first, so that a failing test ends the writer instead of waiting for it.
+    /// Declared first so that it is dropped first. This unblocks the writer thread when a test fails, which would
+    /// otherwise hang.
     go: mpsc::Sender<()>,
     front: LogFrontend,
     flushed: (mpsc::Sender<()>, mpsc::Receiver<()>),
 }
 
 impl World {
-    /// The cache keeps only entries that are not durable yet.
+    /// Creates a frontend with a cache size of 0, so that only unwritten entries are cached.
     fn new() -> Self {
         let (go, allowed) = mpsc::channel();
         let disk = Disk::default();
@@ -115,7 +116,7 @@ impl World {
         })
     }
 
-    /// The bodies say what a later read should return.
+    /// Appends one entry per string in `bodies`, starting at index `first`.
     fn append(&self, first: u64, bodies: &[&str]) {
         let entries = (first..).zip(bodies).map(|(index, body)| LogEntry {
             position: at(index),
@@ -127,14 +128,14 @@ impl World {
             .unwrap();
     }
 
-    /// Waits until the writer has taken the queued calls and waits for permission.
+    /// Waits until the writer has drained the queue and is blocked in the engine.
     fn taken(&self) {
         while !self.front.shared.inner.lock().queue.is_empty() {
             std::thread::yield_now();
         }
     }
 
-    /// Permits the writer to write one batch of `calls` calls, and waits until it has done so.
+    /// Releases one batch and waits for its `calls` flush callbacks.
     fn write(&self, calls: usize) {
         self.go.send(()).unwrap();
         for _ in 0..calls {
@@ -165,7 +166,7 @@ fn at(index: u64) -> LogPosition {
 }
 
 #[test]
-fn an_entry_is_kept_in_memory_until_it_is_on_disk() {
+fn entry_is_cached_until_written_to_disk() {
     let world = World::new();
     world.append(0, &["a"]);
     world.taken();
@@ -179,7 +180,7 @@ fn an_entry_is_kept_in_memory_until_it_is_on_disk() {
 }
 
 #[test]
-fn entries_truncated_while_being_written_get_no_location() {
+fn truncation_during_write_does_not_expose_old_entries() {
     let world = World::new();
     world.append(0, &["a", "old b", "old c"]);
     world.taken();
@@ -193,7 +194,7 @@ fn entries_truncated_while_being_written_get_no_location() {
 }
 
 #[test]
-fn a_cut_in_the_queue_reaches_the_appends_before_it_only() {
+fn queued_truncation_only_affects_earlier_appends() {
     let world = World::new();
     world.append(0, &["a"]);
     world.taken();
@@ -210,7 +211,7 @@ fn a_cut_in_the_queue_reaches_the_appends_before_it_only() {
 }
 
 #[test]
-fn entries_purged_while_being_written_get_no_location() {
+fn purge_during_write_keeps_remaining_entries_readable() {
     let world = World::new();
     world.append(0, &["a", "b", "c"]);
     world.taken();
@@ -221,7 +222,7 @@ fn entries_purged_while_being_written_get_no_location() {
     assert_eq!(world.read(1, 3), ["b", "c"]);
 }
 
-/// Keeps the bounds that a recovery would find after each write.
+/// Engine that records the durable log bounds after each write.
 struct RecordingEngine(Arc<Mutex<Vec<LogBounds>>>);
 
 impl LogEngine for RecordingEngine {
@@ -252,7 +253,7 @@ impl LogEngine for RecordingEngine {
 }
 
 #[test]
-fn an_idle_writer_does_not_commit_entries_that_are_only_queued() {
+fn idle_writer_does_not_persist_commit_position_of_queued_entries() {
     let writes = Arc::default();
     let front = LogFrontend::without_thread(
         Box::new(RecordingEngine(Arc::clone(&writes))),
@@ -273,7 +274,8 @@ fn an_idle_writer_does_not_commit_entries_that_are_only_queued() {
         body: Bytes::new(),
     };
 
-    // The two steps of an idle writer, and between them what a follower gets from its leader.
+    // Simulate an append and a commit from the leader that arrive between the writer's idle wakeup and its write of the
+    // commit position.
     assert!(matches!(writer.lock().wait(true), WriterWork::Idle));
     front.append(vec![entry], Box::new(drop)).unwrap();
     front.save_committed(Some(at(0))).unwrap();

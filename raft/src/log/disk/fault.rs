@@ -1,8 +1,7 @@
-//! An in-memory disk that simulates power cuts, torn writes and IO errors.
+//! An in-memory disk for tests that simulates power cuts, torn writes and I/O errors.
 //!
-//! Owns: the model of what a power cut may leave: per file the synced bytes plus any subset of the unsynced sectors,
-//! per folder the synced names plus any subset of the unsynced changes.
-//! Never: used in production.
+//! After a simulated power cut, each file contains its synced bytes plus an arbitrary subset of its unsynced sectors.
+//! The directory contains its synced entries plus an arbitrary subset of the unsynced changes.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -13,25 +12,26 @@ use weft_base::platform;
 
 use super::{DiskFile, DiskLock, DiskSpace, LogDisk};
 
-/// Unit that a disk writes atomically.
+/// Size of the unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-/// When and how the disk starts to fail, counted from [`FaultDisk::plan`].
+/// Faults to inject. Operations are counted from the last call to [`FaultDisk::plan`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultPlan {
-    /// The n-th change (write, sync, creation, rename, removal; from 0) and all later ones fail, as in a power cut.
+    /// Simulates a power cut by failing the n-th mutating operation (zero-based) and every operation after it. Writes,
+    /// syncs, creations, renames and removals are counted.
     pub dies_at_change: Option<u64>,
-    /// The n-th file write fails with EIO (from 0).
+    /// Fails the n-th file write (zero-based) with EIO.
     pub write_error_at: Option<u64>,
-    /// The n-th file sync fails with EIO (from 0).
+    /// Fails the n-th file sync (zero-based) with EIO.
     pub sync_error_at: Option<u64>,
     /// Total size of all files, in bytes, beyond which writes fail with ENOSPC.
     pub capacity_bytes: Option<u64>,
-    /// Whether renames fail with ENOSPC, as they can on a full XFS.
+    /// If true, renames fail with ENOSPC, as can happen on a full XFS file system.
     pub has_no_room_for_names: bool,
 }
 
-/// An in-memory [`LogDisk`]. Clones share the folder.
+/// An in-memory [`LogDisk`]. Clones share the same directory.
 #[derive(Clone, Default)]
 pub struct FaultDisk {
     model: Arc<Mutex<DiskModel>>,
@@ -65,14 +65,14 @@ enum NameChange {
 }
 
 impl FaultDisk {
-    /// An empty folder without faults.
+    /// Creates an empty disk with no injected faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the faults from now on and resets the counters. A disk that had failed works again and still has its
-    /// unsynced writes in memory, as after a process was killed.
+    /// Sets the faults to inject and resets the operation counters. A failed disk starts working again and retains its
+    /// unsynced writes, which simulates a killed process.
     pub fn plan(&self, plan: FaultPlan) {
         let mut model = self.model.lock();
         model.dead = false;
@@ -82,13 +82,13 @@ impl FaultDisk {
         model.plan = plan;
     }
 
-    /// Number of changes since [`FaultDisk::plan`].
+    /// Returns the number of mutating operations since the last call to [`FaultDisk::plan`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.model.lock().changes
     }
 
-    /// A possible state of the folder after a power cut now; `seed` selects one of them.
+    /// Returns one of the states that the disk could be in after a power cut at this point. `seed` selects the state.
     #[must_use]
     pub fn after_power_cut(&self, seed: u64) -> Self {
         let model = self.model.lock();
@@ -115,7 +115,7 @@ impl FaultDisk {
         }
     }
 
-    /// Names and contents of all files, for tests that damage them.
+    /// Returns the names and contents of all files, so that tests can corrupt them.
     #[must_use]
     pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
         let model = self.model.lock();
@@ -126,7 +126,7 @@ impl FaultDisk {
             .collect()
     }
 
-    /// A folder with these files, all of them durable.
+    /// Creates a disk that contains the given files, fully synced.
     #[must_use]
     pub fn of(contents: &BTreeMap<String, Vec<u8>>) -> Self {
         let mut model = DiskModel::default();
@@ -146,7 +146,7 @@ impl FaultDisk {
 }
 
 impl DiskModel {
-    /// Counts a change, and fails it if the plan requires it.
+    /// Counts a mutating operation and returns an error if the simulated power cut has happened.
     fn change(&mut self) -> io::Result<()> {
         let number = self.changes;
         self.changes += 1;
@@ -197,7 +197,7 @@ impl LogDisk for FaultDisk {
         let mut model = self.model.lock();
         model.change()?;
         let capacity = model.plan.capacity_bytes.unwrap_or(u64::MAX);
-        // Like `fallocate`, a creation that fails keeps the blocks that it got.
+        // As with `fallocate`, blocks that were allocated before the failure remain allocated.
         let granted = len.min(capacity.saturating_sub(model.used_bytes()));
         let id = model.files.len();
         let bytes = vec![0; usize::try_from(granted).map_err(io::Error::other)?];
@@ -346,7 +346,8 @@ fn apply(names: &mut BTreeMap<String, usize>, change: &NameChange) {
     }
 }
 
-/// A file after a power cut: the synced bytes and some of the sectors written later.
+/// Simulates a power cut for one file. The result contains the synced bytes and a random subset of the unsynced
+/// sectors.
 fn file_after_power_cut(file: &FileModel, rng: &mut SplitMixRng) -> FileModel {
     let mut bytes = file.durable.clone();
     if !file.pending.is_empty() && bytes.len() < file.bytes.len() {
@@ -361,7 +362,7 @@ fn file_after_power_cut(file: &FileModel, rng: &mut SplitMixRng) -> FileModel {
             let end = data
                 .len()
                 .min(at + usize::try_from(to_boundary).expect("below 512"));
-            // None, all, or any mixture of the sectors: a disk cache is written back in no particular order.
+            // Any subset of the unsynced sectors may survive, because a disk cache is written back in arbitrary order.
             let keep = match mode {
                 0 => false,
                 1 => true,

@@ -1,8 +1,8 @@
-//! Abstraction of the disk under a log: one folder of files.
+//! Disk abstraction for the log, modelled as a single directory of files.
 //!
-//! Owns: the operations that a log needs from a disk, and the real implementation ([`FileDisk`]).
-//! Never: interprets the content of a file. The other implementation, [`fault::FaultDisk`], loses, tears and refuses
-//! writes like a power cut or a failing disk.
+//! Defines the file operations that a log needs and implements them for the real file system ([`FileDisk`]).
+//! [`fault::FaultDisk`] is a test implementation that simulates lost, torn and failed writes. Neither implementation
+//! interprets file contents.
 
 pub mod fault;
 
@@ -15,7 +15,7 @@ use weft_base::platform;
 
 use super::error::LogError;
 
-/// Free space on the file system that contains the folder.
+/// Total and available space of the file system that contains the log directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
     /// Size of the file system in bytes.
@@ -25,24 +25,26 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Whether less than `percent` of the file system is free: the server then refuses writes.
+    /// Returns `true` if less than `percent` of the file system is free. The server uses this to reject writes when
+    /// disk space is low.
     #[must_use]
     pub fn below_percent(self, percent: u64) -> bool {
         u128::from(self.available_bytes) * 100 < u128::from(self.total_bytes) * u128::from(percent)
     }
 }
 
-/// Holds the lock on a folder; released when dropped.
+/// Guard for a directory lock. The lock is released when the guard is dropped.
 pub trait DiskLock: Send + Sync {}
 
-/// One folder of files.
+/// A directory that holds the files of a log.
 pub trait LogDisk: Send + Sync + 'static {
-    /// Names of the files in the folder, in arbitrary order.
+    /// Returns the names of the files in the directory, in arbitrary order.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Creates a file of `len` zero bytes and reserves its blocks, so that later writes cannot run out of space.
-    /// Errors: [`io::ErrorKind::StorageFull`] among others.
+    /// Creates a file of `len` zero bytes and preallocates its blocks, so that later writes cannot run out of space.
+    ///
+    /// Fails with [`io::ErrorKind::StorageFull`] if there is not enough space.
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file, replacing `to`. Durable after [`LogDisk::sync_dir`].
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -50,38 +52,38 @@ pub trait LogDisk: Send + Sync + 'static {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
-    /// Locks the folder for this process. Errors: contains [`LogError::Locked`] if another process has it.
+    /// Locks the directory for this process. Fails with [`LogError::Locked`] if another process holds the lock.
     fn lock(&self) -> io::Result<Box<dyn DiskLock>>;
-    /// Free space on the file system.
+    /// Returns the total and available space of the file system.
     fn space(&self) -> io::Result<DiskSpace>;
-    /// The full path of `name`, for messages.
+    /// Returns the full path of `name`, for use in log and error messages.
     fn path(&self, name: &str) -> String;
 }
 
 /// One file of a [`LogDisk`]. Offsets and lengths are in bytes.
 pub trait DiskFile: Send + Sync {
-    /// Length of the file.
+    /// Returns the length of the file.
     fn len(&self) -> io::Result<u64>;
-    /// Whether the file has no bytes.
+    /// Returns `true` if the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Fills `buf` from `offset`. Errors: [`io::ErrorKind::UnexpectedEof`] past the end.
+    /// Fills `buf` with the bytes at `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
-    /// Writes all slices consecutively from `offset` on.
+    /// Writes all slices consecutively, starting at `offset`.
     fn write_at(&self, offset: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()>;
     /// Makes everything written durable. After an error the content is undefined and the sync must not be retried.
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// A folder on the real file system.
+/// A directory on the real file system.
 #[derive(Debug)]
 pub struct FileDisk {
     dir: PathBuf,
 }
 
 impl FileDisk {
-    /// Uses `dir`. If it does not exist, it is created with mode 0700 and synced in its parents.
+    /// Opens `dir`. If the directory does not exist, creates it with mode 0700 and syncs its parent directories.
     pub fn new(dir: impl Into<PathBuf>) -> io::Result<Self> {
         let dir = dir.into();
         if !dir.is_dir() {
@@ -222,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_slices_arrive_in_order() {
+    fn vectored_write_of_many_slices_preserves_order() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FileDisk::new(dir.path()).unwrap();
         let file = disk.create("f", 0).unwrap();
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_holder_is_named_the_first() {
+    fn lock_error_contains_pid_of_current_holder() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FileDisk::new(dir.path()).unwrap();
         let held = disk.lock().unwrap();
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_compared_in_percent() {
+    fn below_percent_compares_available_space_to_total() {
         let space = DiskSpace {
             total_bytes: 1_000,
             available_bytes: 50,

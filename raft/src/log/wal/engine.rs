@@ -1,7 +1,7 @@
-//! The writing side of the WAL: writes records into segments, with one sync per batch.
+//! Write path of the WAL. Appends records to the active segment with one sync per batch, and rotates and recycles
+//! segments.
 //!
-//! Owns: the active segment, what is synced, rotation, recycling.
-//! Never: retries a failed write; the caller poisons the store.
+//! A failed write is never retried. The caller poisons the store instead.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -29,14 +29,15 @@ use super::spare_files::{SpareFile, SpareFilePool};
 const COPY_BYTES_MAX: usize = 8 << 10;
 /// The buffer is freed after a batch if it has grown beyond this size.
 const BUFFER_KEEP_BYTES: usize = 256 << 10;
-/// Space that every segment reserves for its last record.
+/// Space reserved at the end of every segment for its seal record.
 const SEAL_BYTES: u64 = RECORD_HEADER as u64;
-/// Maximum number of attempts to prepare a spare file while a segment is active. The disk may be full for a while.
+/// Maximum number of attempts per segment to preallocate a spare file. Attempts can fail while the disk is temporarily
+/// full.
 const PREPARATIONS_MAX: u64 = 16;
 
 static ZEROS: [u8; 8] = [0; 8];
 
-/// The WAL's engine on the writer thread.
+/// `LogEngine` implementation for the WAL. Runs on the writer thread.
 pub(super) struct WalEngine {
     pub(super) disk: Arc<dyn LogDisk>,
     pub(super) clock: Arc<dyn Clock>,
@@ -46,18 +47,18 @@ pub(super) struct WalEngine {
     pub(super) full_disk: Arc<FullDiskWait>,
     pub(super) segment_bytes: u64,
     pub(super) salt: u64,
-    /// Oldest first; the last one is active.
+    /// Segments in use, oldest first. The last segment is the active segment.
     pub(super) segments: VecDeque<WalSegment>,
-    /// The log as recovery would find it on disk.
+    /// Log bounds according to the records written to disk.
     pub(super) tail: LogBounds,
     /// Offset below which the active segment is durable.
     pub(super) synced: u64,
-    /// Offset in the active segment from which a spare file is prepared again, if there still is none.
+    /// Offset in the active segment at which to retry preallocating a spare file.
     pub(super) prepare_again_at: u64,
     pub(super) pending: PendingRecords,
-    /// Whether anything was written since the last mark.
+    /// True if records were written since the last `Mark` record.
     pub(super) needs_end_mark: bool,
-    /// Whether a purge may have made segments unused.
+    /// True if a purge may have left segments that can be removed.
     pub(super) may_have_unused_segments: bool,
     pub(super) _lock: Box<dyn DiskLock>,
 }
@@ -67,12 +68,12 @@ pub(super) struct WalEngine {
 pub(super) struct PendingRecords {
     bytes: u64,
     buffer: Vec<u8>,
-    /// Large bodies, each with the buffer position at which it is inserted.
+    /// Large bodies that are not copied into `buffer`, each with the offset in `buffer` at which it belongs.
     bodies: Vec<(usize, Bytes)>,
 }
 
 impl WalEngine {
-    /// Creates the first segment, or continues the last one.
+    /// Creates the first segment if the log is new. An existing log continues in its last segment.
     pub(super) fn begin(&mut self) -> io::Result<()> {
         if self.segments.is_empty() {
             self.open_segment(0)?;
@@ -223,10 +224,10 @@ impl WalEngine {
         outcome
     }
 
-    /// Starts a new segment, after everything in the old one is durable.
+    /// Starts a new segment and seals the previous segment, which must already be fully synced.
     fn rotate(&mut self, size: u64) -> io::Result<()> {
         self.open_segment(size)?;
-        // The seal, which says that a successor exists, is written only now that the successor is durable.
+        // The seal record asserts that the next segment exists, so it is only written after that segment is durable.
         let old = &self.segments[self.segments.len() - 2];
         let file = Arc::clone(&old.file);
         let at = old.end;
@@ -254,8 +255,8 @@ impl WalEngine {
         Ok(())
     }
 
-    /// Prepares a segment under a temporary name, repeats the vote, purge and committed positions in it, and then
-    /// renames it.
+    /// Creates a new active segment. The file is initialized under a temporary name with the current vote, purge
+    /// position and commit position, and then renamed.
     fn open_segment(&mut self, size: u64) -> io::Result<()> {
         let vote = self.tail.state.vote.clone();
         let vote_len = vote.as_ref().map_or(0, Bytes::len) as u64;
@@ -300,7 +301,7 @@ impl WalEngine {
         self.write()?;
         self.sync(file_again.as_ref())?;
         self.synced = self.active().end;
-        // On XFS, a new name can need space.
+        // On XFS, a rename can fail with ENOSPC.
         self.full_disk
             .retry(&folder, || self.disk.rename(&aside, &name))?;
         self.sync_dir()?;
@@ -321,7 +322,7 @@ impl WalEngine {
         Ok(())
     }
 
-    /// Removes or recycles the oldest segment if all its entries are purged. Returns whether it did.
+    /// Removes or recycles the oldest segment if all its entries are purged. Returns `true` if a segment was dropped.
     fn drop_oldest(&mut self) -> io::Result<bool> {
         let purged_next = super::super::batching::next_index(self.tail.state.purged);
         let useless = self.segments.len() > 1
@@ -342,7 +343,8 @@ impl WalEngine {
         Ok(true)
     }
 
-    /// Makes an unused segment the spare file, if there is none. Returns whether it did.
+    /// Recycles an unused segment as the spare file, unless a spare file already exists. Returns `true` if the segment
+    /// was recycled.
     fn recycle(&mut self, segment: &WalSegment) -> io::Result<bool> {
         if segment.header.capacity != self.segment_bytes || !self.spares.wants_more() {
             return Ok(false);
@@ -418,8 +420,8 @@ impl LogEngine for WalEngine {
         Ok(())
     }
 
-    /// Writes a mark after the last batch, so that recovery can distinguish damage to that batch from a torn write. Not
-    /// synced: losing the mark loses no data.
+    /// Writes a `Mark` record after the last batch, so that recovery can distinguish corruption of that batch from a
+    /// torn write. The record is not synced, because it contains no data.
     fn idle(&mut self) -> io::Result<()> {
         if !std::mem::take(&mut self.needs_end_mark)
             || self.active().end + 2 * SEAL_BYTES > self.active().header.capacity

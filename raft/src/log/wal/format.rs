@@ -1,7 +1,5 @@
-//! Binary format of a segment: one header block, then records.
-//!
-//! Owns: the layout, its version, and the checksum of every record.
-//! Never: reads or writes a file.
+//! Binary format of a WAL segment, which consists of a header block followed by records. This module only encodes and
+//! decodes, and performs no I/O.
 //!
 //! ```text
 //! header block (4096 B)  magic(8) version(4) zero(4) epoch(8) salt(8) capacity(8)
@@ -9,23 +7,26 @@
 //! record (8-aligned)     tag(4) crc(4) len(4) synced(4) type(1) kind(1) zero(6)
 //!                        index(8) term(8) leader(16), body(len), zeros to 8
 //! ```
-//! All numbers are little-endian. The checksum (CRC32C) also covers salt, epoch and the record's own offset, so that
-//! bytes from an earlier use of the file, or written to the wrong place, never pass. `synced` is the offset below which
-//! everything was already durable when the record was written. A bad record below the `synced` of a later good record
-//! is therefore damage; any other bad record is a write that a power cut interrupted.
+//!
+//! All numbers are little-endian. The checksum (CRC32C) also covers the salt, the epoch and the record's offset. This
+//! rejects stale bytes in a recycled file as well as misdirected writes.
+//!
+//! `synced` is the offset below which all data was durable when the record was written. An invalid record below the
+//! `synced` offset of a later valid record is therefore corruption. Any other invalid record is a torn write caused by
+//! a power cut.
 
 use super::super::{EntryKind, LogPosition};
 
 /// Format version in the segment header.
 pub(super) const VERSION: u32 = 1;
-/// Size of the header block; the records follow it.
+/// Size of the header block at the start of a segment, in bytes.
 pub(super) const HEADER_BLOCK: u64 = 4_096;
-/// Size of a record's fixed part.
+/// Size of a record header, in bytes.
 pub(super) const RECORD_HEADER: usize = 56;
 /// Alignment of records.
 pub(super) const ALIGN: u64 = 8;
-/// Alignment of writes, so that the kernel never has to read a page in order to change part of it. Recovery depends on
-/// this value, so it stays the same on machines with larger pages.
+/// Writes are padded to this alignment, so that the kernel never needs a read-modify-write of a page. Recovery depends
+/// on this value, so it is fixed even on machines with larger pages.
 pub(super) const PAGE: u64 = 4_096;
 
 const MAGIC: &[u8; 8] = b"weft-wal";
@@ -41,9 +42,9 @@ pub(super) enum RecordType {
     Committed = 3,
     Truncate = 4,
     Purge = 5,
-    /// States that everything below this record's `synced` is durable; has no other content.
+    /// Empty record that proves that all data below its `synced` offset is durable.
     Mark = 6,
-    /// States that the next segment exists.
+    /// Last record of a segment. Indicates that the next segment exists.
     Seal = 7,
 }
 
@@ -62,42 +63,42 @@ impl RecordType {
     }
 }
 
-/// First block of a segment.
+/// Header stored in the first block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Sequence number of the segment; increases when a file is recycled, and is part of its name.
+    /// Sequence number of the segment, which is part of its file name. A recycled file is assigned a new epoch.
     pub(super) epoch: u64,
-    /// Random number of this log, included in every checksum.
+    /// Random value that is specific to this log and included in every record checksum.
     pub(super) salt: u64,
     /// Length of the file in bytes.
     pub(super) capacity: u64,
     /// Epoch of the previous segment; 0 for the first.
     pub(super) prev_epoch: u64,
-    /// End of the previous segment's records.
+    /// Offset at which the records of the previous segment end.
     pub(super) prev_end: u64,
     /// Last position of the log when this segment was created.
     pub(super) last: Option<LogPosition>,
 }
 
-/// The fixed part of a record.
+/// Fixed-size header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) kind: RecordType,
-    /// For entries their [`EntryKind`]; for positions 0 means `None` and 1 `Some`.
+    /// The [`EntryKind`] in an entry record. In a position record, 0 encodes `None` and 1 encodes `Some`.
     pub(super) detail: u8,
     pub(super) len: u32,
     pub(super) synced: u32,
     pub(super) position: LogPosition,
 }
 
-/// Why bytes are not a valid record.
+/// Error returned when decoding or verifying a record fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordError {
-    /// No record of this epoch begins at this offset.
+    /// The tag does not match the segment's epoch, so no record starts at this offset.
     Tag,
-    /// The length exceeds the file.
+    /// The record extends beyond the end of the file.
     Length,
-    /// The checksum differs.
+    /// The checksum does not match.
     Checksum,
     /// The checksum matches, but the type is unknown.
     Type,
@@ -114,7 +115,7 @@ impl RecordError {
     }
 }
 
-/// The values that bind records to one segment of one log.
+/// Salt and epoch that are mixed into each record checksum, so that a record is only valid in its own segment and log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChecksumSeed {
     pub(super) salt: u64,
@@ -122,7 +123,8 @@ pub(super) struct ChecksumSeed {
 }
 
 impl ChecksumSeed {
-    /// First four bytes of every record of this epoch; never zero in the lifetime of a log.
+    /// Returns the four-byte tag at the start of every record of this epoch. The tag is non-zero for any epoch that a
+    /// log can reach in practice.
     pub(super) fn tag(self) -> u32 {
         let bytes = self.epoch.to_le_bytes();
         TAG ^ u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]).rotate_left(7)
@@ -136,7 +138,7 @@ impl ChecksumSeed {
         crc32c::crc32c(&bytes)
     }
 
-    /// Encodes the fixed part of a record at `offset`, including the checksum.
+    /// Encodes the header of a record at `offset`, including the checksum.
     pub(super) fn encode(
         self,
         offset: u64,
@@ -156,7 +158,8 @@ impl ChecksumSeed {
         out
     }
 
-    /// Decodes the fixed part. [`ChecksumSeed::check`] verifies it together with the body once the length is known.
+    /// Decodes a record header without verifying the checksum. Call [`ChecksumSeed::check`] once the body has been
+    /// read.
     pub(super) fn decode(self, bytes: &[u8], room: u64) -> Result<RecordHeader, RecordError> {
         if u32_at(bytes, 0) != self.tag() {
             return Err(RecordError::Tag);
@@ -176,7 +179,7 @@ impl ChecksumSeed {
         })
     }
 
-    /// Verifies a whole record: fixed part and body.
+    /// Verifies the checksum and type of a complete record, including its body.
     pub(super) fn check(self, offset: u64, record: &[u8]) -> Result<(), RecordError> {
         let crc = crc32c::crc32c_append(self.start(offset), &record[8..]);
         if crc != u32_at(record, 4) {
@@ -189,12 +192,12 @@ impl ChecksumSeed {
     }
 }
 
-/// Size of a record with a body of `len` bytes in the file.
+/// Returns the on-disk size of a record with a body of `len` bytes.
 pub(super) fn record_size(len: u32) -> u64 {
     (RECORD_HEADER as u64 + u64::from(len)).next_multiple_of(ALIGN)
 }
 
-/// The entry kind in a record's `detail` byte.
+/// Decodes the entry kind from a record's `detail` byte.
 pub(in crate::log) fn entry_kind(detail: u8) -> Option<EntryKind> {
     Some(match detail {
         1 => EntryKind::Blank,
@@ -227,7 +230,7 @@ impl SegmentHeader {
         out
     }
 
-    /// Errors: the damage found, or the unknown format version.
+    /// Decodes a segment header. Fails if the header is corrupt or has an unknown format version.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, SegmentHeaderError> {
         if bytes.len() < HEADER_LEN {
             return Err(SegmentHeaderError::Bad(
@@ -257,7 +260,7 @@ impl SegmentHeader {
     }
 }
 
-/// Why a header block is not valid.
+/// Error returned when decoding a segment header fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentHeaderError {
     Bad(&'static str),
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_survives_the_round_trip_and_no_flipped_bit_does() {
+    fn segment_header_round_trips_and_detects_bit_flips() {
         for last in [None, Some(position())] {
             let header = SegmentHeader {
                 epoch: 9,
@@ -326,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_belongs_to_one_epoch_and_one_offset() {
+    fn record_is_rejected_with_wrong_epoch_offset_or_salt() {
         let seed = ChecksumSeed { salt: 1, epoch: 2 };
         let body = b"hello";
         let header = RecordHeader {

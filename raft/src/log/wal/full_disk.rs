@@ -1,7 +1,6 @@
-//! Waiting for room on a full disk.
+//! Retries file operations that fail because the disk is full.
 //!
-//! Owns: the retries of an operation that failed for lack of space, and the conditions under which they end.
-//! Never: retries a write or a sync, after whose failure the content of a file is unknown.
+//! Writes and syncs are never retried, because the contents of a file are unknown after either has failed.
 
 use std::io;
 use std::time::Duration;
@@ -11,12 +10,14 @@ use parking_lot::{Condvar, Mutex};
 use super::super::LogEntry;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Memory for the entries that are appended during one wait. A leader goes on appending while its followers commit.
+/// Maximum memory for entries that are queued while the writer waits for disk space. A leader keeps appending during
+/// the wait, because its followers can still commit entries.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Memory that a queued entry takes beside its body, roughly.
+/// Approximate memory overhead of a queued entry, excluding its body.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// Lets the writer thread wait for room. It does not wait until [`FullDiskWait::enable`] was called.
+/// Blocks the writer thread until disk space is available. Waiting is disabled until [`FullDiskWait::enable`] is
+/// called.
 #[derive(Default)]
 pub(super) struct FullDiskWait {
     state: Mutex<FullDiskState>,
@@ -26,7 +27,7 @@ pub(super) struct FullDiskWait {
 #[derive(Default)]
 struct FullDiskState {
     is_enabled: bool,
-    /// Memory of the entries that were appended since the wait began. `None` if the writer is not waiting.
+    /// Memory used by the entries appended since the wait began, or `None` if the writer is not waiting.
     queued_bytes: Option<usize>,
 }
 
@@ -35,13 +36,13 @@ impl FullDiskWait {
         self.state.lock().is_enabled = true;
     }
 
-    /// Ends the current wait with its error, and prevents later ones.
+    /// Disables waiting. An operation that is currently waiting fails with its disk-full error.
     pub(super) fn disable(&self) {
         self.state.lock().is_enabled = false;
         self.disabled.notify_all();
     }
 
-    /// Counts entries that stay in memory until the writer continues.
+    /// Accounts for the memory of entries that are queued while the writer is waiting.
     pub(super) fn count_queued(&self, entries: &[LogEntry]) {
         if let Some(bytes) = &mut self.state.lock().queued_bytes {
             let sizes = entries.iter().map(|e| e.body.len() + ENTRY_OVERHEAD_BYTES);
@@ -49,7 +50,7 @@ impl FullDiskWait {
         }
     }
 
-    /// Calls `operation` again as long as it fails for lack of space. `folder` is for the log events.
+    /// Retries `operation` for as long as it fails because the disk is full. `folder` is only used for logging.
     pub(super) fn retry<T>(
         &self,
         folder: &str,
@@ -67,7 +68,7 @@ impl FullDiskWait {
         outcome
     }
 
-    /// Waits until the next attempt is due. Returns false if there shall be none.
+    /// Sleeps until the next retry. Returns `false` if the operation should not be retried.
     fn pause(&self, folder: &str, error: &io::Error) -> bool {
         let mut state = self.state.lock();
         if !state.is_enabled || state.queued_bytes > Some(QUEUED_BYTES_MAX) {
@@ -82,7 +83,7 @@ impl FullDiskWait {
     }
 }
 
-/// Whether the file system or the user's quota has no room.
+/// Returns `true` if `error` indicates a full file system or an exceeded quota.
 pub(super) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

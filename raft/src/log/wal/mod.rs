@@ -1,11 +1,10 @@
-//! The default log: segments of checksummed records, written by one thread.
+//! The default log store, a write-ahead log of checksummed records in segment files.
 //!
-//! Owns: the options, and the composition of the submodules.
-//! Never: encodes records (`format`), validates files (`recover`) or writes them (`engine`).
+//! Entries, votes, commit positions, truncations and purges share one sequence of segments, so recovery replays them in
+//! their original order. A single thread writes all calls that arrive during one sync together in the next batch (group
+//! commit), so the cost per call drops as load increases.
 //!
-//! Entries, votes, committed positions, truncations and purges share one sequence of segments, so recovery finds the
-//! changes in the order in which they were made. All calls that arrive during a sync are written with the next one, so
-//! that the cost per call falls with the load.
+//! Records are encoded in `format`, written in `engine` and validated in `recover`.
 
 mod engine;
 mod format;
@@ -35,9 +34,10 @@ use super::{FlushCallback, LogEntry, LogPosition, LogState, LogStore, LogUsage};
 
 /// Maximum size of an entry's body, in bytes.
 pub const MAX_BODY_BYTES: usize = 256 << 20;
-/// Minimum size of a segment, in bytes; useful only in tests.
+/// Minimum size of a segment, in bytes. Segments this small are only useful in tests.
 pub const SEGMENT_BYTES_MIN: u64 = 8_192;
-/// Maximum size of a segment, in bytes: offsets within it have 32 bits, and a segment may exceed this by one record.
+/// Maximum size of a segment, in bytes. Offsets must fit in 32 bits even if an oversized record makes a segment exceed
+/// this size.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// Options of a [`WriteAheadLog`].
@@ -47,12 +47,12 @@ pub struct WalOptions {
     pub segment_bytes: u64,
     /// Size of the cache of the newest entry bodies, in bytes. Default 16 MiB; allocated as needed.
     pub cache_bytes: usize,
-    /// Idle time after which the log marks its end. Default 500 ms.
+    /// Idle time after which an end-of-log marker is written. Default 500 ms.
     pub idle_after: Duration,
-    /// A random number for a new log; an existing log keeps its own. It prevents entry bodies from being crafted to
-    /// look like records of this log. Default 0.
+    /// Random checksum salt for a new log. An existing log keeps its stored salt. The salt prevents entry bodies from
+    /// being crafted to look like valid records. Default 0.
     pub salt: u64,
-    /// Measures the duration of syncs.
+    /// Clock used to measure sync durations.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -70,7 +70,8 @@ impl Default for WalOptions {
 
 /// The write-ahead log. Dropping it closes it cleanly.
 ///
-/// If the disk has no room for the next segment, changes wait for room, like for a slow sync.
+/// If the disk is too full for the next segment, writes block until space is available. To callers this looks like a
+/// slow sync.
 pub struct WriteAheadLog {
     front: LogFrontend,
     disk: Arc<dyn LogDisk>,
@@ -79,10 +80,10 @@ pub struct WriteAheadLog {
 }
 
 impl WriteAheadLog {
-    /// Opens the log in `dir`, or creates one.
+    /// Opens the log in `dir`, creating it if necessary. A torn write left by a power cut is discarded and logged.
     ///
-    /// A write that a power cut interrupted is dropped and logged. Errors: [`LogError`]; if [`LogError::must_rejoin`]
-    /// is true, this server must not vote with its log.
+    /// On failure, returns a [`LogError`]. If [`LogError::must_rejoin`] is true, this server must not vote with this
+    /// log.
     pub fn open_dir(dir: &Path, options: WalOptions) -> Result<Self, LogError> {
         let disk = FileDisk::new(dir).map_err(|source| LogError::Io {
             file: dir.display().to_string(),
@@ -97,8 +98,8 @@ impl WriteAheadLog {
         Self::open_with(disk, options, true)
     }
 
-    /// As [`WriteAheadLog::open`], for simulations: the log has no threads, and [`WriteAheadLog::write_queued`] makes
-    /// changes durable.
+    /// Like [`WriteAheadLog::open`], but spawns no threads, for use in simulations. The caller persists changes with
+    /// [`WriteAheadLog::write_queued`].
     pub fn open_without_threads(
         disk: Arc<dyn LogDisk>,
         options: WalOptions,
@@ -176,20 +177,22 @@ impl WriteAheadLog {
         })
     }
 
-    /// Makes the next queued changes durable and calls their callbacks, if the log has no threads. Without queued
-    /// changes, it marks the end of the log, as the writer thread does when it is idle. Returns whether changes were
-    /// queued.
+    /// Persists the next batch of queued changes and runs their callbacks. Returns `true` if there was a batch to
+    /// write.
+    ///
+    /// If the queue is empty, writes the end-of-log marker, like an idle writer thread. Does nothing if the log has a
+    /// writer thread.
     pub fn write_queued(&self) -> bool {
         self.front.write_queued()
     }
 
-    /// The current counters.
+    /// Returns the current statistics.
     #[must_use]
     pub fn stats(&self) -> StatsReading {
         self.stats.reading()
     }
 
-    /// Free space on the file system that contains the log.
+    /// Returns the total and available space of the file system that contains the log.
     pub fn space(&self) -> io::Result<DiskSpace> {
         self.disk.space()
     }
@@ -197,16 +200,15 @@ impl WriteAheadLog {
 
 impl Drop for WriteAheadLog {
     fn drop(&mut self) {
-        // Closing waits for the writer thread.
+        // Closing joins the writer thread, so that thread must not remain blocked on a full disk.
         self.stop_waiting();
     }
 }
 
-/// Makes the recovered state durable: zeroes the bytes of a torn write, removes leftover files and syncs the last
-/// segment.
+/// Makes the recovered state durable by zeroing any torn write, removing leftover files and syncing the last segment.
+/// Returns the highest spare file number found.
 ///
-/// The end of the log may so far be in the page cache only (if the process crashed but the machine did not), and is
-/// about to be reported as durable. Returns the highest number of any spare file.
+/// The sync is needed because after a process crash, the end of the log may exist only in the page cache.
 fn clean_up_after_recovery(disk: &dyn LogDisk, found: &recover::WalRecovery) -> io::Result<u64> {
     if let Some(segment) = found.segments.last() {
         if let Some((from, to)) = found.torn {

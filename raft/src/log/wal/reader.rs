@@ -1,7 +1,4 @@
-//! Reads durable entries from segments.
-//!
-//! Owns: the open files by epoch, and combined reads of neighbouring records.
-//! Never: returns bytes without a valid checksum.
+//! Read path of the WAL. Coalesces reads of adjacent records and verifies the checksum of every record.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +13,7 @@ use super::super::disk::{DiskFile, LogDisk};
 use super::super::error::LogError;
 use super::format::{ChecksumSeed, RECORD_HEADER, RecordType, entry_kind, record_size};
 
-/// Maximum size of a combined read, in bytes.
+/// Maximum size of a coalesced read, in bytes.
 const RUN_BYTES_MAX: u64 = 1 << 20;
 
 /// Open segment files by epoch.
@@ -35,7 +32,7 @@ impl OpenSegments {
     }
 }
 
-/// The reading side of the WAL.
+/// Reads entries from the segment files of a WAL.
 pub(super) struct SegmentReader {
     pub(super) disk: Arc<dyn LogDisk>,
     pub(super) files: Arc<OpenSegments>,
@@ -67,7 +64,7 @@ impl EntryFetcher for SegmentReader {
     }
 }
 
-/// Number of leading records that are close enough together for one read.
+/// Returns how many records at the start of `locations` can be fetched with a single read.
 fn run_length(locations: &[RecordLocation]) -> usize {
     let head = locations[0];
     let near = |location: &&RecordLocation| {

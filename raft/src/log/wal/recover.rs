@@ -1,8 +1,7 @@
-//! Recovery: finds the files of a log, replays their records, and checks that nothing is missing.
+//! WAL recovery. Finds the segment files, replays their records and checks that nothing is missing.
 //!
-//! Owns: the distinction between a write that a power cut interrupted (dropped and logged) and damage to durable data
-//! (refused with an error).
-//! Never: repairs damage.
+//! A torn write caused by a power cut is discarded and logged. Corruption of synced data is reported as an error and
+//! never repaired.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,9 +26,9 @@ pub(super) struct WalSegment {
     pub(super) header: SegmentHeader,
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Highest index of any entry written to it, including truncated ones.
+    /// Highest index of any entry written to this segment, including entries that were later truncated.
     pub(super) max_index: Option<u64>,
-    /// End of its records.
+    /// Offset at which the records of this segment end.
     pub(super) end: u64,
 }
 
@@ -37,18 +36,18 @@ pub(super) struct WalSegment {
 pub(super) struct WalRecovery {
     pub(super) segments: Vec<WalSegment>,
     pub(super) recovered: RecoveredLog,
-    /// Files to remove: spare files, and segments before a gap, which a purge covers.
+    /// Files to remove: spare files and already purged segments that precede a gap in the epochs.
     pub(super) leftovers: Vec<String>,
     /// Byte range of a torn write at the end of the last segment, to be zeroed.
     pub(super) torn: Option<(u64, u64)>,
 }
 
-/// File name of the segment with this epoch.
+/// Returns the file name of the segment with the given epoch.
 pub(super) fn segment_name(epoch: u64) -> String {
     format!("segment-{epoch:016x}.wal")
 }
 
-/// File name of the spare file with this number.
+/// Returns the name of the spare file with the given number.
 pub(super) fn spare_name(number: u64) -> String {
     format!("spare-{number:016x}.wal")
 }
@@ -57,7 +56,7 @@ fn number_in(name: &str, prefix: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_prefix(prefix)?.strip_suffix(".wal")?, 16).ok()
 }
 
-/// Reads the whole folder without changing anything.
+/// Recovers the log state from the files on `disk` without modifying them.
 pub(super) fn recover_log(disk: &dyn LogDisk) -> Result<WalRecovery, LogError> {
     let names = disk.list().map_err(|e| io_error(disk, "", "list", e))?;
     let mut epochs: Vec<u64> = names
@@ -79,7 +78,7 @@ pub(super) fn recover_log(disk: &dyn LogDisk) -> Result<WalRecovery, LogError> {
     let mut replay = RecordReplay::new(segments.first().map(|s| &s.header));
     let torn = scan_all(disk, &mut segments, &mut replay)?;
     replay.check_complete(disk, &segments)?;
-    // Segments before a gap remain from an interrupted clean-up; their entries are purged.
+    // Segments before a gap were left by an interrupted cleanup. Their entries are already purged.
     leftovers.extend(epochs.into_iter().map(segment_name));
     Ok(WalRecovery {
         segments,
@@ -89,7 +88,7 @@ pub(super) fn recover_log(disk: &dyn LogDisk) -> Result<WalRecovery, LogError> {
     })
 }
 
-/// Start of the last run of consecutive numbers.
+/// Returns the index in `epochs` at which the last run of consecutive numbers starts.
 fn unbroken_run(epochs: &[u64]) -> usize {
     let broken = (1..epochs.len())
         .rev()
@@ -213,7 +212,7 @@ struct SegmentScan<'a> {
 }
 
 impl SegmentScan<'_> {
-    /// Scans a segment that has a successor: every record up to `end` must be valid.
+    /// Scans a segment other than the last. Every record up to `end` must be valid.
     fn sealed(&mut self, end: u64) -> Result<(), LogError> {
         if end > self.segment.header.capacity {
             return Err(self.corrupt(
@@ -255,7 +254,8 @@ impl SegmentScan<'_> {
         self.check_after_end(bad)
     }
 
-    /// Searches behind the end for records which prove that the invalid record was durable once.
+    /// Searches past the first invalid record for valid records that prove it had been synced, which indicates
+    /// corruption. Returns the byte range to zero if the invalid record is a torn write.
     fn check_after_end(&mut self, bad: RecordError) -> Result<Option<(u64, u64)>, LogError> {
         let end = self.segment.end;
         let capacity = self.segment.header.capacity;
@@ -289,20 +289,20 @@ impl SegmentScan<'_> {
         Ok(Some((end, stale_end.max(page_end).min(capacity))))
     }
 
-    /// Whether no write was started at `end`.
+    /// Returns `true` if nothing was written at offset `end` in this epoch.
     fn is_unwritten(&mut self, end: u64, capacity: u64) -> Result<bool, LogError> {
         let seed = self.seed();
         let to = (end + RECORD_HEADER as u64)
             .min(capacity)
             .min((end + 1).next_multiple_of(PAGE));
         let bytes = self.window.bytes(self.disk, self.segment, end, to - end)?;
-        // In a recycled file, a page that was not written yet still has the bytes of an older epoch.
+        // In a recycled file, pages that have not been overwritten yet still contain data from an older epoch.
         let other_epoch =
             end.is_multiple_of(PAGE) && bytes.len() >= 4 && u32_at(bytes, 0) != seed.tag();
         Ok(other_epoch || bytes.iter().all(|b| *b == 0))
     }
 
-    /// Offset of the next position from `from` on at which a record of this epoch could begin.
+    /// Returns the first aligned offset at or after `from` that contains the record tag of this epoch.
     fn find_tag(&mut self, from: u64, capacity: u64) -> Result<Option<u64>, LogError> {
         let tag = self.seed().tag().to_le_bytes();
         let mut at = from;
@@ -384,7 +384,7 @@ impl SegmentScan<'_> {
     }
 }
 
-/// The part of a file that is in memory while it is scanned.
+/// Read buffer that holds the part of a segment currently being scanned.
 #[derive(Default)]
 struct ScanWindow {
     epoch: u64,
@@ -419,7 +419,8 @@ impl ScanWindow {
 /// The log as reconstructed from the records.
 struct RecordReplay {
     tail: LogBounds,
-    /// Locations of the newest entries; fewer than the tail has while older segments seem to be missing.
+    /// Locations of the most recent entries. Has fewer elements than `tail` if older segments were removed and the
+    /// corresponding purge record has not been replayed yet.
     locations: VecDeque<RecordLocation>,
 }
 
@@ -488,7 +489,7 @@ impl RecordReplay {
         }
     }
 
-    /// Checks that no entry is missing after the purged position or up to the committed one.
+    /// Checks that the log contains every entry from the purge position through the commit position.
     fn check_complete(&self, disk: &dyn LogDisk, segments: &[WalSegment]) -> Result<(), LogError> {
         let (Some(oldest), Some(newest)) = (segments.first(), segments.last()) else {
             return Ok(());
@@ -536,7 +537,7 @@ fn io_error(
     }
 }
 
-/// The number in the name of a spare file.
+/// Parses the number from the name of a spare file.
 pub(super) fn spare_number(name: &str) -> Option<u64> {
     number_in(name, "spare-")
 }
@@ -557,7 +558,7 @@ mod tests {
         }
     }
 
-    /// The records of one segment: (type, index, `synced` offset).
+    /// Builds a segment from records given as (type, index, `synced` offset).
     fn segment(records: &[(RecordType, u64, u32)]) -> Vec<u8> {
         let capacity = 16_384;
         let header = SegmentHeader {
@@ -599,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_contains_the_tag_does_not_hide_the_records_behind_it() {
+    fn corruption_containing_record_tag_does_not_hide_later_records() {
         let first = HEADER_BLOCK as usize;
         let second = first + record_size(0) as usize;
         for offset in first..=second - 4 {
@@ -615,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_before_the_committed_position_is_distinguished_from_damage() {
+    fn recovery_fails_when_log_ends_before_commit_position() {
         use RecordType::{Committed, Entry, Purge, Truncate};
         let two = [(Entry, 0, 4_096), (Entry, 1, 4_096)];
         check(&two, "last Some(1)");
@@ -635,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_must_follow_each_other() {
+    fn recovery_rejects_non_consecutive_entries() {
         check(
             &[(RecordType::Entry, 3, 4_096), (RecordType::Entry, 5, 4_096)],
             "entry 5 follows entry 3",
@@ -647,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_names_a_successor_needs_it() {
+    fn recovery_fails_when_successor_of_sealed_segment_is_missing() {
         check(
             &[(RecordType::Entry, 0, 4_096), (RecordType::Seal, 0, 4_152)],
             "segment-0000000000000002.wal is missing",
@@ -655,7 +656,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_unbroken_run_counts() {
+    fn finds_start_of_last_consecutive_epoch_run() {
         for (epochs, expected) in [
             (&[][..], 0),
             (&[4], 0),

@@ -1,7 +1,6 @@
-//! Spare files, prepared before a new segment is needed.
+//! Preallocates spare files, so that a file is ready when a new segment is needed.
 //!
-//! Owns: one spare file and the thread that fills it with zeros.
-//! Never: touches a file that has a segment's name.
+//! A background thread fills the spare file with zeros. Segment files are never modified here.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -14,9 +13,9 @@ use super::recover::spare_name;
 
 /// Number of zero bytes per write.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Number of zero bytes per sync; small, so that a concurrent commit is not delayed.
+/// Number of zero bytes written between syncs. Kept small so that concurrent commits are not delayed.
 const SYNC_EVERY_BYTES: u64 = 2 << 20;
-/// Maximum number of spare files; further recycled segments are removed.
+/// Maximum number of spare files. Beyond this limit, unused segments are deleted instead of recycled.
 const READY_MAX: usize = 1;
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
@@ -33,7 +32,7 @@ pub(super) struct SpareFilePool {
     disk: Arc<dyn LogDisk>,
     shared: Arc<SpareFileQueue>,
     next_number: u64,
-    /// Whether files are prepared on a thread, before they are needed.
+    /// True if spare files are preallocated on a background thread.
     has_helper: bool,
     helper: Option<JoinHandle<()>>,
 }
@@ -53,7 +52,8 @@ struct SpareFileState {
 }
 
 impl SpareFilePool {
-    /// `next_number` must be at least the highest number of any spare file that may still exist in the folder.
+    /// Creates an empty pool. `next_number` must be at least the highest number of any spare file that may still exist
+    /// in the directory.
     pub(super) fn new(disk: Arc<dyn LogDisk>, next_number: u64, has_helper: bool) -> Self {
         Self {
             disk,
@@ -78,7 +78,8 @@ impl SpareFilePool {
         self.shared.state.lock().ready.push(spare);
     }
 
-    /// Starts preparing a file on the helper thread, unless one is ready.
+    /// Starts preallocating a spare file on the background thread, unless a spare file is already available or in
+    /// progress.
     pub(super) fn prepare(&mut self, capacity: u64) {
         if !self.has_helper || !self.wants_more() {
             return;
@@ -91,7 +92,7 @@ impl SpareFilePool {
             let helper = std::thread::Builder::new()
                 .name("raft-log-zero".to_owned())
                 .stack_size(128 << 10);
-            // Without the helper thread, files are created when needed, which is slower but correct.
+            // If the thread cannot be spawned, files are created on demand, which is slower but still correct.
             self.helper = helper
                 .spawn(move || run_helper_thread(&*disk, &shared))
                 .ok();
@@ -102,11 +103,11 @@ impl SpareFilePool {
         self.shared.changed.notify_all();
     }
 
-    /// Returns a file of `capacity` bytes: a spare one if available, else a new one.
+    /// Returns a spare file of `capacity` bytes, or creates a new file if no spare is available.
     pub(super) fn take(&mut self, capacity: u64) -> io::Result<SpareFile> {
         {
             let mut state = self.shared.state.lock();
-            // Waiting for a file in preparation is faster than creating another one.
+            // Wait for a preallocation in progress, which is faster than creating another file.
             while state.busy || state.wanted.is_some() {
                 self.shared.changed.wait(&mut state);
             }
@@ -164,9 +165,9 @@ fn run_helper_thread(disk: &dyn LogDisk, shared: &SpareFileQueue) {
     }
 }
 
-/// Frees the blocks that a file got before its creation failed.
+/// Removes a partially created file to free the blocks already allocated to it.
 fn remove_unfinished(disk: &dyn LogDisk, name: &str) {
-    // The file may not exist. If it stays, the next start removes it.
+    // Errors are ignored. The file may not exist, and any leftover file is removed at the next startup.
     disk.remove(name).ok();
 }
 

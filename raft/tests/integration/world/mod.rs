@@ -1,4 +1,5 @@
-//! A cluster in one process: in-memory streams that can be cut, logs in memory or on disk.
+//! Test harness for an in-process cluster, with an in-memory network that can be partitioned and logs in memory or on
+//! disk.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -26,18 +27,18 @@ use weft_raft::{
     RaftNodeStatus, RaftStartError, RaftStream, StateMachine,
 };
 
-/// Long enough for a loaded machine; reached only if a test fails.
+/// Timeout for waits in tests. It is long enough that only a failing test reaches it, even on a loaded machine.
 pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 pub fn id(n: usize) -> RaftId {
     RaftId(Uuid::from_u128(0xa000 + n as u128))
 }
 
-/// State on which all replicas must agree: the sequence of applied bodies.
+/// The applied entry bodies by log index. Must be identical on all replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal(pub BTreeMap<u64, Bytes>);
 
-/// A state machine that keeps the applied bodies and replies with the number of entries so far.
+/// State machine that records the applied bodies and replies with the total number of applied entries.
 pub struct Recorder(pub Arc<Mutex<Journal>>);
 
 struct Frozen(Journal);
@@ -89,12 +90,12 @@ impl FrozenState for Frozen {
     }
 }
 
-/// Listening servers by address, and the pairs that cannot reach each other.
+/// In-memory network. Tracks the listening servers by address and the pairs of servers that are partitioned.
 #[derive(Default)]
 struct Net {
     listeners: Mutex<BTreeMap<String, (RaftId, RaftNode)>>,
     cut: watch::Sender<BTreeSet<(RaftId, RaftId)>>,
-    /// Time that bytes need in one direction.
+    /// One-way network latency.
     delay: Mutex<Duration>,
 }
 
@@ -138,7 +139,7 @@ impl RaftDialer for NetDialer {
                 found.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))?;
             let pair = (from.min(to), from.max(to));
             if net.cut.borrow().contains(&pair) {
-                // A black hole: there is no response until the client gives up.
+                // Simulate a black hole by never completing the connection.
                 std::future::pending::<()>().await;
             }
             let (near, near_end) = duplex(64 * 1024);
@@ -154,7 +155,8 @@ impl RaftDialer for NetDialer {
                     _ = cut.wait_for(|cut| cut.contains(&pair)) => true,
                 };
                 if was_cut {
-                    // Held open and silent until the network heals, then dropped, as a real connection would be reset.
+                    // Keep the connection open but silent during the partition. Close it once the partition heals, as a
+                    // real connection would be reset.
                     cut.wait_for(|cut| !cut.contains(&pair)).await.ok();
                 }
             });
@@ -195,7 +197,7 @@ pub struct World {
 }
 
 impl World {
-    /// `count` started servers, none of which belongs to a cluster.
+    /// Starts `count` servers without bootstrapping a cluster.
     pub fn new(count: usize, options: Options) -> Self {
         let root = tempfile::tempdir().unwrap();
         let mut world = Self {
@@ -210,7 +212,7 @@ impl World {
         world
     }
 
-    /// A cluster of `count` voters.
+    /// Starts a cluster of `count` voters and waits for a leader.
     pub async fn cluster(count: usize, options: Options) -> Self {
         let world = Self::new(count, options);
         let peers = (0..count).map(|n| world.peer(n)).collect();
@@ -219,7 +221,7 @@ impl World {
         world
     }
 
-    /// Starts one more server and returns its number.
+    /// Starts an additional server and returns its index.
     pub fn add(&mut self) -> usize {
         let n = self.servers.len();
         self.servers.push(Server {
@@ -274,7 +276,7 @@ impl World {
         } else {
             server.memory.clone()
         };
-        // A new process: only the disk remains.
+        // Reset the in-memory state, as a process restart would.
         server.journal = Arc::default();
         let machine = Recorder(server.journal.clone());
         let dialer = Arc::new(NetDialer {
@@ -310,7 +312,7 @@ impl World {
         server.memory = Arc::new(MemoryLog::new());
     }
 
-    /// Keeps a copy of the disk of server `n`, which is stopped.
+    /// Saves a copy of the data directory of server `n`, which must be stopped.
     pub fn save_disk(&self, n: usize) {
         assert!(self.servers[n].node.is_none(), "stop it first");
         let dir = self.dir(n);
@@ -322,7 +324,7 @@ impl World {
         assert!(copied.unwrap().success());
     }
 
-    /// Server `n`, which is stopped, loses everything since [`Self::save_disk`].
+    /// Rolls the data directory of server `n` back to the copy made by [`Self::save_disk`]. The server must be stopped.
     pub fn restore_disk(&self, n: usize) {
         assert!(self.servers[n].node.is_none(), "stop it first");
         let dir = self.dir(n);
@@ -335,7 +337,7 @@ impl World {
         self.servers[n].address = address.to_owned();
     }
 
-    /// Makes server `n` reachable at one more address.
+    /// Makes server `n` reachable at an additional address.
     pub fn alias(&self, n: usize, address: &str) {
         self.net
             .listeners
@@ -347,7 +349,7 @@ impl World {
         self.net.listeners.lock().remove(address);
     }
 
-    /// Disconnects `n` from all others.
+    /// Partitions server `n` from all other servers.
     pub fn isolate(&self, n: usize) {
         let pairs = (0..self.servers.len()).filter(|m| *m != n);
         let pairs: Vec<_> = pairs
@@ -356,7 +358,7 @@ impl World {
         self.net.cut.send_modify(|cut| cut.extend(pairs));
     }
 
-    /// From now on, bytes need this long in each direction.
+    /// Sets the one-way network latency.
     pub fn delay(&self, delay: Duration) {
         *self.net.delay.lock() = delay;
     }
@@ -372,12 +374,12 @@ impl World {
             .filter_map(|(n, server)| Some((n, server.node.as_ref()?)))
     }
 
-    /// Waits until a server leads and confirms it; returns its number.
+    /// Waits for a leader that can confirm its leadership with a quorum, and returns its index.
     pub async fn leader(&self) -> usize {
         self.leader_but(usize::MAX).await
     }
 
-    /// Like [`Self::leader`], but another server than `not`.
+    /// Like [`Self::leader`], but ignores server `not`.
     pub async fn leader_but(&self, not: usize) -> usize {
         let found = async {
             loop {
@@ -394,7 +396,7 @@ impl World {
             .expect("no leader was elected")
     }
 
-    /// Proposes on the current leader.
+    /// Proposes `body` on the current leader, retrying on failure, and returns its log index.
     pub async fn put(&self, body: &str) -> u64 {
         let proposing = async {
             loop {
@@ -430,7 +432,8 @@ impl World {
         }
     }
 
-    /// Waits until `n` has applied `index`, and checks that it agrees with `with`.
+    /// Waits until servers `n` and `with` have applied `index`, and asserts that their applied entries match up to that
+    /// index.
     pub async fn agree(&self, n: usize, with: usize, index: u64) {
         for server in [n, with] {
             self.node(server)
