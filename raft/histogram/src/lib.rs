@@ -1,23 +1,22 @@
-//! Log-scale histograms with the interface that openraft uses for its own statistics.
+//! Log-scale histograms that implement the interface openraft uses for its internal statistics.
 //!
-//! Owns: counts with four buckets per power of two, and percentiles computed from them.
-//! Never: builds lookup tables: the crate that this one replaces keeps 26 MB of them in every process
-//! (`docs/adr/0008-small-histograms.md`).
+//! There are four buckets per power of two. Unlike the crate that this one replaces, it needs no lookup tables, which
+//! saves 26 MB per process (`docs/adr/0008-small-histograms.md`).
 
 #![forbid(unsafe_code)]
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Buckets per power of two: the relative error of a value is at most a quarter.
+/// Number of buckets per power of two, which bounds the relative error at 25 %.
 const STEPS_PER_DOUBLING: usize = 4;
-/// Values 0 to 3 have a bucket each; every power of two from 4 to 2^63 has four.
+/// Total number of buckets: one for each value from 0 to 3, and four for each power of two from 4 to 2^63.
 const BUCKETS: usize = STEPS_PER_DOUBLING + 62 * STEPS_PER_DOUBLING;
 
-/// Number of values per bucket. `T` is unused here; openraft leaves it at `()`.
+/// A log-scale histogram of `u64` values. `T` exists only for compatibility, and openraft always uses `()`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// Grows up to the highest bucket in use.
+    /// Number of values in each bucket. Grown on demand up to the highest bucket in use.
     counts: Vec<u64>,
     total: u64,
     data: PhantomData<T>,
@@ -30,7 +29,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// An empty histogram.
+    /// Creates an empty histogram.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -40,12 +39,12 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Counts `value` once.
+    /// Records one occurrence of `value`.
     pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Counts `value` `count` times.
+    /// Records `count` occurrences of `value`.
     pub fn record_n(&mut self, value: u64, count: u64) {
         let bucket = bucket_of(value);
         if self.counts.len() <= bucket {
@@ -55,13 +54,14 @@ impl<T> Histogram<T> {
         self.total = self.total.saturating_add(count);
     }
 
-    /// Number of values recorded.
+    /// Returns the number of recorded values.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.total
     }
 
-    /// The smallest value of the bucket that contains the percentile `fraction` (0 to 1); 0 without values.
+    /// Returns the lower bound of the bucket that contains the quantile `fraction` (0 to 1), or 0 if the histogram is
+    /// empty.
     #[must_use]
     pub fn percentile(&self, fraction: f64) -> u64 {
         let rank = ((self.total as f64) * fraction.clamp(0.0, 1.0))
@@ -77,7 +77,7 @@ impl<T> Histogram<T> {
         0
     }
 
-    /// The usual percentiles.
+    /// Returns a fixed set of common percentiles.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
@@ -147,7 +147,7 @@ pub struct AsciiChart {
 }
 
 impl AsciiChart {
-    /// An empty chart.
+    /// Creates an empty chart.
     #[must_use]
     pub const fn new() -> Self {
         Self { rows: Vec::new() }
@@ -160,7 +160,7 @@ impl AsciiChart {
         self
     }
 
-    /// The text; openraft's other levels of detail do not exist here.
+    /// Renders the chart as text. This is the only level of detail that this crate supports.
     #[must_use]
     pub fn detailed(&self) -> String {
         let line = |(name, histogram): &(String, Histogram)| {
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_begins_at_its_lowest_value_and_values_fall_within_a_quarter() {
+    fn bucket_lower_bound_is_within_25_percent_of_value() {
         for value in (0..10_000).chain([1 << 40, u64::MAX / 3, u64::MAX]) {
             let lowest = lowest_of(bucket_of(value));
             assert!(lowest <= value, "{value} in a bucket from {lowest}");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_follow_the_counts() {
+    fn percentiles_match_recorded_values() {
         let mut histogram: Histogram = Histogram::new();
         assert_eq!(histogram.percentile(0.5), 0);
         histogram.record_n(1, 90);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_stays_small() {
+    fn bucket_count_is_bounded_for_maximum_value() {
         let mut histogram: Histogram = Histogram::new();
         histogram.record(u64::MAX);
         assert!(histogram.counts.len() <= BUCKETS);
