@@ -1,6 +1,6 @@
-//! Gossip settings: defaults, limits and validation.
+//! Gossip settings with their defaults, limits and validation.
 //!
-//! Owns: the defaults and their limits. Never: reads a file; `src/` fills these structs in.
+//! This module does not read configuration files. The main binary fills in these structs.
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -13,35 +13,37 @@ use crate::keyring::GossipKeyring;
 use crate::keyring_file::{KeyringCipher, KeyringFile};
 use crate::member::MemberTags;
 
-/// Maximum length of a node name, in bytes; longer names are refused.
+/// Maximum length of a node name, in bytes.
 pub const NAME_MAX_BYTES: usize = 128;
-/// Maximum size of the encoded tags, in bytes, so that they fit into one datagram beside a header.
+/// Maximum size of the encoded tags, in bytes. Tags must fit into one datagram together with a header.
 pub const TAGS_MAX_BYTES: usize = 512;
-/// Maximum size of a sealed datagram, in bytes (below Ethernet's MTU with IPv6 and UDP headers).
+/// Maximum size of a datagram after encryption, in bytes. Fits within the Ethernet MTU, including IPv6 and UDP headers.
 pub const DATAGRAM_MAX_BYTES: usize = 1_400;
-/// Bytes available to the SWIM core: a datagram less frame header, nonce, AEAD tag and kind.
+/// Maximum size of a SWIM packet, in bytes. This is the datagram size minus the frame header, nonce, AEAD tag and kind
+/// byte.
 pub(crate) const PACKET_MAX_BYTES: usize = DATAGRAM_MAX_BYTES - 48;
 
-/// Independent confirmations that shorten a suspicion to its minimum (Lifeguard).
+/// Number of independent confirmations that reduce the suspicion timeout to its minimum (Lifeguard).
 pub const CONFIRMATIONS: usize = 3;
-/// Maximum number of accusers per suspect that are stored and gossiped.
+/// Maximum number of suspicion reports that are stored and gossiped per suspect.
 pub(crate) const ACCUSERS_MAX: usize = CONFIRMATIONS + 1;
 
-/// `gossip_lan {}`: probe, gossip and sync timing. The defaults differ from Consul's (ADR 17).
+/// Probe, gossip and state sync timing, configured in the `gossip_lan {}` block. The defaults differ from Consul's (ADR
+/// 17).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LanTiming {
-    /// Members that receive each gossip round.
+    /// Number of members to gossip to in each round.
     pub gossip_nodes: u8,
     pub gossip_interval: Duration,
-    /// Time between probes; each one probes a single member.
+    /// Interval between probes. Each probe targets a single member.
     pub probe_interval: Duration,
     /// Time to wait for a direct ack before indirect probes are sent. Must be below `probe_interval`.
     pub probe_timeout: Duration,
-    /// A suspicion lasts `suspicion_mult × max(0.8, log10(members + 1)) × probe_interval`, less when other members
-    /// confirm it.
+    /// Multiplier for the suspicion timeout, which is `suspicion_mult × max(0.8, log10(members + 1)) × probe_interval`.
+    /// Confirmations from other members shorten the timeout.
     pub suspicion_mult: u8,
-    /// Each member sends an update `retransmit_mult × (2 + log10(members + 1))` times. Since the recipients
-    /// are random, an update that is sent `times` times per member misses about `n / e^times` of `n` members.
+    /// Multiplier for retransmissions. Each member sends an update `retransmit_mult × (2 + log10(members + 1))` times.
+    /// Recipients are random, so with `k` transmissions per member, about `n / e^k` of `n` members miss the update.
     pub retransmit_mult: u8,
     /// Time between state exchanges over TCP with a random member (longer in pools of more than 32 members).
     pub sync_interval: Duration,
@@ -65,7 +67,7 @@ impl Default for LanTiming {
 }
 
 impl LanTiming {
-    /// Errors: [`GossipError::Timing`] names the first invalid key.
+    /// Validates the settings. Returns [`GossipError::Timing`] for the first invalid key.
     pub fn check(&self) -> Result<(), GossipError> {
         let bad = |key, reason| Err(GossipError::Timing { key, reason });
         if self.gossip_nodes == 0 {
@@ -94,7 +96,7 @@ impl LanTiming {
         Ok(())
     }
 
-    /// Time that a suspect has to refute in a pool of `members` when no other member confirms the suspicion.
+    /// Returns the suspicion timeout in a pool of `members` when no other member has confirmed the suspicion.
     #[must_use]
     pub fn suspicion(&self, members: usize) -> Duration {
         let scale = log10(members + 1).max(0.8);
@@ -102,8 +104,9 @@ impl LanTiming {
             .mul_f64(scale * f64::from(self.suspicion_mult))
     }
 
-    /// Time that a suspect has to refute when `agreeing` other members cannot reach it either. It falls logarithmically
-    /// from [`Self::suspicion`] to half of `suspicion_mult` probe intervals at [`CONFIRMATIONS`].
+    /// Returns the suspicion timeout when `agreeing` other members have confirmed the suspicion. The timeout decreases
+    /// logarithmically from [`Self::suspicion`] to `suspicion_mult / 2` probe intervals at [`CONFIRMATIONS`]
+    /// confirmations.
     #[must_use]
     pub fn suspicion_after(&self, members: usize, agreeing: usize) -> Duration {
         let longest = self.suspicion(members);
@@ -115,12 +118,12 @@ impl LanTiming {
         longest.saturating_sub(shorter)
     }
 
-    /// Delay of a timer above which this node must have been suspended or short of CPU time.
+    /// Returns the timer delay above which this node is assumed to have been suspended or starved of CPU.
     pub(crate) fn late(&self) -> Duration {
         (self.probe_timeout / 2).max(Duration::from_millis(50))
     }
 
-    /// Time between state exchanges in a pool of `members`.
+    /// Returns the interval between state exchanges in a pool of `members`.
     #[must_use]
     pub fn sync_every(&self, members: usize) -> Duration {
         if members <= 32 {
@@ -142,7 +145,7 @@ impl LanTiming {
             num_indirect_probes: positive(3),
             max_transmissions: NonZeroU8::new(transmissions.ceil() as u8).unwrap_or(NonZeroU8::MIN),
             suspect_to_down_after: self.suspicion(members),
-            // The core removes down members itself: failed and left ones are kept for different times.
+            // `GossipCore` removes down members itself, because failed and left members have different retention times.
             remove_down_after: None,
             max_packet_size: positive(PACKET_MAX_BYTES),
             notify_down_members: true,
@@ -176,37 +179,38 @@ pub struct GossipCoreConfig {
     /// Node name, 1 to [`NAME_MAX_BYTES`] bytes.
     pub name: String,
     pub id: String,
-    /// Datacenter of this node; members of other datacenters are refused.
+    /// Datacenter of this node. Members of other datacenters are rejected.
     pub datacenter: String,
     /// Address at which other members reach this node.
     pub advertise: SocketAddr,
-    /// First incarnation. It must exceed every earlier one of this node id: the driver takes the greater of the wall
-    /// clock in milliseconds and the value saved in the file of known addresses.
+    /// Initial incarnation number. Must be greater than any incarnation previously used with this node ID. The driver
+    /// uses the greater of the wall clock in milliseconds and the value saved in the known-addresses file.
     pub incarnation: u64,
     /// Initial tags, at most [`TAGS_MAX_BYTES`] encoded.
     pub tags: MemberTags,
     pub timing: LanTiming,
-    /// `reconnect_timeout`: how long a failed member stays in the list and is retried.
+    /// How long a failed member remains in the member list while reconnection is attempted.
     pub reconnect_timeout: Duration,
-    /// How long a member that left stays in the list.
+    /// How long a member that has left remains in the member list.
     pub tombstone_timeout: Duration,
-    /// Maximum number of members in the table; updates about further ones are dropped and counted. Failed and left members
-    /// are removed early to stay below it.
+    /// Maximum number of members in the table. Updates about additional members are dropped and counted. Failed and
+    /// left members are evicted early to stay below this limit.
     pub members_max: usize,
-    /// Maximum number of failed and left client agents that stay in the list for longer than `departed_grace`. Each is part of
-    /// every state exchange, and the instances of a failed one are in the views of its services.
+    /// Maximum number of failed or left client agents that remain listed for longer than `departed_grace`. Each such
+    /// member adds to every state exchange, and the instances of a failed member remain in service query results.
     pub departed_max: usize,
-    /// Long enough that a network partition does not usually remove nodes from the catalog.
+    /// Grace period before a failed or left member can be evicted because of `departed_max`. Should be long enough that
+    /// a typical network partition does not remove nodes from the catalog.
     pub departed_grace: Duration,
     pub allowed_networks: AllowedNetworks,
-    /// Whether to compute this node's network coordinate; false with `disable_coordinates`.
+    /// Whether to compute this node's network coordinate. False if `disable_coordinates` is set.
     pub coordinates: bool,
-    /// Whether to keep the coordinates of other members for [`crate::GossipMemberReport`]. For small pools.
+    /// Whether to store the coordinates of other members for [`crate::GossipMemberReport`]. Intended for small pools.
     pub peer_coordinates: bool,
 }
 
 impl GossipCoreConfig {
-    /// Settings for a node with this name, id and address; everything else has Consul's defaults.
+    /// Creates the default settings for a node with the given name, ID, datacenter and address.
     #[must_use]
     pub fn new(name: &str, id: &str, datacenter: &str, advertise: SocketAddr) -> Self {
         Self {
@@ -219,7 +223,7 @@ impl GossipCoreConfig {
             timing: LanTiming::default(),
             reconnect_timeout: Duration::from_secs(72 * 3600),
             tombstone_timeout: Duration::from_secs(24 * 3600),
-            // 10,000 machines, their successors, and room for departed ones.
+            // Enough for 10,000 machines, their replacements during a rollout, and departed members.
             members_max: 32_768,
             departed_max: 1_024,
             departed_grace: Duration::from_hours(1),
@@ -230,7 +234,7 @@ impl GossipCoreConfig {
     }
 }
 
-/// Networks from which gossip is accepted, and in which members may have their addresses; empty: all.
+/// Allowlist of networks for gossip traffic and member addresses. An empty list allows all networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedNetworks(Vec<ipnet::IpNet>);
 
@@ -250,29 +254,31 @@ impl FromIterator<ipnet::IpNet> for AllowedNetworks {
 /// Settings of the driver.
 #[derive(Clone, Debug)]
 pub struct GossipDriverConfig {
-    /// Settings of the core. Port 0 in `advertise` becomes the bound port, an unspecified address the bound address;
-    /// `incarnation` is a minimum.
+    /// Settings of the core. In `advertise`, port 0 is replaced with the bound port, and an unspecified IP with the
+    /// bound IP. `incarnation` is treated as a lower bound.
     pub core: GossipCoreConfig,
-    /// UDP and TCP address to bind; port 0 picks a free one.
+    /// Address to bind for UDP and TCP. Port 0 selects a free port.
     pub bind: SocketAddr,
-    /// Encryption keys; `None` sends and accepts clear text only.
+    /// Encryption keys. If `None`, only plaintext is sent and accepted.
     pub keyring: Option<GossipKeyring>,
-    /// Keyring file (`serf/local.keyring`); once it exists it takes precedence over `keyring`. `None` stores no keys.
+    /// Path of the keyring file (`serf/local.keyring`). If the file exists, it takes precedence over `keyring`. If
+    /// `None`, keys are not persisted.
     pub keyring_path: Option<PathBuf>,
-    /// Encrypts the keyring file; `None` stores it in clear text, as Consul does.
+    /// Cipher for encrypting the keyring file. If `None`, the file is stored in plaintext, as in Consul.
     pub keyring_cipher: Option<Arc<dyn KeyringCipher>>,
-    /// `encrypt_verify_incoming`: refuse clear text when a key is set.
+    /// Whether to reject plaintext packets when a key is set (`encrypt_verify_incoming`).
     pub verify_incoming: bool,
-    /// `encrypt_verify_outgoing`: encrypt outgoing packets when a key is set.
+    /// Whether to encrypt outgoing packets when a key is set (`encrypt_verify_outgoing`).
     pub verify_outgoing: bool,
-    /// File of known addresses (`serf/local.snapshot` in the data directory); `None` keeps none.
+    /// Path of the known-addresses file (`serf/local.snapshot` in the data directory). If `None`, addresses are not
+    /// persisted.
     pub known_path: Option<PathBuf>,
-    /// Keep the known addresses after a graceful leave, so that the next start rejoins through them.
+    /// Whether to keep the known addresses after a graceful leave, so that the node rejoins the pool at its next start.
     pub rejoin_after_leave: bool,
 }
 
 impl GossipDriverConfig {
-    /// Unencrypted gossip without files; callers set the rest.
+    /// Creates settings with no encryption and no persisted files.
     #[must_use]
     pub fn new(core: GossipCoreConfig, bind: SocketAddr) -> Self {
         Self {
@@ -289,7 +295,7 @@ impl GossipDriverConfig {
         }
     }
 
-    /// The keyring file, if keys are stored.
+    /// Returns the keyring file, or `None` if keys are not persisted.
     pub(crate) fn keyring_file(&self) -> Option<KeyringFile> {
         Some(KeyringFile {
             path: self.keyring_path.clone()?,

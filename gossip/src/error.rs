@@ -1,8 +1,8 @@
-//! Errors of the gossip pool: each text names the remedy, each variant whether anything changed.
+//! Gossip error types. Where possible, the error message explains how to fix the problem.
 
 use std::net::SocketAddr;
 
-/// Errors of the membership pool. Nothing changed in the pool unless the variant's documentation mentions a change.
+/// Error returned by gossip operations. The pool is unchanged unless the variant's documentation states otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
     /// The node name is empty or too long.
@@ -29,7 +29,7 @@ pub enum GossipError {
         /// Key of the largest tag.
         largest: String,
     },
-    /// A `gossip_lan` timing is invalid, alone or beside another one.
+    /// A `gossip_lan` timing setting is invalid or conflicts with another setting.
     #[error("gossip_lan.{key} is not usable: {reason}")]
     Timing {
         /// Key of the invalid setting.
@@ -39,10 +39,10 @@ pub enum GossipError {
     /// `encrypt` does not hold a valid key.
     #[error("encrypt: {reason}; `weft keygen` prints a valid key")]
     Key { reason: String },
-    /// A keyring operation was refused, or gossip is not encrypted.
+    /// A keyring operation was rejected, or gossip is not encrypted.
     #[error("gossip key {reason}")]
     Keyring {
-        /// Completes the sentence "gossip key …".
+        /// Reason for the failure, phrased to follow "gossip key" in the error message.
         reason: &'static str,
     },
     /// The gossip port could not be opened.
@@ -57,10 +57,10 @@ pub enum GossipError {
         #[source]
         cause: std::io::Error,
     },
-    /// The advertised address is unspecified (`0.0.0.0` or `::`): other members cannot reach it.
+    /// The advertised address is unspecified (`0.0.0.0` or `::`), so other members cannot reach it.
     #[error("gossip cannot advertise {address}; set advertise_addr, or bind_addr to one address")]
     Advertise { address: SocketAddr },
-    /// A name did not resolve.
+    /// A host name could not be resolved.
     #[error("cannot resolve {host:?}")]
     Resolve {
         /// Host name or address as given.
@@ -106,7 +106,7 @@ pub enum GossipError {
         /// Id of this node's cluster.
         ours: String,
     },
-    /// The address given to join is this node's own.
+    /// The join address belongs to this node.
     #[error("{peer} is this node itself")]
     Ourselves { peer: SocketAddr },
     /// The other node advertises an address outside the allowed networks.
@@ -115,7 +115,7 @@ pub enum GossipError {
     /// No member has this name.
     #[error("no member is named {name:?}")]
     UnknownMember { name: String },
-    /// The member is alive: it cannot be forced out.
+    /// The member cannot be force-left because it is still active.
     #[error(
         "member {name:?} at {address} is {status}; only a failed or left member can be forced out (run `weft leave` on it)"
     )]
@@ -133,7 +133,7 @@ pub enum GossipError {
         #[source]
         cause: std::io::Error,
     },
-    /// This node joined later than a live member with the same name. It has stopped; the pool is unchanged.
+    /// This node stopped because a live member that joined earlier has the same name. The pool is unchanged.
     #[error(
         "node name {name:?} is taken: a live member at {holder} had it before this node at {own}; set another node_name, or stop the other and retry"
     )]
@@ -144,13 +144,13 @@ pub enum GossipError {
         /// Address of this node.
         own: SocketAddr,
     },
-    /// This node runs on a copy of a live node's data directory. It has not started, or has stopped; the pool is
+    /// This node uses a copy of a live node's data directory, so it refused to start or has stopped. The pool is
     /// unchanged.
     #[error(
         "the data_dir of this node at {own} is a copy: a live process at {elsewhere} uses the same node id {id}; if this node replaces that process, stop that process permanently; otherwise remove this data_dir and set a different node_name"
     )]
     IdTaken {
-        /// The node id.
+        /// The duplicated node ID.
         id: String,
         /// Address of the other process.
         elsewhere: SocketAddr,
@@ -188,7 +188,7 @@ pub enum GossipError {
     EventsWaiting {
         /// Number of events waiting.
         waiting: usize,
-        /// Maximum number that may wait.
+        /// Maximum number of queued events.
         max: usize,
     },
     /// The gossip pool has stopped.
@@ -197,7 +197,7 @@ pub enum GossipError {
 }
 
 impl GossipError {
-    /// A stable reason id, for metrics and `weft explain`.
+    /// Returns a stable, machine-readable ID for this error, used in metrics and `weft explain`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {

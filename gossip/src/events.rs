@@ -1,9 +1,9 @@
-//! User events: small messages that reach every member once.
+//! User events, which are small opaque messages delivered once to every member.
 //!
-//! Owns: the Lamport clock of events, which ones were received already, and the events kept for members that missed
-//! them (sent with the state exchange).
-//! Never: interprets an event, or sends one; the core and foca do.
-//! Source: Serf docs, "Custom events"; Lamport, "Time, clocks, and the ordering of events" (1978).
+//! This module maintains the Lamport clock, deduplicates events, and stores recent events so that members that missed
+//! them receive them in a state exchange. Sending is done by the core and foca.
+//!
+//! See the Serf docs, "Custom events", and Lamport, "Time, clocks, and the ordering of events" (1978).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,25 +15,26 @@ use crate::hash::fnv1a;
 
 /// Maximum size of an event's body, in bytes. Two such events and a header still fit into a datagram.
 pub const EVENT_MAX_BYTES: usize = 512;
-/// Maximum number of this node's events waiting to be sent; further ones are refused.
+/// Maximum number of locally fired events waiting to be sent. Additional events are rejected.
 pub const EVENTS_WAITING_MAX: usize = 256;
-/// Maximum number of other members' events waiting to be relayed; the state exchange delivers further ones.
+/// Maximum number of events from other members waiting to be relayed. Additional events are only propagated by state
+/// exchanges.
 pub(crate) const EVENTS_RELAYED_MAX: usize = 1_024;
-/// How far an event's Lamport time may be behind the clock for the event to be accepted.
+/// Maximum amount by which an event's Lamport time may lag behind the local Lamport clock. Older events are dropped.
 const ACCEPTED_LAG: u64 = 512;
-/// Maximum number of events remembered, whatever their times.
+/// Maximum number of events stored for deduplication.
 const REMEMBERED_MAX: usize = 2_048;
-/// Maximum number of events in a state exchange; the newest ones are sent.
+/// Maximum number of events included in a state exchange. The newest events are preferred.
 const HANDED_OVER_MAX: usize = 512;
-/// Lamport times from here on are invalid.
+/// Exclusive upper bound for valid Lamport times.
 const TIME_MAX: u64 = 1 << 62;
-/// Maximum advance of the clock at once, so that a faulty peer cannot exhaust the range of times.
+/// Maximum jump of the Lamport clock in one step, so that a faulty peer cannot exhaust the range of valid times.
 const LEAP_MAX: u64 = 1 << 32;
 
-/// Time after the start in which gossip may still carry events that were fired before it, in milliseconds.
+/// Period after startup, in milliseconds, during which gossip may still carry events that were fired before startup.
 const EARLIER_EVENTS_MS: i64 = 10_000;
 
-/// Initial clock. As in Serf, the first event has the time 2.
+/// Initial value of the Lamport clock. As in Serf, the first event has time 2.
 const FIRST_TIME: u64 = 1;
 
 /// Random 16-byte id of an event.
@@ -42,15 +43,15 @@ pub type EventId = [u8; 16];
 /// A user event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserEvent {
-    /// Chosen by the member that fires the event. Events with the same id and time are duplicates.
+    /// Event ID, chosen by the member that fires the event. Events with the same ID and time are duplicates.
     pub id: EventId,
-    /// Lamport time: higher than that of every event the firing member had received.
+    /// Lamport time of the event. Greater than the time of every event that the firing member had received.
     pub time: u64,
     /// Payload, at most [`EVENT_MAX_BYTES`]; opaque to this crate.
     pub body: Vec<u8>,
 }
 
-/// The user events part of a state exchange.
+/// The section of a state exchange that contains the user events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UserEventState {
     time: u64,
@@ -69,23 +70,24 @@ struct AgedUserEvent {
 pub(crate) struct UserEventLog {
     /// Highest Lamport time received.
     time: u64,
-    /// Events with a lower time are refused: they were forgotten, or precede this member's join.
+    /// Minimum accepted Lamport time. Older events have left the deduplication window or predate this member's join.
     floor: u64,
     received: BTreeMap<(u64, EventId), ReceivedUserEvent>,
-    /// The core's clock, in milliseconds, as all `_ms` fields here.
+    /// Current time of the core. All `_ms` fields are in milliseconds.
     now_ms: i64,
-    /// Start of this member. Events that others received earlier are not delivered here.
+    /// Start time of this member. Events that other members received before this time are not delivered locally.
     started_ms: i64,
-    /// A state exchange has reported which events precede the start.
+    /// True once a state exchange has identified the events that predate this member's start.
     knows_earlier_events: bool,
-    /// Events dropped because they were too old to be recognized as duplicates.
+    /// Number of events dropped because they were older than the deduplication window.
     pub(crate) late: u64,
 }
 
 #[derive(Debug)]
 struct ReceivedUserEvent {
     body: Vec<u8>,
-    /// When the event was first received, here or at the member that sent it; negative if before our clock began.
+    /// Time at which the event was first received, locally or by the member that passed it on. Negative if that was
+    /// before the local clock started.
     at_ms: i64,
 }
 
@@ -111,9 +113,9 @@ impl UserEventLog {
         self.now_ms = millis(now);
     }
 
-    /// Creates an event of this member with the next Lamport time.
+    /// Creates a local event with the next Lamport time.
     ///
-    /// Errors: [`GossipError::EventTooLarge`].
+    /// Returns [`GossipError::EventTooLarge`] if `body` exceeds the size limit.
     pub(crate) fn stamp(&self, id: EventId, body: Vec<u8>) -> Result<UserEvent, GossipError> {
         if body.len() > EVENT_MAX_BYTES {
             return Err(GossipError::EventTooLarge {
@@ -125,14 +127,16 @@ impl UserEventLog {
         Ok(UserEvent { id, time, body })
     }
 
-    /// Whether events that arrive by gossip may be delivered. They carry no age, so before the first state exchange an
-    /// event from before the start would count as new. A state exchange delivers the later ones that are ignored meanwhile.
+    /// Returns `true` if events received through gossip may be delivered.
+    ///
+    /// Gossiped events carry no age, so before the first state exchange, an event that predates startup would look new.
+    /// Any new events that are ignored during that period are delivered by a later state exchange.
     pub(crate) fn accepts_gossip(&self) -> bool {
         self.knows_earlier_events
             || self.now_ms.saturating_sub(self.started_ms) >= EARLIER_EVENTS_MS
     }
 
-    /// Whether `event` is new; remembers it if so.
+    /// Records `event` and returns `true` if it has not been seen before.
     pub(crate) fn record_if_new(&mut self, event: &UserEvent) -> bool {
         self.remember(event, self.now_ms)
     }
@@ -160,7 +164,7 @@ impl UserEventLog {
         time < TIME_MAX && time <= self.time.saturating_add(LEAP_MAX)
     }
 
-    /// Forgets old events. Raises the floor to their times, so that they cannot count as new again.
+    /// Evicts old events and raises `floor` above their times, so that they cannot be accepted again.
     fn forget(&mut self) {
         self.floor = self.floor.max(self.time.saturating_sub(ACCEPTED_LAG));
         while let Some(entry) = self.received.first_entry() {
@@ -175,12 +179,12 @@ impl UserEventLog {
         }
     }
 
-    /// Highest Lamport time received.
+    /// Returns the highest Lamport time received.
     pub(crate) fn time(&self) -> u64 {
         self.time
     }
 
-    /// A checksum of the events part that this member would send.
+    /// Returns a checksum of the events that this member would include in a state exchange.
     pub(crate) fn digest(&self) -> u64 {
         let skipped = self.received.len().saturating_sub(HANDED_OVER_MAX);
         let received = self.received.keys().skip(skipped);
@@ -189,7 +193,7 @@ impl UserEventLog {
         })
     }
 
-    /// Builds the clock and the newest events for a state exchange.
+    /// Returns the Lamport clock and the newest events, for use in a state exchange.
     pub(crate) fn exchange_state(&self) -> UserEventState {
         let skipped = self.received.len().saturating_sub(HANDED_OVER_MAX);
         let events = self.received.iter().skip(skipped);
@@ -208,16 +212,16 @@ impl UserEventLog {
         }
     }
 
-    /// Merges the events part of a state exchange. Returns the events to deliver now; at most [`HANDED_OVER_MAX`] are
-    /// examined.
+    /// Merges the events from a state exchange and returns the events to deliver. At most [`HANDED_OVER_MAX`] events
+    /// are examined.
     ///
-    /// Events that others received before this member started are only remembered, so that they do not count as new
-    /// when they arrive by gossip: a restart must not execute old events again.
+    /// Events that predate this member's start are recorded for deduplication but not delivered, so that a restart does
+    /// not execute old events again.
     pub(crate) fn merge_exchange_state(&mut self, received: UserEventState) -> Vec<UserEvent> {
         if self.is_valid_time(received.time) {
             self.time = self.time.max(received.time);
         }
-        // An exchange without an events part has the time 0.
+        // The time is 0 if the exchange contained no event state.
         self.knows_earlier_events |= received.time >= FIRST_TIME;
         let skipped = received.events.len().saturating_sub(HANDED_OVER_MAX);
         let mut missed = Vec::new();
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_accepted_once_and_advances_the_clock() {
+    fn event_is_accepted_once_and_advances_lamport_clock() {
         let mut events = UserEventLog::new(START);
         let own = events.stamp([1; 16], vec![1]).unwrap();
         assert_eq!(own.time, 2);
@@ -271,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn events_older_than_the_window_are_dropped_and_counted() {
+    fn events_older_than_dedup_window_are_dropped_and_counted() {
         let mut events = UserEventLog::new(START);
         assert!(events.record_if_new(&event(5, 1)));
         assert!(events.record_if_new(&event(5 + ACCEPTED_LAG, 2)));
@@ -285,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_one_time_are_bounded_and_never_accepted_twice() {
+    fn events_with_same_lamport_time_are_bounded_and_deduplicated() {
         let mut events = UserEventLog::new(START);
         let many: Vec<_> = (0..=REMEMBERED_MAX as u32)
             .map(|n| {
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_receives_only_later_events() {
+    fn new_member_receives_only_events_fired_after_start() {
         let mut old = UserEventLog::new(Duration::ZERO);
         for n in 1..=3 {
             fired(&mut old, n);
@@ -345,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_event_reaches_members_that_missed_it() {
+    fn state_exchange_delivers_missed_first_event() {
         let mut one = UserEventLog::new(START);
         let mut other = UserEventLog::new(START);
         other.merge_exchange_state(one.exchange_state());
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn events_from_a_peer_are_bounded() {
+    fn events_merged_from_peer_are_limited() {
         let mut events = UserEventLog::new(START);
         let received = |n: u64| AgedUserEvent {
             event: event(n / 4, (n % 4) as u8),
@@ -368,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_exchange_has_the_newest_events() {
+    fn state_exchange_contains_newest_events() {
         let mut events = UserEventLog::new(START);
         for n in 0..600_u64 {
             let mut event = event(2, 0);
@@ -382,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_or_a_time_out_of_bounds_is_refused() {
+    fn oversized_event_and_out_of_range_time_are_rejected() {
         let mut events = UserEventLog::new(START);
         let error = events.stamp([1; 16], vec![0; EVENT_MAX_BYTES + 1]);
         assert_eq!(error.unwrap_err().reason(), "gossip.event_too_large");

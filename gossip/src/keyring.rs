@@ -1,10 +1,9 @@
-//! Gossip keys and encrypted frames.
+//! The gossip keyring and AES-GCM frame encryption. Keys are never logged, and are persisted by `keyring_file`.
 //!
-//! Owns: the keyring (one primary key, several accepted ones), AES-GCM, the frame header.
-//! Never: writes keys to disk (`keyring_file` does), or logs one.
-//! Frame: magic, version, flags, datacenter digest (8 bytes), then either the clear body or a 12-byte nonce and the
-//! encrypted body; the header is authenticated.
-//! Source: Consul docs, "Gossip encryption" (key sizes, install → use → remove).
+//! A frame consists of magic, version, flags and an 8-byte datacenter digest, followed by either the plaintext body or
+//! a 12-byte nonce and the encrypted body. The header of an encrypted frame is authenticated.
+//!
+//! See the Consul docs, "Gossip encryption", for key sizes and the install → use → remove rotation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use zeroize::Zeroizing;
 use crate::error::GossipError;
 use crate::hash::fnv1a;
 
-/// Maximum number of keys in a ring; further ones are refused.
+/// Maximum number of keys in a keyring.
 pub const KEYS_MAX: usize = 16;
 const MAGIC: u8 = 0x57;
 const VERSION: u8 = 1;
@@ -33,9 +32,9 @@ pub struct KeyringKey {
 }
 
 impl KeyringKey {
-    /// Parses a base64 key of 16, 24 or 32 bytes.
+    /// Parses a base64-encoded key of 16, 24 or 32 bytes.
     ///
-    /// Errors: [`GossipError::Key`], which does not contain the text.
+    /// Returns [`GossipError::Key`] if the key is invalid. The error never contains the input.
     pub fn parse(text: &str) -> Result<Self, GossipError> {
         let bad = |reason: String| GossipError::Key { reason };
         let bytes = STANDARD
@@ -46,7 +45,7 @@ impl KeyringKey {
 
     /// Creates a key from 16, 24 or 32 bytes.
     ///
-    /// Errors: [`GossipError::Key`] for any other length.
+    /// Returns [`GossipError::Key`] for any other length.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, GossipError> {
         let bad = |reason: String| GossipError::Key { reason };
         let algorithm = match bytes.len() {
@@ -70,7 +69,7 @@ impl KeyringKey {
 
     /// Generates a random 32-byte key.
     ///
-    /// Errors: [`GossipError::Key`] if the system's random number generator fails.
+    /// Returns [`GossipError::Key`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, GossipError> {
         let mut bytes = Zeroizing::new([0u8; 32]);
         aws_lc_rs::rand::fill(&mut *bytes).map_err(|_| GossipError::Key {
@@ -79,7 +78,7 @@ impl KeyringKey {
         Self::from_bytes(&*bytes)
     }
 
-    /// The key in base64, for an explicit request of the operator. Never log it.
+    /// Returns the base64-encoded key, for when an operator explicitly requests it. The result must never be logged.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.text
@@ -98,14 +97,15 @@ impl fmt::Debug for KeyringKey {
     }
 }
 
-/// The keys of a pool. The first one is primary: it encrypts; all of them decrypt.
+/// The encryption keys of a pool. The first key is the primary key and is used for encryption. Every key can be used
+/// for decryption.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GossipKeyring {
     keys: Vec<KeyringKey>,
 }
 
 impl GossipKeyring {
-    /// A ring with one key.
+    /// Creates a keyring with a single key.
     #[must_use]
     pub fn new(primary: KeyringKey) -> Self {
         Self {
@@ -113,21 +113,21 @@ impl GossipKeyring {
         }
     }
 
-    /// The key that encrypts outgoing frames.
+    /// Returns the primary key, which encrypts outgoing frames.
     #[must_use]
     pub fn primary(&self) -> &KeyringKey {
         &self.keys[0]
     }
 
-    /// All keys, the primary one first.
+    /// Returns all keys, with the primary key first.
     #[must_use]
     pub fn list(&self) -> &[KeyringKey] {
         &self.keys
     }
 
-    /// Adds an accepted key. Idempotent.
+    /// Adds a key for decryption. Installing an existing key is a no-op.
     ///
-    /// Errors: [`GossipError::Keyring`] when the ring is full.
+    /// Returns [`GossipError::Keyring`] if the keyring is full.
     pub fn install(&mut self, key: KeyringKey) -> Result<(), GossipError> {
         if self.keys.contains(&key) {
             return Ok(());
@@ -141,9 +141,9 @@ impl GossipKeyring {
         Ok(())
     }
 
-    /// Makes an installed key the primary one.
+    /// Makes an installed key the primary key.
     ///
-    /// Errors: [`GossipError::Keyring`] if it is not installed.
+    /// Returns [`GossipError::Keyring`] if the key is not installed.
     pub fn use_key(&mut self, key: &KeyringKey) -> Result<(), GossipError> {
         let at = self.position(key)?;
         self.keys[..=at].rotate_right(1);
@@ -152,7 +152,7 @@ impl GossipKeyring {
 
     /// Removes a key.
     ///
-    /// Errors: [`GossipError::Keyring`] if it is not installed, or primary.
+    /// Returns [`GossipError::Keyring`] if the key is not installed or is the primary key.
     pub fn remove(&mut self, key: &KeyringKey) -> Result<(), GossipError> {
         match self.position(key)? {
             0 => Err(GossipError::Keyring {
@@ -173,23 +173,23 @@ impl GossipKeyring {
     }
 }
 
-/// Why a received frame was dropped.
+/// Reason why a received frame was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// Not a valid gossip frame.
+    /// The data is not a valid gossip frame.
     Malformed,
     /// The frame belongs to another datacenter.
     Foreign,
-    /// Clear text although a key is required.
+    /// The frame is plaintext, but encryption is required.
     Clear,
-    /// Encrypted, but this node has no key.
+    /// The frame is encrypted, but this node has no key.
     Sealed,
-    /// Encrypted with an unknown key, or damaged.
+    /// The frame is encrypted with an unknown key or is corrupt.
     Decrypt,
 }
 
 impl FrameError {
-    /// A stable reason id.
+    /// Returns a stable, machine-readable ID for this error.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -201,7 +201,7 @@ impl FrameError {
         }
     }
 
-    /// Whether the cause is a missing or different key.
+    /// Returns `true` if the error is caused by a missing or mismatched key.
     #[must_use]
     pub const fn is_key(self) -> bool {
         matches!(self, Self::Clear | Self::Sealed | Self::Decrypt)
@@ -218,8 +218,8 @@ pub struct FrameCipher {
 }
 
 impl FrameCipher {
-    /// `verify_*` correspond to `encrypt_verify_incoming` and `encrypt_verify_outgoing`; without a ring they have no
-    /// effect.
+    /// Creates a cipher for `datacenter`. The `verify_*` flags correspond to `encrypt_verify_incoming` and
+    /// `encrypt_verify_outgoing`, and have no effect without a keyring.
     #[must_use]
     pub fn new(
         datacenter: &str,
@@ -235,7 +235,7 @@ impl FrameCipher {
         }
     }
 
-    /// The keyring; `None` if gossip is not encrypted.
+    /// Returns the keyring, or `None` if gossip is not encrypted.
     #[must_use]
     pub fn ring(&self) -> Option<&GossipKeyring> {
         self.ring.as_ref()
@@ -246,14 +246,15 @@ impl FrameCipher {
         self.ring = ring;
     }
 
-    /// Whether the header marks the frame as encrypted. Not authenticated: [`Self::open_any`] verifies it.
+    /// Returns `true` if the header marks the frame as encrypted. The flag can only be trusted after [`Self::open_any`]
+    /// has verified the frame.
     pub(crate) fn is_sealed(frame: &[u8]) -> bool {
         frame.get(2).is_some_and(|flags| flags & FLAG_SEALED != 0)
     }
 
     /// Wraps `body` in a frame and encrypts it if a key is set.
     ///
-    /// Errors: no random nonce is available.
+    /// Fails if a random nonce cannot be generated.
     pub fn seal(&self, body: &[u8]) -> Result<Vec<u8>, GossipError> {
         let ring = self.ring.as_ref().filter(|_| self.verify_outgoing);
         let mut frame = Vec::with_capacity(HEADER_BYTES + NONCE_BYTES + body.len() + 16);
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn key_sizes_are_consuls() {
+    fn only_16_24_and_32_byte_keys_are_accepted() {
         for length in [16, 24, 32] {
             let framer = framer(Some(GossipKeyring::new(key(1, length))));
             let frame = framer.seal(b"hello").unwrap();
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mismatch_has_its_reason() {
+    fn open_reports_specific_error_for_each_mismatch() {
         let one = GossipKeyring::new(key(1, 32));
         let two = GossipKeyring::new(key(2, 32));
         let sealed = framer(Some(one.clone())).seal(b"x").unwrap();
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_is_install_use_remove() {
+    fn key_is_rotated_by_install_use_and_remove() {
         let old = key(1, 32);
         let new = key(2, 32);
         let mut ring = GossipKeyring::new(old.clone());

@@ -1,7 +1,6 @@
-//! The keyring file (`serf/local.keyring`): a JSON list of base64 keys, the primary one first.
+//! The keyring file (`serf/local.keyring`). As in Consul, it is a JSON list of base64 keys with the primary key first.
 //!
-//! Owns: its format (Consul's), its mode 0600, and atomic writes.
-//! Never: logs a key, or knows how the file is encrypted ([`KeyringCipher`]).
+//! The file is written atomically with mode 0600, and can be encrypted with a [`KeyringCipher`]. Keys are never logged.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -13,30 +12,32 @@ use zeroize::Zeroizing;
 use crate::error::GossipError;
 use crate::keyring::{GossipKeyring, KEYS_MAX, KeyringKey};
 
-/// Maximum size of a file that is read, in bytes.
+/// Maximum size of the keyring file, in bytes.
 const FILE_MAX_BYTES: u64 = 16 << 10;
 
 /// Encrypts the keyring file, so that a copy of it does not reveal the keys.
 pub trait KeyringCipher: fmt::Debug + Send + Sync {
-    /// Returns the text as it is to be stored.
+    /// Encrypts the file contents for storage.
     fn encrypt(&self, text: &[u8]) -> io::Result<Vec<u8>>;
-    /// Returns the text of a stored file. Clear text, as Consul stores it, is returned unchanged.
+    /// Decrypts the stored file contents. Plaintext, as written by Consul, is returned unchanged.
     fn decrypt(&self, stored: &[u8]) -> io::Result<Vec<u8>>;
-    /// Whether [`Self::encrypt`] no longer stores files like this one, so that it must be written again.
+    /// Returns `true` if `stored` is not in the format that [`Self::encrypt`] currently produces, so that the file must
+    /// be rewritten.
     fn is_outdated(&self, stored: &[u8]) -> bool;
 }
 
-/// The keyring file, encrypted if there is a cipher.
+/// Location of the keyring file and its optional cipher.
 pub(crate) struct KeyringFile {
     pub(crate) path: PathBuf,
     pub(crate) cipher: Option<Arc<dyn KeyringCipher>>,
 }
 
 impl KeyringFile {
-    /// Reads the keyring; `None` if there is no file. Writes a valid file again if its encryption is outdated.
+    /// Loads the keyring, or returns `None` if the file does not exist. A valid file with outdated encryption is
+    /// rewritten.
     ///
-    /// Errors: [`GossipError::KeyFile`] if the file cannot be read, [`GossipError::KeyFileForm`] if it is not a list of
-    /// keys.
+    /// Returns [`GossipError::KeyFile`] if the file cannot be read, or [`GossipError::KeyFileForm`] if it is not a list
+    /// of keys.
     pub(crate) fn load(&self) -> Result<Option<GossipKeyring>, GossipError> {
         let length = match std::fs::metadata(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -76,9 +77,9 @@ impl KeyringFile {
         ring.ok_or_else(|| malformed("it holds no key"))
     }
 
-    /// Writes the file atomically: to a temporary file, which is synced and renamed; then syncs the directory.
+    /// Writes the file atomically and durably.
     ///
-    /// Errors: [`GossipError::KeyFile`]; the old file remains.
+    /// On failure, returns [`GossipError::KeyFile`] and leaves the old file in place.
     pub(crate) fn save(&self, ring: &GossipKeyring) -> Result<(), GossipError> {
         self.write(ring)
             .map_err(|cause| self.failed("write", cause))
@@ -124,7 +125,7 @@ fn json_list(ring: &GossipKeyring) -> Zeroizing<String> {
     Zeroizing::new(format!("[\n{}\n]\n", keys.join(",\n")))
 }
 
-/// Parses a JSON list of strings without escapes, which base64 never needs.
+/// Parses a JSON list of strings. Escape sequences are not supported, because base64 never needs them.
 fn parse_string_list(text: &str) -> Option<Vec<&str>> {
     let inside = text.trim().strip_prefix('[')?.strip_suffix(']')?.trim();
     if inside.is_empty() {
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_keyring_loads_again_and_is_private() {
+    fn keyring_file_round_trips_and_has_mode_0600() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("serf/local.keyring");
         let file = clear(path.clone());
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_named_and_no_key_is_shown() {
+    fn malformed_file_error_contains_path_but_no_key() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("local.keyring");
         let file = clear(path.clone());
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!(file.load().unwrap().unwrap().list().len(), 1);
     }
 
-    /// Stores a version byte, and each byte with one bit changed.
+    /// Fake cipher that prepends a version byte and flips one bit of every byte.
     #[derive(Debug)]
     struct TestCipher(u8);
 
@@ -219,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn consuls_keyring_is_encrypted_once_it_has_been_read() {
+    fn plaintext_consul_keyring_is_encrypted_on_load() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("local.keyring");
         let file = |version: u8| KeyringFile {
             path: path.clone(),
             cipher: Some(Arc::new(TestCipher(version))),
         };
-        // A file that an operator has to correct stays readable.
+        // A malformed file must remain in plaintext, so that an operator can fix it.
         let damaged = format!("[\"{KEY}\",]");
         std::fs::write(&path, &damaged).unwrap();
         assert!(file(1).load().is_err());
@@ -240,7 +241,8 @@ mod tests {
             assert_eq!(stored[0], version);
             assert!(!stored.windows(4).any(|window| window == b"AQEB"));
         }
-        // The remedy for a damaged file, to delete it, would lose the keys.
+        // An undecryptable file must not be reported as malformed, because that error advises deleting the file, which
+        // would lose the keys.
         let error = file(1).load().unwrap_err();
         assert_eq!(error.reason(), "gossip.key_file");
         assert_eq!(std::fs::read(&path).unwrap()[0], 2);

@@ -1,7 +1,6 @@
-//! The file of known addresses (`serf/local.snapshot`), through which a restarted node finds the pool again.
+//! The known-addresses file (`serf/local.snapshot`), which lets a restarted node rejoin the pool.
 //!
-//! Owns: its text format and atomic writes.
-//! Never: fails on a damaged line: it is skipped, since the file can always be rebuilt.
+//! It is a text file that is written atomically. Malformed lines are skipped, because the file can always be rebuilt.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -10,26 +9,26 @@ use std::time::Duration;
 
 use crate::error::GossipError;
 
-/// Maximum size of a file that is read, in bytes; a larger one counts as empty.
+/// Maximum size of the file, in bytes. A larger file is treated as empty.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// Contents of the file.
+/// Contents of the known-addresses file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownAddresses {
-    /// The last incarnation this node used; the next start uses a higher one.
+    /// The last incarnation that this node used. The next start uses a higher incarnation.
     pub incarnation: u64,
     /// Address of this node at its last start.
     pub address: Option<SocketAddr>,
-    /// Id of this node's cluster; empty: not known.
+    /// ID of this node's cluster, or an empty string if unknown.
     pub cluster: String,
     /// Names and addresses of other members.
     pub addresses: Vec<(String, SocketAddr)>,
 }
 
 impl KnownAddresses {
-    /// Reads the file; a missing one counts as empty.
+    /// Reads the file. A missing file is treated as empty.
     ///
-    /// Errors: [`GossipError::KnownFile`] if it exists but cannot be read.
+    /// Returns [`GossipError::KnownFile`] if the file exists but cannot be read.
     pub fn load(path: &Path) -> Result<Self, GossipError> {
         let failed = |cause| GossipError::KnownFile {
             action: "read",
@@ -66,10 +65,11 @@ impl KnownAddresses {
         known
     }
 
-    /// Whether to replace `saved`, which has this age. In a large fleet some member changes all the time, and a few addresses
-    /// are enough to find the pool.
+    /// Returns `true` if the file should be rewritten, given its `saved` contents and their `age`. Minor changes are
+    /// throttled, because members change constantly in a large fleet and a few addresses are enough to rejoin.
     pub(crate) fn is_worth_saving(&self, saved: &Self, age: Duration) -> bool {
-        /// The servers are among them.
+        /// Number of leading addresses for which a change is saved immediately. Servers are sorted first, so this
+        /// covers the servers.
         const FIRST_ADDRESSES: usize = 16;
         let is_urgent = (self.incarnation, &self.cluster) != (saved.incarnation, &saved.cluster)
             || self
@@ -95,9 +95,9 @@ impl KnownAddresses {
         text
     }
 
-    /// Writes the file atomically: to a temporary file, which is synced and renamed; then syncs the directory.
+    /// Writes the file atomically and durably.
     ///
-    /// Errors: [`GossipError::KnownFile`]; the old file remains.
+    /// On failure, returns [`GossipError::KnownFile`] and leaves the old file in place.
     pub fn save(&self, path: &Path) -> Result<(), GossipError> {
         let failed = |cause| GossipError::KnownFile {
             action: "write",
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn saved_addresses_load_again_and_bad_lines_are_skipped() {
+    fn known_addresses_round_trip_and_malformed_lines_are_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("serf/local.snapshot");
         assert_eq!(
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_is_saved_rarely_unless_its_start_changes() {
+    fn saving_long_list_is_throttled_unless_first_addresses_change() {
         let with = |ports: std::ops::Range<u16>| KnownAddresses {
             addresses: ports
                 .map(|port| (port.to_string(), ([10, 0, 0, 1], port).into()))

@@ -1,12 +1,13 @@
 //! LAN membership: which nodes are in the pool, their addresses and tags, and whether they are alive.
 //!
-//! Owns: the SWIM core ([`core`], sans-IO, over foca), the member table, the keyring ([`keyring`]), the tokio driver
-//! ([`driver`]) and the file of known addresses ([`known_addresses`]).
-//! Never: knows what a service, a log or a certificate is. Of a member's tags, it reads only `role`.
-//! Source: Das et al., "SWIM" (2002); Consul docs, "Gossip protocol".
+//! The crate consists of a sans-I/O SWIM core built on foca ([`core`]), a tokio driver ([`driver`]), the keyring
+//! ([`keyring`]) and the known-addresses file ([`known_addresses`]). It is independent of services, logs and
+//! certificates. The only member tags that it interprets are `role`, `cluster` and `replaces`.
 //!
-//! Imports go one way: [`driver`] uses [`core`]; `core` uses the wire formats (`wire`), the member table and the
-//! network coordinates (`vivaldi`); and these use [`config`] and the identity of a member (`swim_identity`).
+//! Module dependencies are one-directional. [`driver`] uses [`core`]. `core` uses the wire formats (`wire`), the member
+//! table and the network coordinates (`vivaldi`), which in turn use [`config`] and `swim_identity`.
+//!
+//! See Das et al., "SWIM" (2002), and the Consul docs, "Gossip protocol".
 #![forbid(unsafe_code)]
 
 pub mod config;

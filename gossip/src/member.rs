@@ -1,7 +1,6 @@
-//! A member as the rest of weft sees it.
+//! The public representation of a member: [`GossipMember`], its status and membership events.
 //!
-//! Owns: [`GossipMember`], its status and the events about it.
-//! Never: appears on the wire; the wire formats are in `wire`.
+//! These types are not sent over the network. See `wire` for the wire formats.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +13,7 @@ pub type MemberTags = BTreeMap<String, String>;
 /// Tag with the id of a member's cluster.
 pub(crate) const CLUSTER_TAG: &str = "cluster";
 
-/// A tag's value; empty if it is not set.
+/// Returns the value of a tag, or an empty string if it is not set.
 pub(crate) fn tag<'a>(tags: &'a MemberTags, key: &str) -> &'a str {
     tags.get(key).map_or("", String::as_str)
 }
@@ -23,77 +22,78 @@ pub(crate) fn is_server(tags: &MemberTags) -> bool {
     tag(tags, "role") == "consul"
 }
 
-/// One node of the pool.
+/// A member of the gossip pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipMember {
     /// Node name; unique among the listed members.
     pub name: String,
-    /// Node id, a UUID in lower-case text. It stays the same when the address changes.
+    /// Node ID, as a lowercase UUID string. Does not change when the address changes.
     pub id: String,
     pub address: IpAddr,
     /// Gossip port, UDP and TCP.
     pub port: u16,
-    /// Tags; empty until they have arrived, which raises [`MemberEvent::Updated`].
+    /// The member's tags. Empty until they are received, which emits a [`MemberEvent::Updated`].
     pub tags: MemberTags,
-    /// Status as this node sees it.
+    /// Status of the member, as observed by this node.
     pub status: GossipMemberStatus,
-    /// Increases with every start and rejoin of the node; compare it before acting on an old event.
+    /// Incarnation number, which increases with every start and rejoin of the node. Can be used to detect stale events.
     pub incarnation: u64,
 }
 
 impl GossipMember {
-    /// Gossip address and port.
+    /// Returns the member's gossip address and port.
     #[must_use]
     pub fn socket_address(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.port)
     }
 
-    /// Whether it has the server role.
+    /// Returns `true` if the member has the server role.
     #[must_use]
     pub fn is_server(&self) -> bool {
         is_server(&self.tags)
     }
 
-    /// Id of its cluster; empty if it has none yet, or is of an earlier version.
+    /// Returns the member's cluster ID. Empty if the member has no cluster yet or runs an older version.
     #[must_use]
     pub fn cluster(&self) -> &str {
         self.tag(CLUSTER_TAG)
     }
 
-    /// Whether it is known to belong to another cluster than the one with this id; empty: not known either.
+    /// Returns `true` if the member belongs to a cluster other than `cluster`. Returns `false` if either cluster ID is
+    /// empty.
     #[must_use]
     pub fn is_foreign_to(&self, cluster: &str) -> bool {
         !cluster.is_empty() && !self.cluster().is_empty() && self.cluster() != cluster
     }
 
-    /// A tag's value; empty if it is not set.
+    /// Returns the value of a tag, or an empty string if it is not set.
     #[must_use]
     pub fn tag(&self, key: &str) -> &str {
         tag(&self.tags, key)
     }
 }
 
-/// Status of a member; the numbers are those of Consul's `/v1/agent/members`.
+/// Status of a member. The numeric values match Consul's `/v1/agent/members`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GossipMemberStatus {
-    /// Answers probes.
+    /// The member responds to probes.
     Alive = 1,
-    /// Has announced that it is leaving, but still answers probes.
+    /// The member has announced that it is leaving, but still responds to probes.
     Leaving = 2,
-    /// Left gracefully, or was forced out after it had failed.
+    /// The member left gracefully, or was force-left after it failed.
     Left = 3,
-    /// Stopped answering probes.
+    /// The member has stopped responding to probes.
     Failed = 4,
 }
 
 impl GossipMemberStatus {
-    /// Consul's number for the status.
+    /// Returns Consul's numeric code for this status.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// Whether the node takes part in the pool: alive or leaving.
+    /// Returns `true` if the status is `Alive` or `Leaving`.
     #[must_use]
     pub const fn is_active(self) -> bool {
         matches!(self, Self::Alive | Self::Leaving)
@@ -111,25 +111,26 @@ impl fmt::Display for GossipMemberStatus {
     }
 }
 
-/// A change of the membership as this node saw it.
+/// A membership change observed by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A new member, or one that returned after it had failed or left.
+    /// A new member joined, or a failed or left member rejoined.
     Joined(Arc<GossipMember>),
     /// The member's tags, address, incarnation or leave intent changed.
     Updated(Arc<GossipMember>),
-    /// The member stopped answering probes.
+    /// The member stopped responding to probes.
     Failed(Arc<GossipMember>),
-    /// The member left gracefully or was forced out.
+    /// The member left gracefully or was force-left.
     Left(Arc<GossipMember>),
-    /// The member was removed from the list: its timeout passed, it was pruned, or a live node took its name.
+    /// The member was removed from the list because it expired, was pruned, or a live node took its name.
     Reaped(Arc<GossipMember>),
-    /// Events were skipped because the subscriber was too slow: the complete current list.
+    /// The complete current member list. Sent at the start of a subscription and when a slow subscriber has missed
+    /// events.
     Resync(Arc<Vec<Arc<GossipMember>>>),
 }
 
 impl MemberEvent {
-    /// The members that the event is about.
+    /// Returns the members affected by this event.
     pub(crate) fn members(&self) -> &[Arc<GossipMember>] {
         match self {
             Self::Joined(member)
@@ -142,7 +143,7 @@ impl MemberEvent {
     }
 }
 
-/// The members with the server role.
+/// Returns the members that have the server role.
 pub(crate) fn servers_among(members: &[Arc<GossipMember>]) -> Vec<Arc<GossipMember>> {
     let servers = members.iter().filter(|member| member.is_server());
     servers.cloned().collect()

@@ -1,7 +1,7 @@
-//! The member table: this node's view of the pool.
+//! The member table, which is this node's view of the pool.
 //!
-//! Owns: one record per node id, the live holder of each name, tombstones of removed members.
-//! Never: handles SWIM messages; the core applies foca's conclusions here. Every change emits events.
+//! It holds one record per node ID, the current owner of each name, and tombstones of removed members. The core applies
+//! foca's notifications to the table, and every change emits an event.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -11,34 +11,34 @@ use std::time::Duration;
 use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, MemberTags};
 use crate::swim_identity::{NodeId, SwimIdentity};
 
-/// Maximum number of removed members remembered; the oldest is dropped first.
+/// Maximum number of tombstones for removed members. The oldest tombstone is dropped first.
 const PRUNED_MAX: usize = 4_096;
-/// A member that returns this soon after it had failed counts as flapping, as in Serf.
+/// A member that rejoins within this time after failing counts as flapping, as in Serf.
 const FLAP_WITHIN: Duration = Duration::from_secs(60);
-/// How long two live nodes with one name are not reported: if one replaced the other, the old one is known to have
-/// failed by then.
+/// Delay before a name conflict between two live nodes is reported. If one node has replaced the other, the old node's
+/// failure is detected within this time.
 const REPLACED_WITHIN: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct MemberRecord {
     pub(crate) peer: SwimIdentity,
     pub(crate) member: Arc<GossipMember>,
-    /// (incarnation, version) of the stored tags; `None` until they have arrived.
+    /// (incarnation, version) of the stored tags, or `None` if no tags have been received.
     pub(crate) tags_rank: Option<(u64, u64)>,
-    /// When the status last changed.
+    /// Time of the last status change.
     pub(crate) since: Duration,
-    /// How long it had been down at `since`. This node's clock may have started later than that.
+    /// How long the member had already been down at `since`. Non-zero if it went down before the local clock started.
     down_before: Duration,
 }
 
 impl MemberRecord {
-    /// Time since it failed or left.
+    /// Returns the time since the member failed or left.
     pub(crate) fn down_for(&self, now: Duration) -> Duration {
         now.saturating_sub(self.since)
             .saturating_add(self.down_before)
     }
 
-    /// Version of the tags if they belong to the current incarnation; 0 means "unknown".
+    /// Returns the version of the tags, or 0 if no tags are known for the current incarnation.
     pub(crate) fn tags_version(&self) -> u64 {
         self.tags_rank
             .filter(|(n, _)| *n == self.peer.incarnation)
@@ -46,7 +46,7 @@ impl MemberRecord {
     }
 }
 
-/// A live node whose name belongs to another live node.
+/// A live node that is hidden because another live node already has its name.
 #[derive(Debug)]
 struct NameRival {
     peer: SwimIdentity,
@@ -59,13 +59,13 @@ pub(crate) struct MemberTable {
     records: BTreeMap<NodeId, MemberRecord>,
     names: BTreeMap<String, NodeId>,
     rivals: BTreeMap<NodeId, NameRival>,
-    /// Removed members as they were last, until they return.
+    /// Last known state of removed members. An entry is dropped when the member rejoins.
     pruned: VecDeque<(NodeId, Arc<GossipMember>)>,
     pub(crate) events: VecDeque<MemberEvent>,
-    /// Name conflicts to report: name, the holder's address, the rival's address.
+    /// Name conflicts waiting to be reported, as (name, address of the holder, address of the conflicting node).
     pub(crate) conflicts: VecDeque<(String, SocketAddr, SocketAddr)>,
     pub(crate) changed: bool,
-    /// Number of members that returned within [`FLAP_WITHIN`].
+    /// Number of times a member rejoined within [`FLAP_WITHIN`] of failing.
     pub(crate) flaps: u64,
 }
 
@@ -78,14 +78,15 @@ impl MemberTable {
         self.records.get(self.names.get(name)?)
     }
 
-    /// Live nodes hidden by a name conflict, each with the address of the holder of its name.
+    /// Returns the live nodes that are hidden by a name conflict, each with the address of the node that holds the
+    /// name.
     pub(crate) fn rivals(&self) -> impl Iterator<Item = (SwimIdentity, SocketAddr)> {
         self.rivals
             .values()
             .filter_map(|rival| Some((rival.peer.clone(), self.conflicting_holder(rival)?)))
     }
 
-    /// Addresses of live nodes that are hidden because another one holds this name.
+    /// Returns the addresses of live nodes that are hidden because another node holds `name`.
     pub(crate) fn rivals_of(&self, name: &str, now: Duration) -> Vec<SocketAddr> {
         let rivals = self.rivals.values();
         rivals
@@ -95,14 +96,14 @@ impl MemberTable {
             .collect()
     }
 
-    /// Address of the holder of the rival's name. `None` if both have the same address: only one of them can be alive
-    /// there, so the node was replaced.
+    /// Returns the address of the node that holds the name of `rival`. Returns `None` if both nodes have the same
+    /// address, which indicates a replacement rather than a conflict.
     fn conflicting_holder(&self, rival: &NameRival) -> Option<SocketAddr> {
         let holder = self.by_name(&rival.peer.name)?.peer.address;
         (holder != rival.peer.address).then_some(holder)
     }
 
-    /// Queues a report for each lasting name conflict, once.
+    /// Queues one report for each name conflict that has lasted for at least `REPLACED_WITHIN`.
     pub(crate) fn report_conflicts(&mut self, now: Duration) {
         let lasting = self
             .rivals
@@ -119,7 +120,7 @@ impl MemberTable {
         }
     }
 
-    /// The active member at this address.
+    /// Returns the ID of the active member at `address`.
     pub(crate) fn id_at(&self, address: SocketAddr) -> Option<NodeId> {
         self.records
             .values()
@@ -143,8 +144,8 @@ impl MemberTable {
             .collect()
     }
 
-    /// Members that were pruned or whose time in the list has run out, as they were last. They are kept until they
-    /// return.
+    /// Returns the last known state of members that were pruned or have expired. A member remains in this list until it
+    /// rejoins.
     pub(crate) fn removed(&self) -> Vec<Arc<GossipMember>> {
         let removed = self.pruned.iter();
         removed.map(|(_, member)| Arc::clone(member)).collect()
@@ -236,7 +237,7 @@ impl MemberTable {
         });
     }
 
-    /// Records that this incarnation is leaving, or that an operator forced it out.
+    /// Records that this incarnation of the member is leaving, or was force-left by an operator.
     pub(crate) fn leave(&mut self, now: Duration, id: &NodeId, incarnation: u64, forced: bool) {
         let Some(record) = self.records.get(id) else {
             return;
@@ -253,7 +254,7 @@ impl MemberTable {
         }
     }
 
-    /// Records that another member knows this incarnation as left, so our `Failed` becomes `Left`.
+    /// Changes the status from `Failed` to `Left` after another member reports that this incarnation left.
     pub(crate) fn mark_left(&mut self, now: Duration, id: &NodeId, incarnation: u64) {
         self.leave(now, id, incarnation, true);
     }
@@ -278,7 +279,8 @@ impl MemberTable {
         self.changed = true;
     }
 
-    /// Removes a member that is not active; `prune` also prevents outdated state of other members from restoring it.
+    /// Removes an inactive member. If `prune` is set, keeps a tombstone so that stale state from other members cannot
+    /// re-add it.
     pub(crate) fn forget(&mut self, id: &NodeId, prune: bool) -> Option<SwimIdentity> {
         let record = self.records.get(id)?;
         if record.member.status.is_active() {
@@ -305,7 +307,7 @@ impl MemberTable {
             .any(|(id, member)| *id == peer.id && peer.incarnation <= member.incarnation)
     }
 
-    /// Inactive members whose time in the list has run out.
+    /// Returns the failed and left members that have exceeded their retention time.
     pub(crate) fn expired(
         &self,
         now: Duration,
@@ -344,7 +346,8 @@ impl MemberTable {
         self.changed = true;
     }
 
-    /// Whether `peer` is listed under its name: a live holder keeps the name, a failed or left one is removed.
+    /// Tries to assign `peer` its name and returns `true` on success. An active holder keeps the name, while a failed
+    /// or left holder is removed.
     fn claim_name(&mut self, now: Duration, peer: &SwimIdentity) -> bool {
         let Some(holder) = self.names.get(&peer.name).copied() else {
             return true;
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn the_live_one_keeps_or_takes_the_name() {
+    fn duplicate_name_passes_to_second_node_when_holder_fails() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.mark_up(NOW, &peer(2, "a", 1));
@@ -447,22 +450,22 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_replaced_is_no_conflict_and_two_that_live_are() {
+    fn name_conflict_is_reported_for_two_live_nodes_but_not_for_replacement() {
         let later = NOW + REPLACED_WITHIN;
-        // The old node is known to have failed or left when the new one joins.
+        // Case 1: the old node is already down when the new node joins.
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.mark_down(NOW, &peer(1, "a", 1));
         table.mark_up(NOW, &peer(2, "a", 1));
         table.report_conflicts(later);
         assert!(table.conflicts.is_empty());
-        // The old node's failure is detected shortly after the new one joined.
+        // Case 2: the old node's failure is detected shortly after the new node joins.
         table.mark_up(NOW, &peer(3, "a", 1));
         table.report_conflicts(NOW + Duration::from_secs(5));
         table.mark_down(NOW, &peer(2, "a", 1));
         table.report_conflicts(later);
         assert!(table.conflicts.is_empty());
-        // The new node has the address of the old one.
+        // Case 3: the new node has the same address as the old node.
         let successor = SwimIdentity {
             id: [4; 16],
             ..peer(3, "a", 1)
@@ -471,7 +474,7 @@ mod tests {
         table.report_conflicts(later);
         assert!(table.conflicts.is_empty() && table.rivals().next().is_none());
         table.mark_down(NOW, &peer(3, "a", 1));
-        // Both nodes are alive.
+        // Case 4: both nodes are alive, which is a real conflict.
         table.mark_up(NOW, &peer(5, "a", 1));
         assert!(table.rivals_of("a", NOW).is_empty());
         for _ in 0..3 {
@@ -482,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_flaps_when_it_is_back_within_a_minute() {
+    fn rejoin_within_one_minute_of_failure_counts_as_flap() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.mark_down(NOW, &peer(1, "a", 1));
@@ -494,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn leave_then_down_is_left_and_down_then_leave_too() {
+    fn member_is_left_regardless_of_order_of_leave_and_down() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.leave(NOW, &[1; 16], 1, false);
@@ -516,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_leave_or_down_does_not_touch_a_newer_incarnation() {
+    fn stale_leave_and_down_do_not_affect_newer_incarnation() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 2));
         table.leave(NOW, &[1; 16], 1, false);
@@ -525,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn pruned_members_stay_away_until_they_are_seen_alive() {
+    fn member_remains_pruned_until_seen_alive() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         assert!(
@@ -541,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_and_left_expire_by_their_own_times() {
+    fn failed_and_left_members_have_separate_expiry_times() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.mark_up(NOW, &peer(2, "b", 1));

@@ -10,14 +10,14 @@ use weft_proto::duration_histogram::DurationHistogram;
 use crate::keyring::FrameError;
 use crate::member::MemberEvent;
 
-/// Maximum number of senders of dropped frames that are remembered; the least recent one makes room.
+/// Maximum number of tracked senders of dropped frames. The least recently seen sender is evicted first.
 const REFUSED_SENDERS_MAX: usize = 32;
 
-/// The dropped frames from one address.
+/// Number of frames dropped from one address for one cause.
 #[derive(Clone, Copy, Debug)]
 pub struct RefusedSender {
     pub address: IpAddr,
-    /// `key`, `clear_text` or `datacenter`.
+    /// Reason for dropping the frames: `key`, `clear_text` or `datacenter`.
     pub cause: &'static str,
     pub frames: u64,
 }
@@ -37,14 +37,14 @@ impl AtomicMetric {
         self.0.store(n, Ordering::Relaxed);
     }
 
-    /// The current value.
+    /// Returns the current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Metrics of one gossip pool. Fields are counters unless their documentation says "Gauge".
+/// Metrics of one gossip pool. Fields are counters unless documented as gauges or durations.
 #[derive(Debug, Default)]
 pub struct GossipMetrics {
     /// Datagrams sent.
@@ -56,9 +56,9 @@ pub struct GossipMetrics {
     pub bytes_received: AtomicMetric,
     /// Datagrams that the operating system refused to send.
     pub send_failures: AtomicMetric,
-    /// Frames (datagram or TCP) dropped because no key of this node decrypts them.
+    /// Frames (UDP or TCP) dropped because they could not be decrypted with any installed key.
     pub decrypt_failures: AtomicMetric,
-    /// Frames dropped because they were in clear text although a key is required.
+    /// Frames dropped because they were plaintext while encryption is required.
     pub clear_refused: AtomicMetric,
     /// Frames dropped because they were encrypted and this node has no key.
     pub sealed_refused: AtomicMetric,
@@ -70,43 +70,43 @@ pub struct GossipMetrics {
     pub streams_accepted: AtomicMetric,
     /// TCP connections opened for state exchanges.
     pub streams_opened: AtomicMetric,
-    /// TCP connections closed because they sent nothing in time.
+    /// TCP connections closed because the peer sent no frame before the timeout.
     pub half_open: AtomicMetric,
     /// Gauge: local health score (Lifeguard), from 0 (healthy) to 8.
     pub health_score: AtomicMetric,
-    /// Times that timers fired late because this node was suspended or short of CPU time.
+    /// Number of times timers fired late because this node was suspended or starved of CPU.
     pub late_turns: AtomicMetric,
     /// Gauge: members that this node suspects.
     pub suspects: AtomicMetric,
-    /// Frames of other datacenters dropped.
+    /// Frames dropped because they belong to another datacenter.
     pub foreign_datacenter: AtomicMetric,
-    /// State exchanges with members of another cluster that were refused.
+    /// State exchanges rejected because the peer belongs to another cluster.
     pub foreign_cluster: AtomicMetric,
-    /// Probes that were answered over TCP only.
+    /// Probes that were acknowledged over TCP but not over UDP.
     pub tcp_only_probes: AtomicMetric,
     /// Malformed frames.
     pub malformed: AtomicMetric,
-    /// Updates refused because `members_max` was reached.
+    /// Member updates rejected because `members_max` was reached.
     pub members_refused: AtomicMetric,
-    /// Members that joined or returned.
+    /// Members that joined or rejoined.
     pub joins: AtomicMetric,
-    /// Members with changed tags, address or incarnation, or with an announced leave.
+    /// Member updates: changes of tags, address or incarnation, and leave announcements.
     pub updates: AtomicMetric,
     pub failures: AtomicMetric,
     pub leaves: AtomicMetric,
-    /// Members that came back less than a minute after they had failed.
+    /// Number of times a member rejoined within a minute of failing.
     pub flaps: AtomicMetric,
-    /// Times SWIM found another member alive: a new one, or a new incarnation.
+    /// Number of times SWIM reported a new member or a new incarnation as alive.
     pub found_alive: AtomicMetric,
-    /// Times another member became a suspect.
+    /// Number of times another member became a suspect.
     pub found_suspect: AtomicMetric,
-    /// Times SWIM declared another member dead.
+    /// Number of times SWIM declared another member dead.
     pub found_dead: AtomicMetric,
-    /// Probes started while the local health score lengthened the probe interval.
+    /// Probes started while the probe interval was increased by a degraded local health score.
     pub slow_probes: AtomicMetric,
-    /// Time from a probe to its ack, or to the next probe if there was none.
+    /// Time from sending a probe until its ack or, without an ack, until the next probe.
     pub probe_durations: Arc<DurationHistogram>,
-    /// Time to send the datagrams of one turn of the event loop.
+    /// Time spent sending datagrams in one iteration of the event loop.
     pub send_durations: DurationHistogram,
     /// Duration of the state exchanges that this member started, successful or not.
     pub sync_durations: DurationHistogram,
@@ -122,37 +122,37 @@ pub struct GossipMetrics {
     pub name_conflicts: AtomicMetric,
     /// User events fired by this node.
     pub events_fired: AtomicMetric,
-    /// User events refused by this node: too large, or too many at a time.
+    /// User events rejected by this node because they were too large or the send queue was full.
     pub events_refused: AtomicMetric,
-    /// User events received, this node's own included.
+    /// User events received, including events fired by this node.
     pub events_received: AtomicMetric,
     /// Gauge: highest Lamport time of a user event.
     pub event_time: AtomicMetric,
-    /// User events dropped because they were too old to be recognized as duplicates.
+    /// User events dropped because they were older than the deduplication window.
     pub events_late: AtomicMetric,
     /// User events that a slow subscriber on this node missed.
     pub events_missed: AtomicMetric,
-    /// Measurements that moved this node's network coordinate.
+    /// Measurements that updated this node's network coordinate.
     pub coordinate_updates: AtomicMetric,
-    /// Measurements or coordinates with impossible values.
+    /// Measurements rejected because of an invalid round-trip time or coordinate.
     pub coordinate_refused: AtomicMetric,
-    /// Times this node's coordinate was reset to the origin.
+    /// Number of times this node's coordinate was reset to the origin.
     pub coordinate_resets: AtomicMetric,
     /// Gauge: notices waiting to be sent, user events included.
     pub notices_waiting: AtomicMetric,
-    /// Gauge: largest certain difference between a member's clock and ours, in milliseconds.
+    /// Gauge: largest clock skew to any member after subtracting the measurement error, in milliseconds.
     pub clock_skew_millis: AtomicMetric,
     pub members_alive: AtomicMetric,
     pub members_leaving: AtomicMetric,
     pub members_left: AtomicMetric,
     pub members_failed: AtomicMetric,
-    /// Gauge: [`Self::decrypt_failures`] of the last one to two periods of 40 s.
+    /// Gauge: increase of [`Self::decrypt_failures`] over the last 40 to 80 seconds.
     pub decrypt_failures_recent: AtomicMetric,
-    /// Gauge: [`Self::clear_refused`] of the last one to two periods of 40 s.
+    /// Gauge: increase of [`Self::clear_refused`] over the last 40 to 80 seconds.
     pub clear_refused_recent: AtomicMetric,
-    /// Gauge: [`Self::foreign_datacenter`] of the last one to two periods of 40 s.
+    /// Gauge: increase of [`Self::foreign_datacenter`] over the last 40 to 80 seconds.
     pub foreign_datacenter_recent: AtomicMetric,
-    /// The most recent one first.
+    /// Senders of dropped frames, most recent first.
     pub(crate) refused_senders: Mutex<VecDeque<RefusedSender>>,
 }
 
@@ -197,7 +197,7 @@ impl GossipMetrics {
         });
     }
 
-    /// The last senders with a wrong key or datacenter.
+    /// Returns the most recent senders of frames with a wrong key or datacenter.
     #[must_use]
     pub fn refused_senders(&self) -> Vec<RefusedSender> {
         let senders = self

@@ -1,7 +1,7 @@
-//! The identity under which a member takes part in SWIM.
+//! [`SwimIdentity`], the internal identity of a member in the SWIM protocol, and the rule for which of two identities
+//! with the same node ID wins.
 //!
-//! Owns: the node id and [`SwimIdentity`], and which of two identities with one id replaces the other.
-//! Never: is shown to users; [`crate::member`] has the member that they see.
+//! See [`crate::member`] for the public representation of a member.
 
 use std::net::SocketAddr;
 
@@ -13,11 +13,11 @@ use crate::config::NAME_MAX_BYTES;
 /// A node id as the 16 bytes of its UUID.
 pub(crate) type NodeId = [u8; 16];
 
-/// The SWIM identity. foca calls the node id the "address": an identity with the same id and a higher incarnation
-/// replaces the earlier one, wherever it is.
+/// Identity of a member in SWIM. The node ID serves as foca's "address", so an identity with the same ID and a higher
+/// incarnation replaces the earlier identity, even at a different network address.
 ///
-/// This node incarnation rises with every start and rejoin. SWIM's own incarnation, which foca keeps, rises when the
-/// node refutes a suspicion, and starts at 0 for each identity.
+/// `incarnation` is the node incarnation, which increases with every start and rejoin. It is distinct from the SWIM
+/// incarnation tracked by foca, which starts at 0 for each identity and increases when the node refutes a suspicion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SwimIdentity {
     pub(crate) id: NodeId,
@@ -29,7 +29,7 @@ pub(crate) struct SwimIdentity {
 impl Identity for SwimIdentity {
     type Addr = NodeId;
 
-    /// foca calls this when other members consider this node down: with the new identity, it joins again.
+    /// Returns the identity with which to rejoin. foca calls this when other members have declared this node down.
     fn renew(&self) -> Option<Self> {
         Some(Self {
             incarnation: self.incarnation.checked_add(1)?,

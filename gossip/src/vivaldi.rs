@@ -1,9 +1,10 @@
-//! Network coordinates (Vivaldi): estimate the round-trip time between any two members without measuring it.
+//! Vivaldi network coordinates, which estimate the round-trip time between any two members without measuring it.
 //!
-//! Owns: the spring model: eight dimensions, a height, an adjustment, the latency filter.
-//! Never: measures a time or sends a coordinate; the core does.
-//! Source: Dabek et al., "Vivaldi" (2004); Ledlie et al., "Network coordinates in the wild" (2007); Serf docs, "Network
-//! coordinates", from which the constants are taken.
+//! Implements the spring model with eight dimensions, a height, an adjustment term and a latency filter. The core
+//! measures round-trip times and exchanges coordinates.
+//!
+//! See Dabek et al., "Vivaldi" (2004), and Ledlie et al., "Network coordinates in the wild" (2007). The constants are
+//! from the Serf docs, "Network coordinates".
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::swim_identity::NodeId;
 const ERROR_SHARE: f64 = 0.25;
 /// Weight of one measurement in the coordinate (Vivaldi's c_c).
 const FORCE_SHARE: f64 = 0.25;
-/// Number of measurements behind the adjustment, which is half of their mean residual.
+/// Number of recent measurements used to compute the adjustment term, which is half of their mean residual.
 const ADJUSTMENT_WINDOW: usize = 20;
 /// Number of measurements per peer from which the median is taken.
 const FILTER_SAMPLES: usize = 3;
@@ -24,9 +25,9 @@ const FILTER_SAMPLES: usize = 3;
 const GRAVITY_RHO: f64 = 150.0;
 /// Times and distances below this many seconds count as zero.
 const ZERO: f64 = 1.0e-6;
-/// Maximum plausible round-trip time in seconds; longer measurements are refused.
+/// Maximum plausible round-trip time in seconds. Longer measurements are rejected.
 const RTT_MAX: f64 = 10.0;
-/// Maximum number of peers with stored measurements; beyond it all of them are dropped.
+/// Maximum number of peers with stored measurements. All measurements are cleared when this limit is exceeded.
 const PEERS_MAX: usize = 4_096;
 
 /// Moves `place` away from `other` by `force` seconds, or towards it if negative.
@@ -42,8 +43,8 @@ fn pushed(mut place: Coordinate, force: f64, other: &Coordinate, rng: &mut impl 
     place
 }
 
-/// The unit vector from `b` to `a` and their distance. For two coordinates at the same point the direction is random,
-/// since every node starts at the origin.
+/// Returns the unit vector from `b` to `a` and the distance between them. If the coordinates coincide, as they do when
+/// all nodes start at the origin, the direction is random.
 fn direction(a: &Coordinate, b: &Coordinate, rng: &mut impl Rng) -> ([f64; DIMENSIONS], f64) {
     let between: [f64; DIMENSIONS] = std::array::from_fn(|n| a.vector[n] - b.vector[n]);
     let any: [f64; DIMENSIONS] = std::array::from_fn(|_| rng.random_range(-0.5..0.5));
@@ -63,13 +64,13 @@ fn direction(a: &Coordinate, b: &Coordinate, rng: &mut impl Rng) -> ([f64; DIMEN
 pub(crate) enum CoordinateUpdate {
     /// The coordinate moved.
     Moved,
-    /// Refused: an impossible round-trip time or an invalid coordinate.
+    /// The measurement was rejected because of an invalid round-trip time or coordinate.
     Refused,
     /// The result was not a valid coordinate, so it was reset to the origin.
     Reset,
 }
 
-/// This node's coordinate and the measurements behind it.
+/// This node's coordinate and the recent measurements used to update it.
 #[derive(Debug, Default)]
 pub(crate) struct Vivaldi {
     own: Coordinate,
@@ -84,7 +85,8 @@ impl Vivaldi {
         self.own
     }
 
-    /// Updates the coordinate with a round-trip time of `rtt` seconds to `peer`, whose coordinate is `theirs`.
+    /// Updates the local coordinate from a round-trip time of `rtt` seconds to `peer`, which is at the coordinate
+    /// `theirs`.
     pub(crate) fn learn(
         &mut self,
         peer: NodeId,
@@ -106,7 +108,8 @@ impl Vivaldi {
         CoordinateUpdate::Reset
     }
 
-    /// Median of the latest measurements of this peer, so that one delayed packet has no effect.
+    /// Records `rtt` and returns the median of the latest measurements for `peer`, which filters out a single delayed
+    /// packet.
     fn filtered(&mut self, peer: NodeId, rtt: f64) -> f64 {
         if self.samples.len() >= PEERS_MAX && !self.samples.contains_key(&peer) {
             self.samples.clear();
@@ -121,7 +124,7 @@ impl Vivaldi {
         sorted[sorted.len() / 2]
     }
 
-    /// Vivaldi's spring: the node with the larger error estimate moves further.
+    /// Applies Vivaldi's spring force. The node with the larger error estimate moves further.
     fn pull(&mut self, theirs: &Coordinate, rtt: f64, rng: &mut impl Rng) {
         let distance = self.own.distance(theirs);
         let rtt = rtt.max(ZERO);
@@ -133,7 +136,7 @@ impl Vivaldi {
         self.own = pushed(self.own, force, theirs, rng);
     }
 
-    /// Half of the mean residual; the peer's adjustment covers the other half.
+    /// Sets the adjustment term to half of the mean residual. The peer's adjustment term covers the other half.
     fn adjust(&mut self, theirs: &Coordinate, rtt: f64) {
         self.residuals[self.next_residual] = rtt - self.own.raw_distance(theirs);
         self.next_residual = (self.next_residual + 1) % ADJUSTMENT_WINDOW;
@@ -158,7 +161,8 @@ mod tests {
 
     use super::*;
 
-    /// Nodes that measure each other in turn; returns the largest relative error of a distance.
+    /// Simulates `count` nodes that measure each other for `rounds` rounds. Returns the largest relative error of an
+    /// estimated distance.
     fn converge(rtt: impl Fn(usize, usize) -> f64, count: usize, rounds: usize) -> f64 {
         let mut rng = StdRng::seed_from_u64(5);
         let mut nodes: Vec<Vivaldi> = (0..count).map(|_| Vivaldi::default()).collect();
@@ -180,8 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn distances_become_what_was_measured() {
-        // A line, a grid of two sites, and one rack.
+    fn estimated_distances_converge_to_measured_rtt() {
+        // Test three topologies: a line, two sites, and a single rack.
         let line = |a: usize, b: usize| 0.010 * a.abs_diff(b) as f64;
         assert!(converge(line, 10, 2_000) < 0.15);
         let sites = |a: usize, b: usize| if a % 2 == b % 2 { 0.001 } else { 0.040 };
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn one_delayed_packet_does_not_move_the_coordinate() {
+    fn single_delayed_packet_does_not_move_coordinate() {
         let mut rng = StdRng::seed_from_u64(6);
         let mut node = Vivaldi::default();
         let peer = Coordinate::default();
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_and_leaves_the_coordinate_alone() {
+    fn invalid_measurement_is_rejected_and_coordinate_is_unchanged() {
         let mut rng = StdRng::seed_from_u64(7);
         let mut node = Vivaldi::default();
         let good = Coordinate::default();
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_coordinate_is_reset() {
+    fn invalid_coordinate_is_reset_to_origin() {
         let mut rng = StdRng::seed_from_u64(8);
         let far = Coordinate {
             vector: [SECONDS_MAX; DIMENSIONS],
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_of_nothing_is_taken_for_a_short_one() {
+    fn zero_rtt_keeps_coordinate_valid() {
         let mut rng = StdRng::seed_from_u64(9);
         let mut node = Vivaldi::default();
         for _ in 0..50 {
@@ -254,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_peers_is_bounded() {
+    fn number_of_tracked_peers_is_bounded() {
         let mut rng = StdRng::seed_from_u64(10);
         let mut node = Vivaldi::default();
         for n in 0..=PEERS_MAX as u32 {

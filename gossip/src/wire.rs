@@ -1,8 +1,7 @@
-//! Wire formats: notices and the full state; and the codec that filters what arrives.
+//! Wire formats for notices and full states, and validation of received data (names, tags and the member limit).
 //!
-//! Owns: the formats and the checks on received data (names, tags, the limit on members).
-//! Never: decides whether a member is alive. foca calls [`WireCodec`] and [`NoticeHandler`]; both record what they see
-//! in [`CodecState`], which the core reads after each call.
+//! foca calls [`WireCodec`] and [`NoticeHandler`]. They record what they observe in [`CodecState`], which the core
+//! reads after each call into foca.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,7 +18,7 @@ use crate::events::{UserEvent, UserEventLog, UserEventState};
 use crate::member::MemberTags;
 use crate::swim_identity::{NodeId, SwimIdentity};
 
-/// Gossiped updates beside SWIM's own.
+/// A weft-specific message that is sent alongside SWIM's membership updates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum GossipNotice {
     /// The tags of one incarnation of a node; the highest (incarnation, version) wins.
@@ -29,26 +28,28 @@ pub(crate) enum GossipNotice {
         version: u64,
         tags: MemberTags,
     },
-    /// This incarnation of the node is leaving, or was `forced` out by an operator.
+    /// This incarnation of the node is leaving, or was force-left by an operator if `forced` is set.
     Leave {
         id: NodeId,
         incarnation: u64,
         forced: bool,
         prune: bool,
     },
-    /// Requests the tags of this node. Sent directly, never relayed.
+    /// Requests the tags of the node `id`. Sent directly and never relayed.
     TagsWanted { id: NodeId },
     /// A user event.
     Event(UserEvent),
-    /// A member cannot reach another one.
+    /// Reports that a member is suspected of having failed.
     Accuse(Accusation),
-    /// The receiver's id was already used with this higher incarnation. Sent directly, never relayed.
+    /// Notifies the receiver that its node ID has already been used with a higher incarnation. Sent directly and never
+    /// relayed.
     Newer { incarnation: u64 },
     /// Another live member has the receiver's name. Sent directly, never relayed.
     NameTaken { holder: SocketAddr },
 }
 
-/// Neither `by` nor its intermediaries reached this incarnation of the node `id`.
+/// A suspicion report. Member `by` could not reach this incarnation of node `id`, either directly or through indirect
+/// probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Accusation {
     pub(crate) id: NodeId,
@@ -60,12 +61,12 @@ pub(crate) struct Accusation {
 /// Kinds of notice in [`CodecState::newest`].
 pub(crate) const KIND_TAGS: u8 = 0;
 pub(crate) const KIND_LEAVE: u8 = 1;
-/// The key's id is the event's, not a node's.
+/// Kind of a user event notice. Keys of this kind contain the event ID instead of a node ID.
 const KIND_EVENT: u8 = 2;
 const KIND_ACCUSE: u8 = 3;
-/// How long an accusation is remembered, so that a repeated one is not relayed.
+/// How long a suspicion report is stored, so that duplicates are not relayed.
 const ACCUSATION_KEPT: Duration = Duration::from_secs(60);
-/// Maximum number of accusations remembered; further ones are not relayed.
+/// Maximum number of stored suspicion reports. Additional reports are not relayed.
 const ACCUSATIONS_MAX: usize = 8_192;
 
 impl GossipNotice {
@@ -78,7 +79,7 @@ impl GossipNotice {
     }
 }
 
-/// Errors: [`GossipError::TagsTooLarge`].
+/// Returns [`GossipError::TagsTooLarge`] if the encoded tags exceed `TAGS_MAX_BYTES`.
 pub(crate) fn check_tags(tags: &MemberTags) -> Result<(), GossipError> {
     let size = postcard::to_stdvec(tags)
         .expect("plain data always encodes")
@@ -98,7 +99,7 @@ pub(crate) fn check_tags(tags: &MemberTags) -> Result<(), GossipError> {
     })
 }
 
-/// A member's status on the wire, in the order of Consul's numbers.
+/// Wire representation of a member's status. The variants are in the order of Consul's status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WireStatus {
     Alive,
@@ -107,7 +108,7 @@ pub(crate) enum WireStatus {
     Failed,
 }
 
-/// One member in a full state.
+/// The entry for one member in a `SyncState`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StateRow {
     pub(crate) peer: SwimIdentity,
@@ -119,12 +120,12 @@ pub(crate) struct StateRow {
     pub(crate) tags: MemberTags,
 }
 
-/// All that a node knows, exchanged over TCP. The first row describes the sender.
+/// A node's full membership state, exchanged over TCP. The first row describes the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncState {
     pub(crate) datacenter: String,
     pub(crate) rows: Vec<StateRow>,
-    /// Encoded after the other fields, so that versions that do not know it ignore it.
+    /// User event state. Encoded after the other fields, so that older versions ignore it.
     #[serde(skip)]
     pub(crate) events: UserEventState,
 }
@@ -137,13 +138,13 @@ impl SyncState {
         postcard::to_extend(&self.events, state).expect("plain data always encodes")
     }
 
-    /// The sender's datacenter.
+    /// Returns the sender's datacenter.
     #[must_use]
     pub fn datacenter(&self) -> &str {
         &self.datacenter
     }
 
-    /// Decodes the result of [`Self::encode`]; `None` if the bytes are malformed.
+    /// Decodes the output of [`Self::encode`]. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut state, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
@@ -160,45 +161,45 @@ pub(crate) struct CodecState {
     pub(crate) own: SwimIdentity,
     pub(crate) members_max: usize,
     pub(crate) allowed_networks: AllowedNetworks,
-    /// Node ids that foca holds.
+    /// IDs of the nodes that foca is tracking.
     pub(crate) known: BTreeSet<NodeId>,
-    /// The highest foreign incarnation reported for our own id, and its address.
+    /// Highest incarnation, with its address, that another process is reported to have used with this node's ID.
     pub(crate) foreign_incarnation: Option<(u64, SocketAddr)>,
     /// The newest (incarnation, version) per kind of notice and node.
     pub(crate) newest: BTreeMap<(u8, NodeId), (u64, u64)>,
     /// New notices for the core.
     pub(crate) inbox: Vec<GossipNotice>,
-    /// Updates refused because `members_max` was reached.
+    /// Number of updates rejected because `members_max` was reached.
     pub(crate) refused: u64,
     pub(crate) events: UserEventLog,
-    /// Whether to relay user events: there are other members, and the queue has room.
+    /// Whether to relay user events. True if there are other members and the send queue is not full.
     pub(crate) relays: bool,
-    /// Accusations received: (suspect, accuser) to the suspect's incarnations and the time.
+    /// Received suspicion reports. Maps (suspect, accuser) to the suspect's incarnations and the time of receipt.
     pub(crate) accused: BTreeMap<(NodeId, NodeId), ((u64, u16), Duration)>,
     /// The core's current time.
     pub(crate) now: Duration,
-    /// Messages that passed through the codec since the core last read them.
+    /// Probe messages observed by the codec since the core last read this field.
     pub(crate) observed_probes: ObservedProbes,
 }
 
-/// Probe traffic that passed through the codec; foca itself does not report it.
+/// Probe messages observed by the codec. They are recorded here because foca does not report probes.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedProbes {
     /// Sender of the latest packet.
     pub(crate) sender: Option<SwimIdentity>,
-    /// Member that we pinged, and the probe number.
+    /// The member that this node pinged, and the probe number.
     pub(crate) pinged: Option<(SwimIdentity, u8)>,
-    /// Member that acked our probe, and the probe number.
+    /// The member that acknowledged this node's probe, and the probe number.
     pub(crate) acked: Option<(NodeId, u8)>,
     /// Members to which we sent an ack.
     pub(crate) acked_pings_from: Vec<SocketAddr>,
-    /// Numbers of our probes that were acked through an intermediary.
+    /// Sequence numbers of this node's probes that were acknowledged through an intermediary.
     pub(crate) forwarded_acks: Vec<u8>,
-    /// Number of intermediaries that we asked for an indirect probe.
+    /// Number of indirect probe requests that this node sent.
     pub(crate) indirect_requests: usize,
-    /// Members that we probe for others: the target, the requester's address and its probe number.
+    /// Indirect probes sent on behalf of other members, as (target, requester's address, requester's probe number).
     pub(crate) indirect_probes: Vec<(SwimIdentity, SocketAddr, u8)>,
-    /// Members that acked such an indirect probe.
+    /// Members that acknowledged an indirect probe sent by this node.
     pub(crate) indirect_acks: Vec<NodeId>,
 }
 
@@ -210,7 +211,7 @@ pub(crate) fn lock(shared: &CodecStateHandle) -> MutexGuard<'_, CodecState> {
 }
 
 impl CodecState {
-    /// Whether an update about `peer` may be applied; remembers its id if so.
+    /// Returns `true` if an update about `peer` may be applied, and counts a new peer towards the member limit.
     pub(crate) fn admit(&mut self, peer: &SwimIdentity) -> bool {
         if peer.id == self.own.id {
             self.note_own(peer);
@@ -260,11 +261,12 @@ impl CodecState {
         passed_on.then_some(key)
     }
 
-    /// Whether an accusation is new: only the first few accusers of each incarnation of a suspect count.
+    /// Records a suspicion report and returns `true` if it is new. At most `ACCUSERS_MAX` reports are accepted per
+    /// incarnation of a suspect.
     fn record_accusation_if_new(&mut self, accusation: &Accusation) -> bool {
         let incarnations = (accusation.incarnation, accusation.swim_incarnation);
         if accusation.id == self.own.id {
-            // For this node only; the sender repeats it until we have refuted.
+            // Reports about this node are not deduplicated. The sender repeats the report until this node refutes it.
             return accusation.incarnation == self.own.incarnation;
         }
         let mut against = self
@@ -287,14 +289,14 @@ impl CodecState {
         true
     }
 
-    /// Drops old accusations.
+    /// Removes expired suspicion reports.
     pub(crate) fn forget_accusations(&mut self) {
         let now = self.now;
         self.accused
             .retain(|_, (_, at)| now < *at + ACCUSATION_KEPT);
     }
 
-    /// Whether `notice` is new; remembers it if so.
+    /// Records `notice` and returns its key if it has not been seen before.
     fn record_notice_if_new(&mut self, notice: &GossipNotice) -> Option<NoticeKey> {
         let (kind, id, rank) = match notice {
             GossipNotice::Tags {
@@ -354,8 +356,8 @@ impl CodecState {
     }
 }
 
-/// Postcard codec with admission control. An identity that is not admitted is replaced by a row about ourselves being
-/// alive, which foca ignores, so that one bad row does not invalidate the whole packet.
+/// Postcard codec with admission control. A rejected member update is replaced with an update stating that this node is
+/// alive, which foca ignores. This way, one bad update does not invalidate the whole packet.
 pub(crate) struct WireCodec {
     shared: CodecStateHandle,
 }
@@ -446,7 +448,7 @@ impl NoticeHandler {
     }
 }
 
-/// Identifies a notice for dissemination: a newer one with the same key replaces the one still being sent.
+/// Key of a notice in the broadcast queue. A new notice replaces any queued notice with the same key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NoticeKey {
     kind: u8,
@@ -511,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_without_the_later_part_is_a_state() {
+    fn state_without_event_section_decodes_for_backward_compatibility() {
         let mut full = shared(8);
         let event = full.events.stamp([7; 16], b"deploy".to_vec()).unwrap();
         full.events.record_if_new(&event);
@@ -547,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_bounded_and_foreign_incarnations_detected() {
+    fn admit_enforces_member_limit_and_detects_foreign_incarnation() {
         let mut shared = shared(2);
         assert!(shared.admit(&peer(2, 1)) && shared.admit(&peer(3, 1)));
         assert!(!shared.admit(&peer(4, 1)));
@@ -569,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_is_new_only_once() {
+    fn duplicate_and_outdated_notices_are_ignored() {
         let mut shared = shared(8);
         let tags = |incarnation, version| GossipNotice::Tags {
             id: [2; 16],
@@ -596,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_tags_are_named() {
+    fn oversized_tags_error_names_largest_tag() {
         let tags = MemberTags::from([
             ("small".into(), "x".into()),
             ("big".into(), "v".repeat(600)),
@@ -609,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_an_address_outside_the_allowed_networks_is_not_admitted() {
+    fn member_outside_allowed_networks_is_rejected() {
         let mut shared = shared(10);
         shared.allowed_networks = ["192.0.2.0/28".parse().unwrap()].into_iter().collect();
         let at = |address: &str| SwimIdentity {

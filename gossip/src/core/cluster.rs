@@ -1,10 +1,11 @@
-//! Keeps clusters with the same datacenter name apart (ADR 46).
+//! Prevents different clusters with the same datacenter name from merging (ADR 46).
 //!
-//! Each member has the id of its cluster in a tag. Servers set it; a client agent takes it from the first member that has
-//! one. Members with different ids exchange no states. Members of earlier versions have none, and are accepted by all.
+//! Each member advertises its cluster ID in a tag. Servers set the ID, and a client agent adopts it from the first
+//! member that has an ID. Members with different IDs do not exchange state. Members running older versions have no ID
+//! and are always accepted.
 //!
-//! Owns: when a client agent follows new servers into another cluster.
-//! Never: changes the cluster of a server, or that of a client agent whose own servers are alive.
+//! This module also decides when a client agent switches to a replacement cluster. A server never switches, and a
+//! client agent only switches if none of its current servers is alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,21 +17,22 @@ use crate::member::{CLUSTER_TAG, GossipMember, GossipMemberStatus, MemberTags, i
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::{SyncState, WireStatus};
 
-/// Tag with the id of the cluster whose lost servers this member's cluster replaces.
+/// Tag that holds the ID of the previous cluster, which lost its servers and is replaced by this member's cluster.
 const REPLACES_TAG: &str = "replaces";
-/// How long a member has that tag. A copy of a cluster must not take over its agents in a later outage.
+/// How long a member advertises `REPLACES_TAG`. The tag expires so that a restored copy of a cluster cannot take over
+/// the original cluster's agents during a later outage.
 const REPLACES_FOR: Duration = Duration::from_hours(1);
-/// How long a server counts as new after it was last seen without a cluster.
+/// How long a server is considered new after it was last seen without a cluster ID.
 const NEW_SERVER_FOR: Duration = Duration::from_mins(1);
 
-/// What a member remembers to recognize the successors of its servers.
+/// State used to recognize a cluster that replaces this member's cluster.
 #[derive(Debug, Default)]
 pub(super) struct ClusterMemory {
-    /// Addresses of this cluster's servers when one of them was last alive.
+    /// Addresses of this cluster's servers, as of the last time that at least one server was alive.
     servers: BTreeSet<SocketAddr>,
-    /// Servers that have joined this pool before they had a cluster, and when they were last seen so.
+    /// Servers that joined this pool without a cluster ID, and the last time each was seen without an ID.
     new_servers: BTreeMap<NodeId, Duration>,
-    /// See [`GossipCore::accept_cluster_of`].
+    /// Peer address set by [`GossipCore::accept_cluster_of`].
     accepted: Option<SocketAddr>,
     replaces_until: Option<Duration>,
 }
@@ -52,8 +54,8 @@ impl LiveMember<'_> {
 }
 
 impl GossipCore {
-    /// Sets the id of this member's cluster. `replaces`: a cluster whose client agents follow this one if their servers
-    /// are gone; empty: none.
+    /// Sets this member's cluster ID. If `replaces` is not empty, client agents of the cluster with that ID switch to
+    /// this cluster once their servers are gone.
     pub fn set_cluster(&mut self, now: Duration, cluster: &str, replaces: &str) {
         let mut tags = self.tags.clone();
         if tags
@@ -73,20 +75,20 @@ impl GossipCore {
         }
     }
 
-    /// Allows the next exchange with `peer` to change the cluster of this client agent, unless its own servers are
-    /// alive: the operator has named that address.
+    /// Allows the next state exchange with `peer` to move this client agent to the peer's cluster, provided that none
+    /// of its current servers is alive. Used when an operator explicitly joins that address.
     pub fn accept_cluster_of(&mut self, peer: Option<SocketAddr>) {
         self.clusters.accepted = peer;
     }
 
-    /// Whether a member with these tags belongs to another cluster.
+    /// Returns `true` if a member with these tags belongs to a different cluster.
     pub(super) fn is_foreign(&self, tags: &MemberTags) -> bool {
         let ours = tag(&self.tags, CLUSTER_TAG);
         let theirs = tag(tags, CLUSTER_TAG);
         !ours.is_empty() && !theirs.is_empty() && ours != theirs
     }
 
-    /// Refuses the state of another cluster, unless this client agent follows that cluster now.
+    /// Rejects state received from a different cluster, unless this client agent switches to that cluster as a result.
     pub(super) fn check_cluster(
         &mut self,
         now: Duration,
@@ -129,7 +131,8 @@ impl GossipCore {
         })
     }
 
-    /// Looks at the servers in the table: a client agent takes the id of their cluster, or follows their successors.
+    /// Re-evaluates the cluster ID of a client agent from the servers in the member table. The agent adopts an ID if it
+    /// has no ID yet, or switches to a replacement cluster.
     pub(super) fn review_cluster(&mut self) {
         let now = self.effects.now;
         if self
@@ -140,7 +143,7 @@ impl GossipCore {
         {
             let mut tags = self.tags.clone();
             tags.remove(REPLACES_TAG);
-            // Cannot fail: the tags become smaller.
+            // This cannot fail, because removing a tag only reduces the size of the tags.
             let _ = self.set_tags(now, tags);
         }
         if !self.is_client_agent() {
@@ -183,7 +186,7 @@ impl GossipCore {
         }
     }
 
-    /// Whether `cluster` has taken the place of this member's own, as far as `members` show.
+    /// Returns `true` if `members` indicate that `cluster` has replaced this member's cluster.
     fn is_successor(&self, now: Duration, cluster: &str, members: &[LiveMember<'_>]) -> bool {
         let ours = tag(&self.tags, CLUSTER_TAG);
         let memory = &self.clusters;
@@ -204,7 +207,7 @@ impl GossipCore {
         (has_addresses || was_formed_here || is_declared) && !self.has_own_servers(&addresses)
     }
 
-    /// Whether a server of this cluster is alive at an address that is not among those that others have `taken`.
+    /// Returns `true` if a server of this member's cluster is alive at an address that is not in `taken`.
     fn has_own_servers(&self, taken: &[SocketAddr]) -> bool {
         let ours = tag(&self.tags, CLUSTER_TAG);
         !ours.is_empty()
@@ -213,7 +216,8 @@ impl GossipCore {
                 .any(|member| member.is_server_of(ours) && !taken.contains(&member.peer.address))
     }
 
-    /// `is_successor`: the other client agents should follow, too. Otherwise only this one was moved.
+    /// Switches this client agent to `cluster`. If `is_successor` is true, also advertises that `cluster` replaces the
+    /// old cluster, so that other client agents switch too.
     fn follow(&mut self, now: Duration, cluster: &str, is_successor: bool) {
         let before = tag(&self.tags, CLUSTER_TAG).to_owned();
         if !before.is_empty() {
@@ -221,7 +225,7 @@ impl GossipCore {
             if !is_successor {
                 self.seeds.clear();
             }
-            // The new servers have refused this member so far.
+            // Sync with one of the new servers, because they rejected this member's earlier state exchanges.
             let servers = self
                 .table
                 .records()

@@ -1,9 +1,7 @@
-//! Network coordinates: measures probe round-trip times and exchanges coordinates.
+//! Updates network coordinates from probe round-trip times. Has no effect on failure detection.
 //!
-//! Owns: the probe being measured. foca does not report probes, so [`crate::wire::WireCodec`] records the pings and
-//! acks that pass through it. Each ack is followed by a small datagram with the sender's coordinate; versions that do
-//! not know it drop it as malformed.
-//! Never: decides whether a member is alive.
+//! foca does not report probes, so [`crate::wire::WireCodec`] records the pings and acks that pass through it. Each ack
+//! is followed by a small datagram with the sender's coordinate. Older versions drop that datagram as malformed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,14 +14,14 @@ use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::vivaldi::CoordinateUpdate;
 use crate::wire::{ObservedProbes, lock};
 
-/// The sender's own coordinate. Sent directly, never relayed.
+/// Message that carries the sender's coordinate. Sent directly and never relayed.
 #[derive(Debug, Serialize, Deserialize)]
 struct CoordinateMessage {
     id: NodeId,
     numbers: [f64; DIMENSIONS + 3],
 }
 
-/// A probe that still lacks its ack or the peer's coordinate.
+/// A probe that is still waiting for its ack or for the peer's coordinate.
 #[derive(Debug)]
 pub(super) struct CoordinateProbe {
     peer: SwimIdentity,
@@ -36,22 +34,22 @@ pub(super) struct CoordinateProbe {
 /// Counters of coordinate updates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoordinateCounts {
-    /// Measurements that moved this node's coordinate.
+    /// Number of measurements that updated this node's coordinate.
     pub learned: u64,
-    /// Measurements or coordinates with impossible values.
+    /// Number of measurements rejected because of an invalid round-trip time or coordinate.
     pub refused: u64,
-    /// Times the coordinate was reset to the origin.
+    /// Number of times the coordinate was reset to the origin.
     pub resets: u64,
 }
 
 impl GossipCore {
-    /// This node's network coordinate; `None` when `disable_coordinates` is set.
+    /// Returns this node's network coordinate, or `None` if `disable_coordinates` is set.
     #[must_use]
     pub fn coordinate(&self) -> Option<Coordinate> {
         self.config.coordinates.then(|| self.vivaldi.own())
     }
 
-    /// Counters of coordinate updates since the start.
+    /// Returns the coordinate update counters.
     #[must_use]
     pub fn coordinate_counts(&self) -> CoordinateCounts {
         self.coordinate_counts
@@ -95,7 +93,7 @@ impl GossipCore {
         self.learn();
     }
 
-    /// Handles a received coordinate; only that of the member being probed is used.
+    /// Handles a received coordinate. It is ignored unless it comes from the member currently being probed.
     pub(super) fn handle_coordinate(&mut self, from: SocketAddr, data: &[u8]) -> bool {
         let Ok(place) = postcard::from_bytes::<CoordinateMessage>(data) else {
             return false;

@@ -1,7 +1,6 @@
-//! Keeps failed and left members from filling the pool when machines are replaced often.
+//! Evicts failed and left members early, so that they do not fill the pool when machines are replaced frequently.
 //!
-//! Owns: which of them are removed before their timeout, and that other members do not bring them back.
-//! Never: removes a server or an active member.
+//! Also prevents state exchanges from re-adding evicted members. Servers and active members are never evicted.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,36 +13,40 @@ use crate::swim_identity::NodeId;
 
 /// Maximum number of members that one sweep removes, because each costs a linear search in foca.
 const REMOVALS_MAX: usize = 512;
-/// Pause between two searches for unlisted members. Messages that report one as alive have died out after this time.
+/// Interval between scans for members that are down in foca but not in the member table. Long enough for stale alive
+/// messages about such members to stop circulating.
 const UNLISTED_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct DepartedMembers {
-    /// Whether the last sweep has left `departed_max` of them.
+    /// True if the last sweep found at least `departed_max` departed members.
     is_at_limit: bool,
-    /// Members that were down in foca and not in the table at the last search, such as those whose name was reused.
+    /// Members that were down in foca but not in the member table at the last scan, for example because their name was
+    /// reused.
     unlisted: BTreeSet<NodeId>,
     next_search: Duration,
 }
 
 impl GossipCore {
-    /// Whether a departed client agent that is known only from another member's state is added to the table.
+    /// Returns `true` if a departed client agent that was learned from another member's state should be added to the
+    /// table.
     pub(super) fn has_room_for_departed(&self, down_for: Duration) -> bool {
         self.swim.iter_membership_state().len() < self.crowded_above()
             && !self.may_be_removed_early(down_for)
     }
 
-    /// Whether a member that departed this long ago may be gone from some lists, and not from others.
+    /// Returns `true` if a member that has been down for `down_for` is eligible for early eviction, so that some nodes
+    /// may no longer list it.
     pub(super) fn may_be_removed_early(&self, down_for: Duration) -> bool {
         self.departed.is_at_limit && down_for >= self.config.departed_grace
     }
 
-    /// The rest of the table is kept free for new members.
+    /// Returns the table size above which departed members are evicted to leave room for new members.
     fn crowded_above(&self) -> usize {
         self.config.members_max - self.config.members_max / 4
     }
 
-    /// Removes the members that departed first, while there are too many.
+    /// Evicts departed members, oldest first, while their number exceeds the limits.
     pub(super) fn remove_excess_departed(&mut self) {
         self.forget_unlisted();
         let now = self.effects.now;
@@ -75,7 +78,8 @@ impl GossipCore {
         }
     }
 
-    /// No timeout of the table applies to these, but they count towards `members_max`. If room is short, they go first.
+    /// Removes members that are down in foca but not in the member table. They never expire, but count towards
+    /// `members_max`, so they are evicted first when the table is nearly full.
     fn forget_unlisted(&mut self) {
         let is_crowded = self.swim.iter_membership_state().len() > self.crowded_above();
         if self.effects.now < self.departed.next_search && !is_crowded {

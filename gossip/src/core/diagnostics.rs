@@ -1,7 +1,6 @@
-//! Diagnostics: why a member has its status, and resolution of duplicate node names.
+//! Per-member diagnostic reports for operators, and handling of duplicate node names.
 //!
-//! Owns: the per-member report for operators; whether this node must stop because its name is taken.
-//! Never: changes what the table shows.
+//! Decides whether this node must stop because its name is already in use. Does not modify the member table.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,11 +15,13 @@ use crate::member::GossipMemberStatus;
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::GossipNotice;
 
-/// A node stops over a taken name only within this time of its start: an established member never does.
+/// Period after startup during which a name conflict makes this node stop. An established member never stops because of
+/// a conflict.
 const NEWCOMER: Duration = Duration::from_secs(120);
-/// How long other members must keep reporting the conflict: the other holder of the name may have just died.
+/// How long a name conflict must keep being reported before this node stops. The delay covers the case where the other
+/// node with the name has just died.
 const NAME_TAKEN_DELAY: Duration = Duration::from_secs(10);
-/// Average number of members that notify a node of its name conflict per sweep.
+/// Average number of members per sweep that notify a node of its name conflict.
 const NAME_CONFLICT_REPORTERS: f64 = 3.0;
 
 /// Diagnostic report on one member, as seen by this node.
@@ -33,28 +34,29 @@ pub struct GossipMemberReport {
     /// Time since the status last changed.
     pub since: Duration,
     pub incarnation: u64,
-    /// SWIM refutations within the current incarnation.
+    /// Number of suspicions that the member has refuted in its current incarnation.
     pub refutations: u16,
     /// Whether the member missed a probe and can still refute the suspicion.
     pub suspected: bool,
-    /// Members (name or id) that suspect it, or did before it failed, and how long ago each reported it.
+    /// Members (by name or ID) that suspect this member or suspected it before it failed, with the age of each report.
     pub accusers: Vec<(String, Duration)>,
-    /// Time until this node declares it failed; `None` if this node's suspicion timer is not running.
+    /// Time until this node declares the member failed, or `None` if no local suspicion timer is running.
     pub fails_in: Option<Duration>,
-    /// Time since this node's last probe of it, and the round-trip time; the latter is `None` without an ack.
+    /// Time since this node last probed the member, and the round-trip time of that probe (`None` if there was no ack).
     pub probed: Option<(Duration, Option<Duration>)>,
-    /// This node's last probes of it that got no ack, in a row.
+    /// Number of consecutive probes from this node that the member did not acknowledge.
     pub missed_probes: u16,
     /// Addresses of live nodes with the same name, which are hidden from the member list.
     pub rivals: Vec<SocketAddr>,
-    /// How far its clock is ahead of ours, in milliseconds; negative if behind. Filled in by the driver.
+    /// Offset of the member's clock from the local clock, in milliseconds. Positive if the member is ahead. Filled in
+    /// by the driver.
     pub clock_ahead_millis: Option<i64>,
-    /// Its network coordinate, if this pool keeps those of other members and has probed it.
+    /// The member's network coordinate. Only set if peer coordinates are stored and this node has probed the member.
     pub coordinate: Option<Coordinate>,
 }
 
 impl GossipCore {
-    /// Reports on all listed members, sorted by name.
+    /// Returns a report for each listed member, sorted by name.
     #[must_use]
     pub fn member_reports(&self, now: Duration) -> Vec<GossipMemberReport> {
         let states: BTreeMap<NodeId, (u16, bool)> = self
@@ -131,7 +133,7 @@ impl GossipCore {
         let own = self.swim.identity().id;
         let rivals: Vec<(SwimIdentity, SocketAddr)> = self.table.rivals().collect();
         for (rival, holder) in rivals {
-            // The holder of the name is a party to the conflict, so it does not report it.
+            // Do not report the conflict if this node holds the name, because it is not a neutral observer.
             let is_own = self.table.by_name(&rival.name).map(|r| r.peer.id) == Some(own);
             if !is_own && self.rng.random_bool(share) {
                 let notice = GossipNotice::NameTaken { holder };

@@ -1,12 +1,12 @@
-//! State exchange over TCP: full states at a join, afterwards only what differs.
+//! State exchange over TCP. A join transfers the full state, and later exchanges transfer only the differences.
 //!
-//! Owns: the frames of an exchange and the reply to each. A digest has 64 sums over the rows, so two members in
-//! agreement need about a kilobyte, and one changed row costs its bucket instead of the whole table.
-//! Never: opens a stream, waits, or merges; [`super::state_merge`] merges.
+//! A digest consists of 64 bucket checksums over the member rows. Two members that are in sync exchange about a
+//! kilobyte, and a changed row transfers only its bucket. This module builds and handles the frames but performs no
+//! I/O. Received state is merged in [`super::state_merge`].
 //!
 //! ```text
 //! join    Full(all rows)    → Rest(all rows)
-//! later   Ask(digest)       → Same, or Differ(buckets, own rows in them) → Rest(own rows in them)
+//! later   Ask(digest)       → Same, or Differ(buckets, sender's rows in them) → Rest(sender's rows in them)
 //! ```
 
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ const REST: u8 = 4;
 const SAME: u8 = 5;
 const BUCKETS: usize = 64;
 
-/// Digest of a member's state: one sum per bucket of rows, and one over the user events.
+/// Digest of a member's state, with one checksum per bucket of rows and one for the user events.
 #[derive(Debug, Serialize, Deserialize)]
 struct StateDigest {
     datacenter: String,
@@ -36,24 +36,26 @@ struct StateDigest {
     events: u64,
 }
 
-/// Names the buckets in which two members differ; the sender's rows of these buckets follow.
+/// Identifies the buckets in which two members differ. In a frame, it is followed by the sender's rows for those
+/// buckets.
 #[derive(Debug, Serialize, Deserialize)]
 struct DifferingBuckets {
     buckets: u64,
     events: bool,
 }
 
-/// Result of a received frame.
+/// Result of handling a state exchange frame.
 #[derive(Debug)]
 pub struct ExchangeReply {
-    /// Frame to send back on the same stream; `None` ends the exchange.
+    /// Frame to send back on the same stream, or `None` if the exchange is complete.
     pub frame: Option<Vec<u8>>,
     /// Whether the frame was valid and merged.
     pub outcome: Result<(), GossipError>,
 }
 
 impl GossipCore {
-    /// The first frame of an exchange: the full state at a join (`full`), otherwise a digest.
+    /// Builds the first frame of an exchange. It contains the full state if `full` is set or this node has no peers,
+    /// and a digest in all other cases.
     #[must_use]
     pub fn exchange_open(&self, now: Duration, full: bool) -> Vec<u8> {
         if full || self.swim.num_members() == 0 {
@@ -104,7 +106,7 @@ impl GossipCore {
     }
 
     fn on_full(&mut self, now: Duration, from: SocketAddr, theirs: SyncState) -> ExchangeReply {
-        // Taken before the merge, so that the sender does not get its own rows back.
+        // Capture the local state before merging, so that the sender's rows are not echoed back.
         let is_ours = theirs.datacenter == self.config.datacenter
             && self.check_cluster(now, from, &theirs).is_ok();
         let ours = if is_ours {
@@ -166,12 +168,13 @@ impl GossipCore {
         }
     }
 
-    /// One sum per bucket over the state of its members.
+    /// Computes the checksum of each bucket of member rows.
     fn digest(&self) -> Vec<u64> {
         let mut sums = vec![0u64; BUCKETS];
         let own = self.swim.identity().id;
         for record in self.table.records() {
-            // Members do not agree on which of these they keep, and each exchange would transfer the whole state.
+            // Skip members that some nodes may have evicted. Including them would make digests differ permanently, so
+            // every exchange would transfer the full state.
             if !record.member.status.is_active()
                 && self.may_be_removed_early(record.down_for(self.effects.now))
             {
@@ -186,7 +189,7 @@ impl GossipCore {
             bytes.extend_from_slice(&record.peer.id);
             bytes.extend_from_slice(&record.peer.incarnation.to_be_bytes());
             bytes.extend_from_slice(&version.to_be_bytes());
-            // SWIM's own incarnation is left out: a member's row about itself does not carry it.
+            // The SWIM incarnation is omitted, because a member's row about itself does not contain it.
             bytes.push(record.member.status.code());
             let sum = &mut sums[bucket(&record.peer.id)];
             *sum = sum.wrapping_add(fnv1a(&bytes));
@@ -212,7 +215,7 @@ impl GossipCore {
 }
 
 impl SyncState {
-    /// Keeps only the rows of `buckets` and the sender's own; drops the events unless they differ.
+    /// Retains only the rows in `buckets` and the sender's row. Clears the user events unless `events` is true.
     fn keep(&mut self, buckets: u64, events: bool) {
         let own = self.rows[0].peer.id;
         self.rows

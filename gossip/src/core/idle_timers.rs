@@ -1,6 +1,7 @@
-//! Keeps timers from waking an idle member: that of gossip without news, and that of a probe that has its ack.
+//! Avoids unnecessary timer wakeups on an idle member, without changing when messages are sent.
 //!
-//! Never: changes when a message is sent.
+//! The gossip timer is paused while there is nothing to send, and the indirect probe timer is removed once the probe is
+//! acknowledged.
 
 use foca::Timer;
 
@@ -22,7 +23,7 @@ impl GossipCore {
         }
     }
 
-    /// Starts the gossip timer again if it is needed, at the time at which it would have fired anyway.
+    /// Resumes the paused gossip timer if it is needed again, keeping its original schedule.
     pub(super) fn resume_gossip(&mut self) {
         if !self.is_quiet()
             && let Some((since, timer)) = self.effects.paused_gossip.take()
@@ -39,7 +40,8 @@ impl GossipCore {
         }
     }
 
-    /// Called after an ack. foca expects this timer in every probe, although it then sends nothing.
+    /// Fires the indirect probe timer early after an ack, to avoid a later wakeup. foca requires the timer to fire for
+    /// every probe, but sends nothing if the probe was acknowledged.
     pub(super) fn skip_indirect_probe(&mut self) {
         let mut timers = self.effects.timers.iter();
         let key = timers
@@ -50,7 +52,8 @@ impl GossipCore {
         }
     }
 
-    /// While another member is in doubt, a late gossip timer is how this one notices its own pauses.
+    /// Returns `true` if the gossip timer can be paused. The timer keeps running while a failure is suspected, because
+    /// this node uses late timers to detect that it was stalled itself.
     fn is_quiet(&self) -> bool {
         self.swim.updates_backlog() == 0
             && self.swim.custom_broadcast_backlog() == 0

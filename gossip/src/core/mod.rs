@@ -1,15 +1,16 @@
-//! The membership core: SWIM (through foca), notices and state exchange. Inputs go in, [`GossipAction`]s come out.
+//! The sans-I/O membership core: SWIM (through foca), notices and state exchange.
 //!
-//! Owns: foca, the member table, all timers, a seeded RNG, this node's own incarnation.
-//! Never: opens a socket, reads a clock, encrypts a packet, awaits. The caller passes `now`, a monotonic time.
-//! Invariants: one identity per node id; a newer incarnation replaces an older one whatever its address; the leave
-//! notice distinguishes `Left` from `Failed`, since SWIM itself knows only "down".
+//! The core holds the member table, all timers, a seeded RNG and this node's incarnation. The caller passes in packets
+//! and the monotonic time `now`, and performs the resulting [`GossipAction`]s, including all I/O and encryption.
 //!
-//! A suspect refutes by raising its SWIM incarnation. Once it is declared down, that is too late: it has to join again
-//! with a new identity, whose node incarnation is higher. A live node does so by itself when a message of another
-//! member shows that it counts as down. foca sends such a message to every member that it declares down, and in reply
-//! to all messages of such a member. In case none arrives, as in a divided network, each member also tries regularly to
-//! exchange states with one that has failed.
+//! There is one identity per node ID, and a newer incarnation replaces an older incarnation regardless of address. SWIM
+//! only has a "down" state, so a leave notice is used to distinguish `Left` from `Failed`.
+//!
+//! A suspect refutes a suspicion by incrementing its SWIM incarnation. Once it has been declared down, it must instead
+//! rejoin with a higher node incarnation. A live node does this automatically when another member reports it as down.
+//! foca sends that report to every member that it declares down, and in reply to any message from such a member.
+//! Because these reports are lost during a network partition, each member also periodically attempts a state exchange
+//! with a failed member.
 
 mod cluster;
 mod coordinates;
@@ -54,7 +55,7 @@ pub use exchange::ExchangeReply;
 pub use suspicion::{GossipCoreLoad, SwimCounts};
 pub use tcp_probe::TcpProbe;
 
-/// First byte of a datagram's body: the kind of the rest.
+/// Message kinds. The kind is the first byte of a datagram body.
 const KIND_SWIM: u8 = 0;
 const KIND_NOTICE: u8 = 1;
 const KIND_COORDINATE: u8 = 2;
@@ -65,11 +66,11 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 const TAGS_WAIT: Duration = Duration::from_millis(600);
 const LEAVE_STEP: Duration = Duration::from_millis(150);
 const LEAVE_STEPS: u8 = 4;
-/// Members that get a leave notice directly; the others receive it by gossip.
+/// Maximum number of members to which a leave notice is sent directly. The remaining members receive it through gossip.
 const LEAVE_DIRECT_MAX: usize = 32;
 /// Maximum number of requests for missing tags per sweep.
 const TAG_REQUESTS_MAX: usize = 16;
-/// Minimum time between two jumps over a foreign incarnation of our node id (two processes with one id).
+/// Minimum interval between incarnation bumps caused by another process that uses this node's ID.
 const OVERTAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses that [`GossipCore::known_addresses`] returns.
 const KNOWN_MAX: usize = 1_024;
@@ -80,12 +81,12 @@ pub enum GossipAction {
     /// Send a datagram with this body.
     Send {
         to: SocketAddr,
-        /// At most 1,353 bytes before encryption.
+        /// Datagram body, at most 1,353 bytes before encryption.
         body: Vec<u8>,
     },
     /// Exchange states with this address over TCP; the driver passes received frames to [`GossipCore::exchange`].
     Sync { peer: SocketAddr },
-    /// Ask the member over TCP whether it is alive, and call [`GossipCore::handle_tcp_ack`] if it is.
+    /// Probe the member over TCP, and call [`GossipCore::handle_tcp_ack`] if it responds.
     ProbeOverTcp(TcpProbe),
     /// A membership change to publish.
     Event(MemberEvent),
@@ -93,15 +94,15 @@ pub enum GossipAction {
     UserEvent(UserEvent),
     /// The leave message was broadcast; the driver may stop.
     LeaveDone,
-    /// Two live nodes have the same name; the first holder keeps it.
+    /// Two live nodes have the same name. The node that had the name first keeps it.
     NameConflict {
         name: String,
         /// Address of the node that keeps the name.
         holder: SocketAddr,
-        /// Address of the node that stays hidden while the holder is alive.
+        /// Address of the conflicting node, which is hidden from the member list while the holder is alive.
         rival: SocketAddr,
     },
-    /// This node joined recently under the name of a live member and must stop.
+    /// This node must stop, because it recently joined with a name that a live member already uses.
     NameTaken {
         name: String,
         /// Address of the member that had the name first.
@@ -132,13 +133,13 @@ pub struct GossipCore {
     vivaldi: Vivaldi,
     probe: Option<coordinates::CoordinateProbe>,
     coordinate_counts: CoordinateCounts,
-    /// Coordinates of other members, as they were at their last probe.
+    /// Coordinates of other members, as of the last probe of each member.
     peer_coordinates: BTreeMap<NodeId, Coordinate>,
     clusters: cluster::ClusterMemory,
     failure_detector: suspicion::FailureDetector,
     counts: SwimCounts,
     probe_durations: Arc<DurationHistogram>,
-    /// New members without tags so far.
+    /// New members for which no tags have been received yet.
     untagged: BTreeSet<NodeId>,
     departed: departed::DepartedMembers,
     started: Duration,
@@ -163,11 +164,11 @@ enum CoreTimer {
     LeaveStep,
     /// Request tags that have not arrived.
     Tags,
-    /// Deadline of an indirect probe that another member requested.
+    /// Deadline for an indirect probe requested by another member, after which a nack is sent.
     NackDeadline((NodeId, SocketAddr, u8)),
 }
 
-/// foca's runtime: collects its effects as data.
+/// Implementation of foca's `Runtime` that records its effects for later processing.
 #[derive(Default)]
 struct FocaRuntime {
     now: Duration,
@@ -175,14 +176,16 @@ struct FocaRuntime {
     timers: BTreeMap<(Duration, u64), CoreTimer>,
     sequence: u64,
     notes: Vec<OwnedNotification<SwimIdentity>>,
-    /// foca's suspicion timers; [`GossipCore::start_suspicions`] sets when they fire.
+    /// Suspicion timers requested by foca. [`GossipCore::start_suspicions`] schedules them.
     suspected: Vec<Timer<SwimIdentity>>,
-    /// Factor on probe intervals and timeouts: local health score + 1 (Lifeguard).
+    /// Multiplier for probe intervals and timeouts. Equals the local health score plus 1 (Lifeguard).
     probe_interval_factor: u32,
-    /// foca's token of the current series of probes, and the delay of its first probe as a share of the interval.
+    /// foca's timer token for the current probe cycle. `first_probe` is the delay before the first probe of a cycle, as
+    /// a fraction of the probe interval.
     probe_token: Option<TimerToken>,
     first_probe: f64,
-    /// foca's gossip timer while there is nothing to send, and when it last fired.
+    /// foca's gossip timer and the time at which it last fired. Only set while the timer is paused because there is
+    /// nothing to send.
     paused_gossip: Option<(Duration, Timer<SwimIdentity>)>,
 }
 
@@ -217,7 +220,7 @@ impl Runtime<SwimIdentity> for FocaRuntime {
     fn submit_after(&mut self, event: Timer<SwimIdentity>, after: Duration) {
         match event {
             Timer::ChangeSuspectToDown { .. } => self.suspected.push(event),
-            // A random first delay, so that nodes started together do not probe in step.
+            // Randomize the first delay, so that nodes that start together do not probe in lockstep.
             Timer::ProbeRandomMember(token) if self.probe_token.replace(token) != Some(token) => {
                 self.drop_stale(token);
                 self.after(after.mul_f64(self.first_probe), CoreTimer::Swim(event));
@@ -235,9 +238,9 @@ impl Runtime<SwimIdentity> for FocaRuntime {
 }
 
 impl GossipCore {
-    /// A node without any known members. `seed` makes every random choice reproducible.
+    /// Creates a core with no known peers. `seed` makes all random choices reproducible.
     ///
-    /// Errors: the name, id, tags or timings are invalid.
+    /// Fails if the name, ID, tags or timing settings are invalid.
     pub fn new(config: GossipCoreConfig, now: Duration, seed: u64) -> Result<Self, GossipError> {
         if config.name.is_empty() || config.name.len() > NAME_MAX_BYTES {
             return Err(GossipError::Name {
@@ -320,17 +323,18 @@ impl GossipCore {
         let own = self.swim.identity().clone();
         self.table.mark_up(self.effects.now, &own);
         self.publish_tags();
-        // The first exchange is early: in a burst of joins, gossip may use up its retransmissions before all members
-        // have every update.
+        // Schedule the first exchange early, because in a burst of joins, gossip may run out of retransmissions before
+        // every member has received every update.
         self.after_about(self.config.timing.sync_interval / 8, CoreTimer::Sync);
         self.after_about(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
         self.effects.after(SWEEP_INTERVAL, CoreTimer::Sweep);
         self.settle();
-        // There are no subscribers yet, and the first snapshot already contains this node.
+        // Discard the startup events. There are no subscribers yet, and the first member list already contains this
+        // node.
         self.effects.actions.clear();
     }
 
-    /// This node as the other members see it.
+    /// Returns this node as other members see it.
     #[must_use]
     pub fn local(&self) -> GossipMember {
         let status = match self.phase {
@@ -341,47 +345,47 @@ impl GossipCore {
         member_of(self.swim.identity(), self.tags.clone(), status)
     }
 
-    /// All listed members by name, this node included.
+    /// Returns all listed members, including this node, sorted by name.
     #[must_use]
     pub fn members(&self) -> Vec<Arc<GossipMember>> {
         self.table.snapshot()
     }
 
-    /// Members that were pruned or whose time in the list has run out, as they were last. They are kept until they
-    /// return.
+    /// Returns the last known state of members that were pruned or have expired. A member remains in this list until it
+    /// rejoins.
     #[must_use]
     pub fn removed_members(&self) -> Vec<Arc<GossipMember>> {
         self.table.removed()
     }
 
-    /// The listed member with this name.
+    /// Returns the listed member with the given name.
     #[must_use]
     pub fn member_named(&self, name: &str) -> Option<Arc<GossipMember>> {
         self.table.by_name(name).map(|r| Arc::clone(&r.member))
     }
 
-    /// Whether [`Self::members`] or [`Self::removed_members`] changed since the last call.
+    /// Returns `true` if [`Self::members`] or [`Self::removed_members`] changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.table.changed)
     }
 
-    /// Updates refused because `members_max` was reached.
+    /// Returns the number of updates rejected because `members_max` was reached.
     #[must_use]
     pub fn members_refused(&self) -> u64 {
         lock(&self.shared).refused
     }
 
-    /// Active members other than this node.
+    /// Returns the number of active members, excluding this node.
     #[must_use]
     pub fn peers_active(&self) -> usize {
         self.swim.num_members()
     }
 
-    /// Deadline by which [`Self::handle_timers`] must be called.
+    /// Returns the deadline by which [`Self::handle_timers`] must be called.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
         let first = self.effects.timers.iter().take(2);
-        // The sweep can wait for the wake-up of the next probe.
+        // The sweep may be delayed, so that it shares a wakeup with the next probe.
         first
             .map(|((at, _), timer)| match timer {
                 CoreTimer::Sweep => *at + SWEEP_INTERVAL / 2,
@@ -390,7 +394,7 @@ impl GossipCore {
             .min()
     }
 
-    /// Takes the next effect to perform, in order.
+    /// Returns the next action for the driver to perform, in FIFO order.
     pub fn poll(&mut self) -> Option<GossipAction> {
         self.resume_gossip();
         self.effects.actions.pop_front()
@@ -448,7 +452,8 @@ impl GossipCore {
         }
     }
 
-    /// Adds addresses to try when no other member is reachable (successful joins, the file of known addresses).
+    /// Adds seed addresses to try when no other member is reachable. Seeds come from successful joins and the
+    /// known-addresses file.
     pub fn add_seeds(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let own = self.config.advertise;
         self.seeds
@@ -458,7 +463,7 @@ impl GossipCore {
         }
     }
 
-    /// Addresses to try after a restart: active and failed members, servers first; at most 1,024.
+    /// Returns up to 1,024 addresses of active and failed members to try after a restart, with servers first.
     #[must_use]
     pub fn known_addresses(&self) -> Vec<(String, SocketAddr)> {
         let own = self.swim.identity().id;
@@ -479,7 +484,7 @@ impl GossipCore {
 
     /// Replaces this node's tags and gossips them.
     ///
-    /// Errors: [`GossipError::TagsTooLarge`]; the old tags stay in effect.
+    /// Returns [`GossipError::TagsTooLarge`] and keeps the old tags if the new tags exceed the size limit.
     pub fn set_tags(&mut self, now: Duration, tags: MemberTags) -> Result<(), GossipError> {
         check_tags(&tags)?;
         self.set_time(now);
@@ -521,9 +526,10 @@ impl GossipCore {
         self.settle();
     }
 
-    /// Marks a failed member as left on all nodes; `prune` also removes it from the list.
+    /// Marks a failed member as left on all nodes. If `prune` is set, also removes it from the member list.
     ///
-    /// Errors: [`GossipError::UnknownMember`], [`GossipError::MemberAlive`].
+    /// Fails with [`GossipError::UnknownMember`] if there is no such member, or [`GossipError::MemberAlive`] if it is
+    /// still active.
     pub fn force_leave(
         &mut self,
         now: Duration,
@@ -614,8 +620,8 @@ impl GossipCore {
     fn apply_member_up(&mut self, peer: &SwimIdentity) {
         self.counts.alive += 1;
         self.table.mark_up(self.effects.now, peer);
-        // Tags mostly arrive in the same packet; if every member requested them at once, a new node would be
-        // overloaded.
+        // Wait before requesting tags. They usually arrive in the same packet, and immediate requests from every member
+        // would overload the new node.
         if self.untagged.is_empty() {
             self.effects.after(TAGS_WAIT, CoreTimer::Tags);
         }
@@ -631,7 +637,8 @@ impl GossipCore {
         }
     }
 
-    /// Publishes our new incarnation; tags and a pending leave notice belong to an incarnation and are sent again.
+    /// Publishes this node's new incarnation. Tags and any pending leave notice are tied to an incarnation, so they are
+    /// sent again.
     fn renewed(&mut self, own: SwimIdentity) {
         lock(&self.shared).own = own.clone();
         self.table.mark_up(self.effects.now, &own);
@@ -661,7 +668,7 @@ impl GossipCore {
         }
     }
 
-    /// Schedules `due` after `base` ± 20 %, so that nodes started together do not act in step.
+    /// Schedules `due` after `base` with ±20 % jitter, so that nodes that start together do not act in lockstep.
     fn after_about(&mut self, base: Duration, due: CoreTimer) {
         self.effects
             .after(base.mul_f64(self.rng.random_range(0.8..1.2)), due);

@@ -1,8 +1,8 @@
-//! Notices gossiped beside SWIM's own updates: tags, leave intents and user events, and what they mean for this node's
-//! identity.
+//! Handling of notices, which are messages gossiped alongside SWIM updates, such as tags, leave intents and user
+//! events.
 //!
-//! Owns: sending, answering and applying notices; leaving; taking over from a foreign incarnation of our id.
-//! Never: touches sockets; see the parent module.
+//! Also implements graceful leave, and supersedes incarnations of this node's ID that another process has used.
+//! Performs no I/O.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,8 @@ use crate::wire::{GossipNotice, KIND_TAGS, lock};
 impl GossipCore {
     pub(super) fn handle_notice(&mut self, from: SocketAddr, data: &[u8]) -> bool {
         match GossipNotice::decode(data) {
-            // Only members get a reply: it is larger than the request and could be used for amplification.
+            // Only reply to known members, because the reply is larger than the request and could be used for an
+            // amplification attack.
             Ok(GossipNotice::TagsWanted { id }) => {
                 if self.table.records().any(|r| r.peer.address == from)
                     && let Some(notice) = self.tags_notice(&id)
@@ -32,7 +33,8 @@ impl GossipCore {
                 true
             }
             Ok(GossipNotice::Newer { incarnation }) => {
-                // Treated like a gossiped incarnation; a forged one can do no more harm than a forged state row.
+                // Treat this like an incarnation learned through gossip. Forging this notice can do no more harm than
+                // forging a state row.
                 let mut shared = lock(&self.shared);
                 let foreign = (incarnation, shared.own.address);
                 if incarnation >= shared.own.incarnation
@@ -52,8 +54,8 @@ impl GossipCore {
         }
     }
 
-    /// Replies with the highest known incarnation to a sender that uses an older one. Otherwise it would have to find a
-    /// valid one by trying them one after the other.
+    /// If `sender` uses an outdated incarnation, replies with the highest known incarnation. This saves the sender from
+    /// incrementing its incarnation one step at a time until it is accepted.
     pub(super) fn send_newer_incarnation(&mut self, sender: &SwimIdentity) {
         let newer = self.table.get(&sender.id).map(|r| r.peer.incarnation);
         if let Some(incarnation) = newer.filter(|n| *n > sender.incarnation) {
@@ -135,7 +137,7 @@ impl GossipCore {
                 forced,
                 ..
             } if id == own.id => {
-                // This node was forced out although it is alive: rejoin with a newer incarnation.
+                // This node was force-left while still alive, so rejoin with a newer incarnation.
                 if forced
                     && incarnation == own.incarnation
                     && self.phase == MembershipPhase::Running
@@ -186,8 +188,9 @@ impl GossipCore {
         }
     }
 
-    /// Takes over when another member reports an incarnation of our id that we do not have: an earlier process whose
-    /// clock was ahead, or a second process with a copied id. In both cases ours must become the newest.
+    /// Raises this node's incarnation above any unknown incarnation that other members report for its ID. Such an
+    /// incarnation comes from an earlier process with a clock that was ahead, or from a second process with the same
+    /// ID.
     pub(super) fn supersede_foreign_incarnation(&mut self) {
         let Some((incarnation, address)) = lock(&self.shared).foreign_incarnation else {
             return;
@@ -215,7 +218,8 @@ impl GossipCore {
     pub(super) fn want_tags(&mut self, peer: &SwimIdentity) {
         let rank = self.table.get(&peer.id).and_then(|r| r.tags_rank);
         if rank.is_none_or(|(n, _)| n < peer.incarnation) {
-            // An earlier copy may have arrived before the member was known: let it count as new again.
+            // The tags may have arrived before the member was known. Clear the deduplication entry, so that the reply
+            // is not dropped as a duplicate.
             lock(&self.shared).newest.remove(&(KIND_TAGS, peer.id));
             let ask = GossipNotice::TagsWanted { id: peer.id }.encode();
             self.effects.send(peer.address, KIND_NOTICE, &ask);

@@ -29,7 +29,8 @@ impl GossipCore {
         }
     }
 
-    /// Retries failed members and seeds on both sides, so that a network partition heals.
+    /// Attempts state exchanges with a failed member and with inactive seeds. Both sides of a network partition do
+    /// this, so the partition heals.
     pub(super) fn on_reconnect_timer(&mut self) {
         self.after_about(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
         if self.phase != MembershipPhase::Running {
@@ -80,7 +81,7 @@ impl GossipCore {
         self.prune_shared();
     }
 
-    /// Requests the tags of new members that have not arrived.
+    /// Requests tags from new members if those tags have not arrived yet.
     pub(super) fn on_tags_timer(&mut self) {
         let table = &self.table;
         let waiting = std::mem::take(&mut self.untagged);
@@ -99,7 +100,7 @@ impl GossipCore {
         }
     }
 
-    /// Drops ids that neither foca nor the table holds any more, so that new members fit below the limit.
+    /// Removes IDs of forgotten members from the codec state, so that they no longer count towards the member limit.
     pub(super) fn prune_shared(&mut self) {
         let count = self.swim.iter_membership_state().len();
         {

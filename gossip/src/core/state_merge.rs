@@ -1,7 +1,7 @@
-//! State exchange: builds this node's state and merges those of others.
+//! Builds this node's state for a state exchange and merges the state received from peers.
 //!
-//! Owns: the merge rules. Never: declares an active member failed because another node reports it; our own probes
-//! decide.
+//! An active member is never marked as failed based only on a peer's state. It becomes a suspect instead, and local
+//! probing decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,11 +16,11 @@ use crate::member::is_server;
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::{GossipNotice, StateRow, SyncState, WireStatus, lock};
 
-/// States of up to this many rows are merged without first comparing them to foca's.
+/// Maximum number of rows for which a received state is passed to foca without first filtering out unchanged rows.
 const SMALL_STATE_ROWS: usize = 16;
 
 impl GossipCore {
-    /// All that this node knows, for a state exchange.
+    /// Returns this node's full state for a state exchange.
     #[must_use]
     pub fn sync_state(&self, now: Duration) -> SyncState {
         let own = self.swim.identity();
@@ -74,8 +74,8 @@ impl GossipCore {
         }
     }
 
-    /// All that a node of another datacenter or cluster receives: our own row, and within the datacenter those of the live
-    /// servers, by which a client agent recognizes the successors of its own.
+    /// Returns the reduced state sent to a node of a different datacenter or cluster. It contains this node's row and,
+    /// within the same datacenter, the rows of live servers, which let a client agent detect a replacement cluster.
     pub(super) fn state_for_strangers(&self, now: Duration, datacenter: &str) -> SyncState {
         let mut state = self.sync_state(now);
         let own = state.rows[0].peer.id;
@@ -89,9 +89,11 @@ impl GossipCore {
         state
     }
 
-    /// Merges a peer's state. An active member that the peer reports as failed only becomes a suspect here.
+    /// Merges a peer's state. If the peer reports an active member as failed, that member only becomes a suspect
+    /// locally.
     ///
-    /// Errors: [`GossipError::Datacenter`], [`GossipError::Cluster`], [`GossipError::Ourselves`], or a malformed state.
+    /// Fails with [`GossipError::Datacenter`] or [`GossipError::Cluster`] on a mismatch, with
+    /// [`GossipError::Ourselves`] if the peer is this node, or if the state is malformed.
     pub fn merge(
         &mut self,
         now: Duration,
@@ -125,9 +127,9 @@ impl GossipCore {
             return Ok(());
         }
         self.check_cluster(now, from, &state)?;
-        // A node without members joins a pool that already knows all of this: relay nothing.
+        // Do not re-gossip anything on the initial join, because the rest of the pool already has this state.
         let pass_on = self.swim.num_members() > 0;
-        // foca's lookup is linear, so of a large state only rows with something new are passed to it.
+        // foca's member lookup is linear, so for a large state, pass it only the rows that contain changes.
         let large = state.rows.len() > SMALL_STATE_ROWS;
         let held: BTreeMap<NodeId, foca::Member<SwimIdentity>> = self
             .swim
@@ -135,7 +137,8 @@ impl GossipCore {
             .filter(|_| large)
             .map(|m| (m.id().id, m.clone()))
             .collect();
-        // With contradicting rows of one node, each repetition of the state would change its status.
+        // Merge only the first row for each node. Conflicting rows would flip the node's status every time the state is
+        // received.
         let mut merged = BTreeSet::new();
         let rows = state.rows.into_iter().take(self.config.members_max + 1);
         for row in rows.filter(|row| merged.insert(row.peer.id)) {
@@ -168,7 +171,7 @@ impl GossipCore {
         let active = matches!(status, WireStatus::Alive | WireStatus::Leaving);
         let now = self.effects.now;
         let down_for = Duration::from_secs(down_seconds);
-        // Before it is admitted: it must not count towards the limit.
+        // Skip expired or evicted members before calling `admit`, so that they do not count towards the member limit.
         if !active
             && peer.id != self.swim.identity().id
             && (self.is_over(status, down_seconds)
@@ -184,7 +187,7 @@ impl GossipCore {
         }
         if peer.id == self.swim.identity().id {
             if !active && peer == *self.swim.identity() && self.phase == MembershipPhase::Running {
-                self.apply(foca::Member::down(peer), true); // foca answers by renewing our identity
+                self.apply(foca::Member::down(peer), true); // foca responds by renewing this node's identity
             }
             return;
         }
@@ -257,7 +260,8 @@ impl GossipCore {
     }
 }
 
-/// Whether `update` supersedes `known`, foca's current state of the member (SWIM §4.2, and node incarnations).
+/// Returns `true` if `update` supersedes `known`, which is foca's current state of the member. Compares node
+/// incarnations first, then applies SWIM §4.2.
 fn supersedes(known: &foca::Member<SwimIdentity>, update: &foca::Member<SwimIdentity>) -> bool {
     if known.id() != update.id() {
         return !known.id().win_addr_conflict(update.id());

@@ -1,9 +1,10 @@
-//! Suspicion of failed members: indirect probes, confirmations and local health (Lifeguard).
+//! Lifeguard extensions to failure detection: suspicion confirmations, nacks for indirect probes, and the local health
+//! score.
 //!
-//! Owns: the accusers of each suspect, its time to refute, the local health score, and indirect probes on behalf of
-//! other members. foca hands over its suspicion timers; this module decides when they fire.
-//! Never: declares a member down; foca does, and only if the suspect has not refuted by then.
-//! Source: Dadgar et al., "Lifeguard: local health awareness for more accurate failure detection" (2018).
+//! foca passes its suspicion timers to this module, which decides when they fire. foca then declares the suspect down
+//! if it has not refuted the suspicion.
+//!
+//! See Dadgar et al., "Lifeguard: local health awareness for more accurate failure detection" (2018).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,18 +29,19 @@ const INDIRECT_PROBES_MAX: usize = 256;
 /// State of one suspicion.
 #[derive(Debug)]
 pub(super) struct MemberSuspicion {
-    /// The suspect's node incarnation, then its SWIM incarnation.
+    /// The suspect's (node incarnation, SWIM incarnation).
     incarnations: (u64, u16),
-    /// Members that accuse it, and when each accusation arrived.
+    /// Members that have reported the suspect, and the arrival time of each report.
     pub(super) accusers: BTreeMap<NodeId, Duration>,
-    /// Members that sent a nack after our own probe failed: they cannot reach it either.
+    /// Number of members that sent a nack for this node's failed probe, confirming that they cannot reach the suspect
+    /// either.
     witnesses: usize,
-    /// Our suspicion timer: its start, and its key in the timer queue.
+    /// Start time and timer queue key of the local suspicion timer.
     timer: Option<(Duration, (Duration, u64))>,
 }
 
 impl MemberSuspicion {
-    /// When this node declares the suspect failed; `None` if its timer is not running.
+    /// Returns the time at which this node declares the suspect failed, or `None` if the timer is not running.
     pub(super) fn due(&self) -> Option<Duration> {
         self.timer.map(|(_, (at, _))| at)
     }
@@ -62,7 +64,7 @@ pub(super) struct ProbeResult {
     pub(super) at: Duration,
     /// Round-trip time; `None` if neither a direct nor an indirect ack arrived in time.
     pub(super) took: Option<Duration>,
-    /// Probes in a row without an ack, up to this one.
+    /// Number of consecutive probes without an ack, including this probe.
     pub(super) missed: u16,
 }
 
@@ -70,7 +72,8 @@ pub(super) struct ProbeResult {
 #[derive(Debug, Default)]
 pub(super) struct FailureDetector {
     pub(super) suspicions: BTreeMap<NodeId, MemberSuspicion>,
-    /// Accusers of members that have failed since: node incarnation, then each accuser with its time.
+    /// For each failed member, its node incarnation and the members that had reported it as suspect, with the time of
+    /// each report.
     pub(super) confirmed: BTreeMap<NodeId, (u64, BTreeMap<NodeId, Duration>)>,
     pub(super) probed: BTreeMap<NodeId, ProbeResult>,
     round: Option<ProbeRound>,
@@ -80,7 +83,7 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Whether a member is suspected or has missed a direct probe, or this node itself seems slow.
+    /// Returns `true` if a member is suspected or has missed a direct probe, or if the local health score is degraded.
     pub(super) fn has_doubts(&self) -> bool {
         let is_overdue = |round: &ProbeRound| round.acked.is_none() && round.intermediaries > 0;
         self.health > 0
@@ -88,21 +91,22 @@ impl FailureDetector {
             || self.round.as_ref().is_some_and(is_overdue)
     }
 
-    /// The member and the number of the probe in progress, unless it has an ack.
+    /// Returns the target and sequence number of the current probe, if it has not been acknowledged yet.
     pub(super) fn unanswered_probe(&self) -> Option<(&SwimIdentity, u8)> {
         let round = self.round.as_ref().filter(|round| round.acked.is_none())?;
         Some((&round.peer, round.number))
     }
 }
 
-/// Reply of an intermediary that cannot reach the probed member either. Sent directly, never relayed.
+/// Negative acknowledgement from an intermediary that could not reach the probe target either. Sent directly and never
+/// relayed.
 #[derive(Debug, Serialize, Deserialize)]
 struct ProbeNack {
     target: NodeId,
     number: u8,
 }
 
-/// Sizes of this node's growing collections; all of them are bounded.
+/// Current sizes of the core's collections, all of which are bounded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipCoreLoad {
     /// Members in the table.
@@ -115,7 +119,7 @@ pub struct GossipCoreLoad {
     /// Notices waiting to be gossiped.
     pub notices: usize,
     pub suspicions: usize,
-    /// Accusations stored to recognize duplicates.
+    /// Number of suspicion reports stored for deduplication.
     pub accusations: usize,
     /// Indirect probes in progress on behalf of other members.
     pub indirect_probes: usize,
@@ -124,20 +128,20 @@ pub struct GossipCoreLoad {
 /// Counters of status changes of other members, as seen by this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SwimCounts {
-    /// Members found alive: new ones, or new incarnations.
+    /// Number of times a member joined or came up with a new incarnation.
     pub alive: u64,
-    /// Members that became suspects.
+    /// Number of times a member became a suspect.
     pub suspect: u64,
-    /// Members declared dead.
+    /// Number of times a member was declared dead.
     pub dead: u64,
-    /// Members that came back less than a minute after they had failed.
+    /// Number of times a member rejoined within a minute of failing.
     pub flaps: u64,
-    /// Probes started while the local health score lengthened the probe interval.
+    /// Number of probes started while the probe interval was increased by a degraded local health score.
     pub slow_probes: u64,
 }
 
 impl GossipCore {
-    /// Counters of status changes and slow probes.
+    /// Returns the counters of member status changes and slow probes.
     #[must_use]
     pub fn swim_counts(&self) -> SwimCounts {
         SwimCounts {
@@ -146,13 +150,14 @@ impl GossipCore {
         }
     }
 
-    /// Histogram of probe durations: until the ack, or until the next probe if there was none.
+    /// Returns the histogram of probe durations. A probe lasts until its ack arrives or, without an ack, until the next
+    /// probe starts.
     #[must_use]
     pub fn probe_durations(&self) -> Arc<DurationHistogram> {
         Arc::clone(&self.probe_durations)
     }
 
-    /// Sizes of this node's bounded collections.
+    /// Returns the current sizes of the core's collections.
     #[must_use]
     pub fn load(&self) -> GossipCoreLoad {
         GossipCoreLoad {
@@ -167,25 +172,27 @@ impl GossipCore {
         }
     }
 
-    /// Local health score (Lifeguard): 0 is healthy; each step adds one probe interval to the time between probes.
+    /// Returns the local health score (Lifeguard). 0 is healthy, and each point adds one probe interval to the time
+    /// between probes.
     #[must_use]
     pub fn health_score(&self) -> u8 {
         self.failure_detector.health
     }
 
-    /// Number of times this node found its timers late: it was suspended or short of CPU time.
+    /// Returns how often timers fired late because this node was suspended or starved of CPU.
     #[must_use]
     pub fn late_turns(&self) -> u64 {
         self.failure_detector.late_wakeups
     }
 
-    /// Number of suspects.
+    /// Returns the number of members currently suspected.
     #[must_use]
     pub fn suspects(&self) -> usize {
         self.failure_detector.suspicions.len()
     }
 
-    /// Processes the probes that passed through the codec: our own, and indirect ones for other members.
+    /// Updates the probe state from the messages observed by the codec. Covers this node's probes and indirect probes
+    /// on behalf of other members.
     pub(super) fn track_probes(&mut self, passed: &ObservedProbes) {
         let now = self.effects.now;
         if let Some(sender) = &passed.sender {
@@ -217,7 +224,7 @@ impl GossipCore {
             if self.failure_detector.indirect_probes.len() < INDIRECT_PROBES_MAX {
                 let errand = (target.id, *origin, *number);
                 self.failure_detector.indirect_probes.insert(errand);
-                // Early enough that the nack arrives before the requester's probe ends.
+                // Use a shorter timeout, so that the nack arrives before the requester's probe ends.
                 let time_limit = self.config.timing.probe_timeout.mul_f64(0.75);
                 self.effects
                     .after(time_limit, CoreTimer::NackDeadline(errand));
@@ -251,7 +258,7 @@ impl GossipCore {
         if round.acked.is_some() {
             self.adjust_health(-1);
         } else if round.intermediaries > round.nacks.len() {
-            // Missing nacks mean that the intermediaries are unreachable too: the fault may be ours.
+            // Missing nacks indicate that the intermediaries are unreachable too, so the problem may be local.
             self.adjust_health((round.intermediaries - round.nacks.len()) as i16);
         }
     }
@@ -273,7 +280,7 @@ impl GossipCore {
         }
     }
 
-    /// Handles a nack: the sender cannot reach the member that we probe either.
+    /// Handles a nack, which reports that the sender cannot reach the target of the current probe either.
     pub(super) fn handle_nack(&mut self, from: SocketAddr, data: &[u8]) -> bool {
         let Ok(nack) = postcard::from_bytes::<ProbeNack>(data) else {
             return false;
@@ -319,7 +326,7 @@ impl GossipCore {
             let own = self.swim.identity().id;
             let suspicion = self.suspicion_of(suspect.id, incarnations);
             if suspicion.incarnations != incarnations {
-                continue; // refuted already
+                continue; // the suspicion has already been refuted
             }
             suspicion.accusers.insert(own, now);
             suspicion.witnesses = suspicion.witnesses.max(nacks);
@@ -349,7 +356,7 @@ impl GossipCore {
         }
     }
 
-    /// The suspicion of this incarnation of the member; a newer incarnation starts without accusers.
+    /// Returns the suspicion state for a member, creating it if needed. A newer incarnation resets the state.
     fn suspicion_of(&mut self, id: NodeId, incarnations: (u64, u16)) -> &mut MemberSuspicion {
         let fresh = || MemberSuspicion {
             incarnations,
@@ -373,7 +380,8 @@ impl GossipCore {
         suspicion
     }
 
-    /// End of the suspect's time to refute: sooner the more members agree.
+    /// Returns the deadline for the suspect to refute. Each confirmation from another member moves the deadline
+    /// earlier.
     fn deadline(&self, id: &NodeId, since: Duration) -> Duration {
         let agreeing = self.failure_detector.suspicions.get(id).map_or(0, |s| {
             let own = self.swim.identity().id;
@@ -381,7 +389,8 @@ impl GossipCore {
         });
         let members = self.swim.num_members() + 1;
         let time_limit = self.config.timing.suspicion_after(members, agreeing);
-        // An unhealthy node waits longer unless enough other members confirm.
+        // If the local health score is degraded, extend the timeout unless enough other members have confirmed the
+        // suspicion.
         if agreeing < CONFIRMATIONS {
             since + time_limit * self.effects.probe_interval_factor
         } else {
@@ -389,12 +398,12 @@ impl GossipCore {
         }
     }
 
-    /// Handles an accusation of another member, or of this node.
+    /// Handles a suspicion report about another member or about this node.
     pub(super) fn handle_accusation(&mut self, accusation: Accusation) {
         let own = self.swim.identity().clone();
         if accusation.id == own.id {
             if accusation.incarnation == own.incarnation && self.phase == MembershipPhase::Running {
-                // foca refutes with a higher incarnation, unless it has already done so.
+                // Pass the suspicion to foca, which refutes it with a higher incarnation if it has not done so already.
                 self.apply(
                     foca::Member::new(own, accusation.swim_incarnation, foca::State::Suspect),
                     true,
@@ -426,7 +435,7 @@ impl GossipCore {
         self.suspicion_of(accusation.id, incarnations).timer = Some((since, key));
     }
 
-    /// Notifies the suspect together with the probe, so that it can refute as early as possible.
+    /// Notifies `peer` directly if it is suspected, so that it can refute the suspicion as early as possible.
     fn notify_suspect(&mut self, peer: &SwimIdentity) {
         let Some(suspicion) = self.failure_detector.suspicions.get(&peer.id) else {
             return;
@@ -438,13 +447,13 @@ impl GossipCore {
         }
     }
 
-    /// foca restarted its timers and dropped the suspicion timers.
+    /// Clears the suspicion timers after foca has restarted its timers, which invalidates them.
     pub(super) fn clear_suspicion_timers(&mut self) {
         let suspicions = self.failure_detector.suspicions.values_mut();
         suspicions.for_each(|suspicion| suspicion.timer = None);
     }
 
-    /// Drops suspicions that were refuted or confirmed, and probe results of members that are gone.
+    /// Removes suspicions that were refuted or confirmed, and the probe results of removed members.
     pub(super) fn prune_suspicions(&mut self) {
         let table = &self.table;
         let swim = &self.swim;
@@ -485,7 +494,8 @@ impl GossipCore {
         }
     }
 
-    /// This node was suspended or starved: postpones its timers on other members and raises the local health score.
+    /// Handles timers that fired late because this node was suspended or starved of CPU. Postpones the failure
+    /// detection timers and raises the local health score.
     pub(super) fn on_late_timers(&mut self, late: Duration) {
         self.failure_detector.late_wakeups += 1;
         self.adjust_health(1);
@@ -507,7 +517,7 @@ impl GossipCore {
 }
 
 impl FocaRuntime {
-    /// Drops foca's timers with another token than `token`: foca would ignore them.
+    /// Removes foca timers that have a token other than `token`, because foca would ignore them.
     pub(super) fn drop_stale(&mut self, token: TimerToken) {
         self.timers.retain(|_, due| match due {
             CoreTimer::Swim(
@@ -522,7 +532,7 @@ impl FocaRuntime {
         });
     }
 
-    /// Postpones every timer on other members by `late`; returns the old and new keys.
+    /// Postpones all failure detection timers by `late`. Returns a map from the old to the new timer keys.
     fn postpone(&mut self, late: Duration) -> BTreeMap<(Duration, u64), (Duration, u64)> {
         let ours = |due: &CoreTimer| match due {
             CoreTimer::Swim(timer) => matches!(

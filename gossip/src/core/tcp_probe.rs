@@ -1,7 +1,7 @@
-//! Probes over TCP, for members that do not answer over UDP: many firewalls pass only one of the two.
+//! Fallback probes over TCP for members that do not respond over UDP, because many firewalls allow only one of the two
+//! protocols.
 //!
-//! Owns: when such a probe is sent, and passing its result to foca as an ack.
-//! Never: opens the connection; the driver does.
+//! The driver opens the connection. A successful result is passed to foca as an ack.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use foca::{Codec, Header, Message};
 use super::{GossipAction, GossipCore};
 use crate::swim_identity::SwimIdentity;
 
-/// Longest time between a process's choice of its first incarnation and its start time, in milliseconds.
+/// Maximum time, in milliseconds, by which a process's reported start time may be later than its initial incarnation,
+/// which is also a timestamp.
 const START_MILLIS_MAX: u64 = 1_000;
 
-/// A probe that got no ack over UDP in time.
+/// A TCP fallback probe for a member that did not acknowledge a UDP probe in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TcpProbe {
     peer: SwimIdentity,
@@ -22,7 +23,7 @@ pub struct TcpProbe {
 }
 
 impl TcpProbe {
-    /// Gossip address of the probed member.
+    /// Returns the gossip address of the probed member.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.peer.address
@@ -36,15 +37,15 @@ impl TcpProbe {
         &self.peer.name
     }
 
-    /// Whether a process that started at this time of its wall clock is the probed one. A later process of the node may
-    /// belong to another pool.
+    /// Returns `true` if the process that started at wall-clock time `started_millis` is the probed process. A newer
+    /// process on the same node may belong to a different pool.
     pub(crate) const fn is_process(&self, started_millis: u64) -> bool {
         started_millis <= self.peer.incarnation.saturating_add(START_MILLIS_MAX)
     }
 }
 
 impl GossipCore {
-    /// Requests a probe over TCP if the one in progress has no ack yet.
+    /// Requests a TCP probe if the current probe has not been acknowledged yet.
     pub(super) fn probe_over_tcp(&mut self) {
         if let Some((peer, number)) = self.failure_detector.unanswered_probe() {
             let probe = TcpProbe {
@@ -57,7 +58,7 @@ impl GossipCore {
         }
     }
 
-    /// The member has answered over TCP. Returns whether that was the only answer to the probe.
+    /// Handles a successful TCP probe. Returns `true` if the probe was still unacknowledged over UDP.
     pub fn handle_tcp_ack(&mut self, now: Duration, probe: &TcpProbe) -> bool {
         self.set_time(now);
         if self.failure_detector.unanswered_probe() != Some((&probe.peer, probe.number)) {

@@ -1,6 +1,6 @@
-//! User events: firing them, relaying them, and recovering missed ones.
+//! Fires and relays user events, and recovers missed events through state exchanges.
 //!
-//! Owns: the limit on events waiting to be sent. Never: interprets an event's body.
+//! The number of queued events is bounded. Event bodies are opaque.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::events::{EVENTS_RELAYED_MAX, EVENTS_WAITING_MAX, EventId, UserEventSt
 use crate::wire::{GossipNotice, lock};
 
 impl GossipCore {
-    /// Fires an event: every current member delivers it once, this one immediately; members that join later do not.
-    /// Returns its Lamport time.
+    /// Fires a user event and returns its Lamport time. The event is delivered once on every current member, and
+    /// immediately on this node. Members that join later do not receive it.
     ///
-    /// Errors: [`GossipError::EventTooLarge`], [`GossipError::EventsWaiting`], [`GossipError::Stopped`].
+    /// Fails with [`GossipError::EventTooLarge`], [`GossipError::EventsWaiting`] or [`GossipError::Stopped`].
     pub fn fire(&mut self, now: Duration, id: EventId, body: Vec<u8>) -> Result<u64, GossipError> {
         self.set_time(now);
         if self.phase == MembershipPhase::Left {
@@ -34,8 +34,8 @@ impl GossipCore {
         Ok(time)
     }
 
-    /// Sends an extra gossip round, so that a single event is not delayed; a burst of events waits for the regular
-    /// round.
+    /// Sends an extra gossip round, so that a single event is not delayed. Extra rounds are rate-limited, so a burst of
+    /// events waits for the regular round.
     fn send_extra_gossip_round(&mut self) {
         let pause = self.config.timing.gossip_interval / 4;
         if self
@@ -58,26 +58,26 @@ impl GossipCore {
         shared.events.set_time(now);
     }
 
-    /// Highest Lamport time of any user event received.
+    /// Returns the highest Lamport time of any received user event.
     #[must_use]
     pub fn event_time(&self) -> u64 {
         lock(&self.shared).events.time()
     }
 
-    /// Events dropped because they were too old to be recognized as duplicates.
+    /// Returns the number of events dropped because they were older than the deduplication window.
     #[must_use]
     pub fn events_late(&self) -> u64 {
         lock(&self.shared).events.late
     }
 
-    /// Notices waiting to be sent, user events included.
+    /// Returns the number of notices waiting to be sent, including user events.
     #[must_use]
     pub fn notices_waiting(&self) -> usize {
         self.swim.custom_broadcast_backlog()
     }
 
     pub(super) fn may_relay(&self) -> bool {
-        // Without other members, events would stay queued for members that join later and must not get them.
+        // Do not queue events while there are no peers, or they would be delivered to members that join later.
         self.swim.num_members() > 0 && self.swim.custom_broadcast_backlog() < EVENTS_RELAYED_MAX
     }
 

@@ -1,7 +1,6 @@
-//! Differences between the wall clocks of members and ours.
+//! Measures the wall clock skew between this node and other members.
 //!
-//! Owns: the order in which members are queried, the measurements, and the difference worth a warning.
-//! Never: sets a clock, or reports a difference that the network round trip may explain.
+//! A warning is only logged for skew that the network round-trip time cannot explain. Clocks are never adjusted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,20 +15,22 @@ use crate::hash::fnv1a;
 use crate::keyring::FrameCipher;
 use crate::member::{GossipMember, GossipMemberStatus};
 
-/// Difference from which on a warning is logged: certificates, locks and sessions of both nodes begin to disagree.
+/// Clock skew above which a warning is logged. With larger skew, nodes disagree about when certificates, locks and
+/// sessions expire.
 pub(super) const SKEW_WARNING_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Measured clock difference to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ClockSkew {
-    /// The member's clock minus ours, in milliseconds.
+    /// The member's clock minus the local clock, in milliseconds.
     pub(super) ahead_millis: i64,
     /// Maximum error of the measurement: half the round-trip time.
     pub(super) error_margin: Duration,
 }
 
 impl ClockSkew {
-    /// `theirs` was read between `before` and `after` of our wall clock, in milliseconds.
+    /// Computes the skew from the peer's timestamp `theirs`, which was read between the local timestamps `before` and
+    /// `after`. All values are in milliseconds.
     fn between(before: u64, theirs: u64, after: u64) -> Self {
         let way = after.saturating_sub(before);
         let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -39,7 +40,7 @@ impl ClockSkew {
         }
     }
 
-    /// Whether the clocks certainly differ by more than [`SKEW_WARNING_THRESHOLD`], whatever the round trip took.
+    /// Returns `true` if the skew exceeds [`SKEW_WARNING_THRESHOLD`] even after subtracting the measurement error.
     pub(super) fn is_over(&self) -> bool {
         self.least() > SKEW_WARNING_THRESHOLD
     }
@@ -58,7 +59,7 @@ pub(super) async fn measure(
     let begun = clock.monotonic();
     let before = clock.wall().get();
     let theirs = duplicate_id::clock_at(peer, framer).await?;
-    // The wall clock may be set meanwhile, so the round trip is measured with the monotonic one.
+    // Measure the round trip with the monotonic clock, because the wall clock may be adjusted during the query.
     let took = clock.monotonic().saturating_sub(begun);
     let took = saturating_millis(took);
     Some(ClockSkew::between(
@@ -76,8 +77,8 @@ pub(super) struct ClockSkewTable {
 }
 
 impl ClockSkewTable {
-    /// The member to query next: alternately a server and any member, so that servers are covered soon and the whole
-    /// pool eventually.
+    /// Returns the next member to query. Alternates between servers and all members, so that servers are measured early
+    /// and every member eventually.
     pub(super) fn next(
         &mut self,
         members: &[Arc<GossipMember>],
@@ -85,7 +86,7 @@ impl ClockSkewTable {
         own: &str,
     ) -> Option<Arc<GossipMember>> {
         self.turn += 1;
-        // Each node begins elsewhere in the list: those that start together would otherwise all query the same member.
+        // Start at a node-specific offset, so that nodes that start together do not all query the same member.
         let position = usize::from(fnv1a(own.as_bytes()) as u16) + self.turn / 2;
         let choose = |list: &[Arc<GossipMember>]| {
             let is_other =
@@ -99,7 +100,7 @@ impl ClockSkewTable {
         choose(servers).or_else(|| choose(members))
     }
 
-    /// Drops the measurement of a member that has changed, unless it is alive.
+    /// Drops the measurement for `member` if it is no longer alive.
     pub(super) fn member_changed(&mut self, member: &GossipMember) {
         if member.status != GossipMemberStatus::Alive {
             self.by_id.remove(&member.id);
@@ -114,7 +115,7 @@ impl ClockSkewTable {
         self.by_id.get(id).copied()
     }
 
-    /// The largest certain difference, in milliseconds.
+    /// Returns the largest measured skew in milliseconds, after subtracting the measurement error.
     pub(super) fn worst_millis(&self) -> u64 {
         let worst = self.by_id.values().map(ClockSkew::least).max();
         saturating_millis(worst.unwrap_or_default())
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_and_all_other_live_members_are_queried_in_turn() {
+    fn skew_queries_alternate_between_servers_and_all_live_members() {
         let mut members = pool();
         let mut table = ClockSkewTable::default();
         members[9] = member(9, GossipMemberStatus::Failed);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_start_together_query_different_members() {
+    fn nodes_starting_together_query_different_members() {
         let members = pool();
         let first = |own: &Arc<GossipMember>| {
             let queried = ClockSkewTable::default().next(&members, &[], &own.id);
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_measurement_of_a_failed_member_is_dropped() {
+    fn skew_measurement_is_dropped_when_member_fails() {
         let mut table = ClockSkewTable::default();
         table.note("1".into(), ClockSkew::between(0, 5_000, 0));
         table.member_changed(&member(1, GossipMemberStatus::Alive));
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_within_the_round_trip_is_ignored() {
+    fn skew_within_round_trip_error_is_ignored() {
         let same = ClockSkew::between(10_000, 10_040, 10_100);
         assert_eq!((same.ahead_millis, same.is_over()), (-10, false));
         assert!(!ClockSkew::between(10_000, 15_000, 20_000).is_over());

@@ -1,11 +1,10 @@
-//! Detection of copied data directories: a live process elsewhere uses this node's id.
+//! Detects a copied data directory, where another live process uses this node's ID.
 //!
-//! Owns: the query for a node id, its response, and the rule that decides which of two processes stops.
-//! Never: trusts gossip about it: only a response of the other process itself, at its own address, counts.
+//! Gossip alone is never trusted for this. A duplicate only counts if the other process confirms it in a direct query.
 //!
-//! Before it joins, a starting node queries its previous address, the known members and the addresses to join, so that
-//! the running process is not disturbed. Two processes that start at the same time find each other later; both apply
-//! the same rule to the same facts, so exactly one of them stops.
+//! Before joining, a starting node queries its previous address, the known members and the join addresses, so that the
+//! running process is not disturbed. Two processes that start at the same time detect each other later. They then apply
+//! the same deterministic rule, so exactly one of them stops.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,35 +22,37 @@ use crate::keyring::FrameCipher;
 use crate::known_addresses::KnownAddresses;
 use crate::member::{GossipMember, GossipMemberStatus};
 
-/// First byte of the query for a node id; the id follows.
+/// First byte of a node ID query, followed by the ID.
 pub(super) const ID_QUERY: u8 = 17;
-/// First byte of the query for the wall clock.
+/// First byte of a wall clock query.
 pub(super) const CLOCK_QUERY: u8 = 18;
 /// Maximum size of a response, in bytes.
 const ANSWER_MAX_BYTES: u32 = 64 << 10;
-/// Maximum number of addresses of each kind that are queried at a start.
+/// Maximum number of known addresses, and of join addresses, to query at startup.
 const QUERIED_ADDRESSES_MAX: usize = 5;
 /// Maximum number of addresses in one response.
 const RESPONSE_ADDRESSES_MAX: usize = 4;
-/// Connect timeout. Short, since an address that no longer exists delays the start of the node's replacement by this.
+/// Connect timeout. Kept short, because an unreachable old address delays the startup of a replacement node by this
+/// long.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Response timeout once the connection is open.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// One run of a node's process: the facts that decide which of two processes with the same id stops. The field order is
-/// the order of comparison.
+/// Identifies one process of a node. Used to decide which of two processes with the same node ID must stop. Fields are
+/// compared in declaration order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ProcessIdentity {
-    /// The process started with data that was last used at another address.
+    /// True if the process started with a data directory that was last used at a different address.
     pub(super) moved: bool,
-    /// Start time, in milliseconds of its wall clock.
+    /// Wall-clock start time of the process, in milliseconds.
     pub(super) started: u64,
     /// Advertised gossip address of the process.
     pub(super) address: SocketAddr,
 }
 
 impl ProcessIdentity {
-    /// Whether this process stops when `other` is alive with the same id. True for exactly one of the two.
+    /// Returns `true` if this process must stop because `other` is running with the same ID. For any pair, this is true
+    /// for exactly one process.
     pub(super) fn yields_to(&self, other: &Self) -> bool {
         self > other
     }
@@ -59,15 +60,15 @@ impl ProcessIdentity {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct IdQueryResponse {
-    /// Set if the responding process itself has the id.
+    /// Identity of the responding process. Only set if that process has the queried ID.
     mine: Option<ProcessIdentity>,
-    /// Addresses of members with the id that the responding process knows of.
+    /// Addresses of known members that have the queried ID.
     at: Vec<SocketAddr>,
 }
 
-/// Refuses to start on data that a live process elsewhere uses. `join`: further addresses to query.
+/// Checks before startup that no other live process uses this node's ID. `join` lists additional addresses to query.
 ///
-/// Errors: [`GossipError::IdTaken`], or a file that cannot be read.
+/// Fails with [`GossipError::IdTaken`] if there is such a process, or if a file cannot be read.
 pub async fn refuse_duplicate_id(
     config: &GossipDriverConfig,
     join: &[String],
@@ -77,8 +78,8 @@ pub async fn refuse_duplicate_id(
         return Ok(());
     };
     let known = KnownAddresses::load(path)?;
-    // The first start cannot run on a copy, and without a settled address this node cannot be distinguished from
-    // others.
+    // Skip the check on the first start, when the data cannot be a copy. Also skip it without a fixed address, which is
+    // needed to distinguish this node from a duplicate.
     if known.incarnation == 0 || own.port() == 0 || own.ip().is_unspecified() {
         return Ok(());
     }
@@ -114,7 +115,7 @@ pub async fn refuse_duplicate_id(
         }
         named.extend(answer.at.into_iter().take(RESPONSE_ADDRESSES_MAX));
     }
-    // These addresses are second-hand: a member that has just died may still be listed. Query each one itself.
+    // Query each reported address directly, because other members may still list a process that has just died.
     let elsewhere = named
         .iter()
         .filter(|at| **at != own && !first.contains(at))
@@ -148,7 +149,7 @@ fn taken(id: &uuid::Uuid, elsewhere: SocketAddr, own: SocketAddr) -> GossipError
     }
 }
 
-/// The process at `peer` if it has this node id; `None` without a response.
+/// Returns the identity of the process at `peer` if it responds and has the node ID `id`.
 pub(super) async fn process_at(
     peer: SocketAddr,
     framer: &FrameCipher,
@@ -157,7 +158,7 @@ pub(super) async fn process_at(
     query_id(peer, framer, id).await?.mine
 }
 
-/// Queries `peer` for the id; `None` without a valid response.
+/// Sends a node ID query to `peer`. Returns `None` if there is no valid response.
 async fn query_id(
     peer: SocketAddr,
     framer: &FrameCipher,
@@ -169,7 +170,7 @@ async fn query_id(
     postcard::from_bytes(&answer).ok()
 }
 
-/// The wall clock of the member at `peer`, in milliseconds.
+/// Fetches the wall clock time of the member at `peer`, in milliseconds.
 pub(super) async fn clock_at(peer: SocketAddr, framer: &FrameCipher) -> Option<u64> {
     let answer = send_query(peer, framer, &[CLOCK_QUERY]).await?;
     Some(u64::from_be_bytes(answer.try_into().ok()?))
@@ -195,7 +196,7 @@ async fn send_query(peer: SocketAddr, framer: &FrameCipher, question: &[u8]) -> 
     tokio::time::timeout(ANSWER_WITHIN, asking).await.ok()?
 }
 
-/// The response to a query for a node id; `None` if the query is malformed.
+/// Builds the response to a node ID query. Returns `None` if the query is malformed.
 pub(super) fn respond_to_query(
     question: &[u8],
     process: &ProcessIdentity,
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_of_two_processes_with_one_id_stops() {
+    fn exactly_one_process_stops_when_two_share_node_id() {
         let original = process(false, 20, 1);
         for copy in [
             process(true, 10, 2),
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_own_id_is_claimed_and_malformed_queries_are_refused() {
+    fn id_query_matches_only_local_id_and_rejects_malformed_input() {
         let id = uuid::Uuid::from_u128(7);
         let own = GossipMember {
             id: id.to_string(),

@@ -1,4 +1,4 @@
-//! The driver's event loop: one task owns the core, gathers inputs, performs its actions and publishes the state.
+//! The driver's event loop. A single task owns the core, feeds it inputs, performs its actions and publishes its state.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -22,22 +22,22 @@ use crate::known_addresses::KnownAddresses;
 use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, servers_among};
 use crate::metrics::GossipMetrics;
 
-/// Least time between two warnings about one peer and cause.
+/// Minimum interval between warnings for the same peer and cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum number of incoming exchanges at once; further connections are closed.
+/// Maximum number of concurrent incoming exchanges. Additional connections are closed.
 const INCOMING_EXCHANGES_MAX: usize = 64;
-/// Maximum number of outgoing exchanges at once.
+/// Maximum number of concurrent outgoing exchanges.
 const OUTGOING_EXCHANGES_MAX: usize = 16;
-/// Maximum number of datagrams handled before other inputs get a turn.
+/// Maximum number of datagrams handled per loop iteration, so that other inputs are not starved.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// Maximum number of seed names that are kept to be resolved again.
+/// Maximum number of seed host names stored for later re-resolution.
 const SEED_NAMES_MAX: usize = 64;
 /// Maximum number of addresses tried per seed name.
 const SEED_ADDRESSES_MAX: usize = 3;
 const HOUSEKEEPING: Duration = Duration::from_secs(5);
 const RESEED: Duration = Duration::from_secs(30);
-/// Period of the gauges of recently refused frames. A node with a wrong key or datacenter retries within half of it
-/// (`retry_interval`).
+/// Window length for the gauges of recently rejected frames. A node with the wrong key or datacenter retries within
+/// half of this time (`retry_interval`).
 const RECENT_PERIOD: Duration = Duration::from_secs(40);
 
 pub(super) struct EventLoopParts {
@@ -86,7 +86,7 @@ struct GossipEventLoop {
     clock: Arc<dyn Clock>,
     udp: UdpSocket,
     published: Arc<PublishedPool>,
-    /// Weak, so that the loop ends when the last handle is dropped.
+    /// A weak sender, so that the loop exits when the last handle is dropped.
     commands: mpsc::WeakSender<DriverCommand>,
     known: KnownAddresses,
     /// Whether a member has changed since `known` was computed.
@@ -108,7 +108,7 @@ struct GossipEventLoop {
     lately: RecentRefusals,
 }
 
-/// Totals of refused frames at the start of the current and of the previous period.
+/// Totals of rejected frames at the start of the current period and of the previous period.
 #[derive(Default)]
 struct RecentRefusals {
     begun: Duration,
@@ -117,7 +117,8 @@ struct RecentRefusals {
 }
 
 impl RecentRefusals {
-    /// Updates the gauges of recently refused frames; a cause that is gone shows for at most two periods.
+    /// Updates the gauges of recently rejected frames. A gauge returns to zero at most two periods after the last
+    /// rejection.
     fn update_gauges(&mut self, now: Duration, metrics: &GossipMetrics) {
         let refused = [
             (&metrics.decrypt_failures, &metrics.decrypt_failures_recent),
@@ -169,7 +170,8 @@ impl GossipEventLoop {
                 break reply;
             }
         };
-        // Members that have joined in the last seconds may be the only ones that keep their addresses.
+        // Refresh the known addresses before saving them. Recently joined members may be the only members with
+        // addresses that are still valid at the next start.
         if self.core.local().status == GossipMemberStatus::Alive {
             self.known = self.current_known();
         }
@@ -186,7 +188,7 @@ impl GossipEventLoop {
             .take();
         drop((tcp, inbox, self));
         if let Some(reply) = stopped {
-            // The caller may have gone.
+            // A send error means that the caller is no longer waiting.
             let _ = reply.send(());
         }
     }
@@ -254,7 +256,8 @@ impl GossipEventLoop {
         first: std::io::Result<(usize, SocketAddr)>,
         buffer: &mut [u8],
     ) -> LoopControl {
-        // Errors here are ICMP responses to earlier datagrams; probes detect unreachable members.
+        // Ignore receive errors, which are ICMP responses to earlier datagrams. Unreachable members are detected by
+        // probes.
         if let Ok((length, from)) = first {
             self.datagram(from, &buffer[..length]);
         }
@@ -374,7 +377,7 @@ impl GossipEventLoop {
             cluster: local.cluster().to_owned(),
             addresses: self.core.known_addresses(),
         };
-        // An empty pool does not overwrite addresses that may still lead back to it.
+        // If no peers are left, keep the previous addresses, which may still allow this node to rejoin the pool.
         if known.addresses.is_empty() {
             known.addresses.clone_from(&self.known.addresses);
         }
@@ -387,11 +390,11 @@ impl GossipEventLoop {
         };
         let framer = self.published.framer.load_full();
         tokio::spawn(async move {
-            // Members of earlier versions answer this query, too.
+            // Use the node ID query as the probe, because older versions support it too.
             let process =
                 duplicate_id::process_at(probe.address(), &framer, &probe.node_id()).await;
             if process.is_some_and(|process| probe.is_process(process.started)) {
-                // If the loop has ended, the result is not needed.
+                // The send only fails if the event loop has exited.
                 let _ = commands.send(DriverCommand::TcpAck(probe)).await;
             }
         });
@@ -426,8 +429,8 @@ impl GossipEventLoop {
         self.start_exchange(peer.to_string());
     }
 
-    /// Exchanges states with an address or name in a separate task. At most [`OUTGOING_EXCHANGES_MAX`] run at once; more are
-    /// skipped, since the caller's timer retries.
+    /// Spawns a task that exchanges state with an address or host name. The exchange is skipped if
+    /// [`OUTGOING_EXCHANGES_MAX`] exchanges are already running, because the caller retries on a timer.
     fn start_exchange(&mut self, name: String) {
         let Ok(permit) = Arc::clone(&self.outgoing_permits).try_acquire_owned() else {
             return;
@@ -458,7 +461,7 @@ impl GossipEventLoop {
         });
     }
 
-    /// Measures the clock difference to one other member in a separate task.
+    /// Spawns a task that measures the clock skew to one other member.
     fn measure_clock_skew(&mut self) {
         let own = self.core.local().id;
         let members = self.published.members.load();
@@ -474,14 +477,14 @@ impl GossipEventLoop {
         tokio::spawn(async move {
             let peer = member.socket_address();
             if let Some(skew) = clock_skew::measure(peer, &framer, clock.as_ref()).await {
-                // If the loop has ended, the result is not needed.
+                // The send only fails if the event loop has exited.
                 let _ = commands.send(DriverCommand::Clock { member, skew }).await;
             }
         });
     }
 
     fn clock_read(&mut self, member: &GossipMember, skew: clock_skew::ClockSkew) {
-        // If the member has gone in the meantime, no event would remove its measurement.
+        // Discard the measurement if the member is no longer alive, because no later event would remove it.
         let current = self.core.member_named(&member.name);
         if !current.is_some_and(|m| m.id == member.id && m.status == GossipMemberStatus::Alive) {
             return;
@@ -500,7 +503,8 @@ impl GossipEventLoop {
         }
     }
 
-    /// Queries the process that seems to have our id. An earlier process of this node cannot answer.
+    /// Queries the process that appears to use this node's ID. A response rules out an earlier, terminated process of
+    /// this node.
     fn query_duplicate_id(&self, elsewhere: SocketAddr) {
         let Ok(id) = uuid::Uuid::parse_str(&self.core.local().id) else {
             return;
@@ -511,13 +515,14 @@ impl GossipEventLoop {
         let framer = self.published.framer.load_full();
         tokio::spawn(async move {
             if let Some(process) = duplicate_id::process_at(elsewhere, &framer, &id).await {
-                // If the loop has ended, the result is not needed.
+                // The send only fails if the event loop has exited.
                 let _ = commands.send(DriverCommand::DuplicateId(process)).await;
             }
         });
     }
 
-    /// Decides which of two live processes with the same id stops: both apply the same rule to the same facts.
+    /// Decides whether this process must stop because `rival` uses the same node ID. Both processes apply the same
+    /// deterministic rule.
     fn resolve_duplicate_id(&self, rival: &duplicate_id::ProcessIdentity) -> LoopControl {
         let process = &self.published.process;
         if rival.address == process.address || !process.yields_to(rival) {
@@ -610,8 +615,8 @@ impl GossipEventLoop {
             self.is_known_outdated = true;
             self.publish_members(&events);
         }
-        // Sent after the snapshot is published, so that subscribers find the change there. Having no subscriber is not
-        // an error.
+        // Send events after publishing the member list, so that subscribers see the change in the list. Having no
+        // subscribers is not an error.
         if !events.is_empty()
             && let Some(sender) = self
                 .published
@@ -695,7 +700,7 @@ impl GossipEventLoop {
         metrics.suspects.set(self.core.suspects() as u64);
     }
 
-    /// `events`: those since the last call.
+    /// Publishes the current member list. `events` contains the membership events since the last call.
     fn publish_members(&self, events: &[MemberEvent]) {
         let members = self.core.members();
         let servers = self.published.servers.load_full();
@@ -741,7 +746,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recent_refusals_drop_to_zero_after_two_periods() {
+    fn recent_rejection_gauges_return_to_zero_after_two_periods() {
         let metrics = GossipMetrics::default();
         let mut lately = RecentRefusals::default();
         let mut shown = Vec::new();

@@ -1,6 +1,7 @@
-//! State exchanges over TCP: each side sends length-prefixed frames, encrypted if a key is set, until one has no reply.
+//! Framing, limits and timeouts for state exchanges over TCP.
 //!
-//! Owns: framing, limits and timeouts. Never: interprets a frame; the core does.
+//! The two sides alternate sending length-prefixed frames, encrypted if a key is set, until a frame needs no reply. The
+//! core interprets the frames.
 
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
@@ -20,12 +21,13 @@ use crate::keyring::{FrameCipher, FrameError};
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the first frame of an accepted connection, so that half-open connections release their permits.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum size of a frame, in bytes: 20,000 members with full tags.
+/// Maximum size of a frame, in bytes. Large enough for 20,000 members with maximum-size tags.
 const FRAME_MAX_BYTES: u32 = 32 << 20;
 /// Maximum number of frames that one side sends in an exchange.
 const FRAMES_MAX: usize = 4;
 
-/// Connects to `peer` and exchanges states: `full` at a join, otherwise only what differs.
+/// Connects to `peer` and exchanges state. Sends the full state if `full` is set, as for a join, and only the
+/// differences if not.
 pub(super) async fn exchange_with(
     peer: SocketAddr,
     full: bool,
@@ -88,7 +90,7 @@ pub(super) async fn serve_connection(
     limited(peer, call).await
 }
 
-/// Processes received frames and replies until there is no reply.
+/// Passes each received frame to the core and sends its reply, until the exchange is complete.
 async fn exchange_frames(
     stream: &mut TcpStream,
     peer: SocketAddr,
@@ -192,7 +194,7 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// Reads a frame. A connection closed before it means that the peer refused ours.
+/// Reads a frame. If the connection is closed instead, the peer has rejected the previous frame.
 pub(super) async fn read(
     stream: &mut TcpStream,
     peer: SocketAddr,
@@ -205,7 +207,7 @@ pub(super) async fn read(
     })
 }
 
-/// Reads a frame that must be encrypted, whatever `encrypt_verify_incoming` is set to.
+/// Reads a frame and requires it to be encrypted, regardless of `encrypt_verify_incoming`.
 pub(super) async fn read_sealed(
     stream: &mut TcpStream,
     peer: SocketAddr,
@@ -246,7 +248,7 @@ async fn read_or_end(
             reason: "too_large",
         });
     }
-    // Allocates by the bytes that arrive, not by the length that the frame claims.
+    // Grow the buffer as data arrives, instead of trusting the length prefix for the allocation.
     let mut frame = Vec::new();
     let taken = stream
         .take(u64::from(length))

@@ -1,9 +1,7 @@
-//! Keyring operations on the whole pool: list, install, use and remove on every member, with each one's result.
+//! Pool-wide keyring operations (list, install, use and remove), sent to every member over TCP with per-member results.
 //!
-//! Owns: the messages of such an operation over TCP, how many run at once, and updating this node's keyring and its
-//! file.
-//! Never: serves a client that does not hold a key: every frame must be encrypted and carry the nonce of this
-//! connection, so that a recorded request cannot be replayed.
+//! Only clients that hold a gossip key are served. Every request must be encrypted and contain a per-connection nonce,
+//! which prevents replay attacks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,15 +45,15 @@ pub enum KeyAction {
 struct KeyringRequest {
     nonce: [u8; NONCE_BYTES],
     action: KeyAction,
-    /// Base64; empty for [`KeyAction::List`].
+    /// Base64-encoded key. Empty for [`KeyAction::List`].
     key: String,
 }
 
 #[derive(Serialize, Deserialize)]
 struct KeyringResponse {
-    /// Empty on success.
+    /// Error message, or an empty string on success.
     error: String,
-    /// The primary key first.
+    /// Installed keys, with the primary key first.
     keys: Vec<String>,
 }
 
@@ -66,18 +64,18 @@ pub struct KeyReport {
     pub nodes: usize,
     /// Number of members that hold each key.
     pub keys: BTreeMap<String, usize>,
-    /// Number of members that encrypt with each key.
+    /// For each key, the number of members that use it as their primary key.
     pub primary: BTreeMap<String, usize>,
     /// Errors by member name; empty if all succeeded.
     pub errors: BTreeMap<String, String>,
 }
 
 impl Gossip {
-    /// Performs `action` with `key` (base64; empty to list) on every active member, this one included. `Use` changes
-    /// nothing anywhere unless every member responds and has the key.
+    /// Performs `action` on every active member, including this node. `key` is base64-encoded, and empty for `List`.
+    /// `Use` only takes effect if every member responds and has the key installed.
     ///
-    /// Errors: [`GossipError::Key`] if `key` is invalid, [`GossipError::Keyring`] if gossip is not encrypted. Failures
-    /// of single members are in the report.
+    /// Returns [`GossipError::Key`] if `key` is invalid, or [`GossipError::Keyring`] if gossip is not encrypted.
+    /// Failures of individual members are listed in the report.
     pub async fn keys(&self, action: KeyAction, key: &str) -> Result<KeyReport, GossipError> {
         if self.keyring().is_none() {
             return Err(no_ring());
@@ -96,7 +94,8 @@ impl Gossip {
         Ok(self.ask_all(action, key, None).await)
     }
 
-    /// `needed`: a member without this key counts as an error.
+    /// Sends `action` to all active members and collects the results. If `needed` is set, members that lack that key
+    /// are reported as errors.
     async fn ask_all(&self, action: KeyAction, key: &str, needed: Option<&str>) -> KeyReport {
         let members = self.members();
         let excluded = self.published.without_keys.load_full();
@@ -240,7 +239,8 @@ fn framed(kind: u8, value: &impl Serialize) -> Vec<u8> {
     [&[kind], &body[..]].concat()
 }
 
-/// Performs the operation on this node. A refusal is reported in the result and leaves the ring unchanged.
+/// Performs the operation on this node. If it is rejected, the keyring is unchanged and the response contains the
+/// error.
 async fn apply_key_action(
     published: &Arc<PublishedPool>,
     action: KeyAction,
@@ -265,7 +265,7 @@ async fn apply_key_action(
 }
 
 impl PublishedPool {
-    /// Changes the ring atomically, on disk first.
+    /// Updates the keyring atomically. The new keyring is written to disk before it takes effect.
     pub(super) fn change_ring(
         &self,
         change: impl FnOnce(&mut GossipKeyring) -> Result<(), GossipError>,

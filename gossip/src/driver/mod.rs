@@ -1,8 +1,7 @@
-//! The tokio driver: sockets, time and tasks around the core.
+//! The tokio driver, which runs the sans-I/O core in a task and provides its sockets and timers.
 //!
-//! Owns: the UDP socket, the TCP listener, one task that owns the core, the published snapshot.
-//! Never: decides about membership, or waits for a slow subscriber: one that lags gets a snapshot instead of the events
-//! it missed.
+//! The driver publishes snapshots of the member list and never blocks on a slow subscriber. A subscriber that lags
+//! receives a snapshot instead of the events that it missed.
 
 mod clock_skew;
 mod duplicate_id;
@@ -40,7 +39,7 @@ use crate::metrics::GossipMetrics;
 const COMMANDS_MAX: usize = 256;
 /// Number of events a subscriber may lag behind before it gets a snapshot instead.
 const EVENTS_MAX: usize = 1_024;
-/// Maximum number of addresses tried per name given to join.
+/// Maximum number of resolved addresses to try for each host name passed to `join`.
 const ADDRESSES_PER_NAME_MAX: usize = 8;
 
 /// Requests to the task that owns the core.
@@ -72,7 +71,7 @@ enum DriverCommand {
         replaces: String,
     },
     AcceptClusterOf(Option<SocketAddr>),
-    /// A member has answered a probe over TCP.
+    /// A member has responded to a TCP probe.
     TcpAck(TcpProbe),
     ForceLeave {
         name: String,
@@ -84,7 +83,7 @@ enum DriverCommand {
         body: Vec<u8>,
         reply: oneshot::Sender<Result<u64, GossipError>>,
     },
-    /// Another process has our node id and confirmed it itself.
+    /// Another process has confirmed that it uses this node's ID.
     DuplicateId(duplicate_id::ProcessIdentity),
     /// The clock difference to a member was measured.
     Clock {
@@ -101,19 +100,19 @@ struct PublishedPool {
     servers: ArcSwap<Vec<Arc<GossipMember>>>,
     removed: ArcSwap<Vec<Arc<GossipMember>>>,
     local: ArcSwap<GossipMember>,
-    /// `None` once the task has ended, which closes every stream.
+    /// Sender for membership events. Set to `None` when the task exits, which closes all subscriber streams.
     events: Mutex<Option<broadcast::Sender<MemberEvent>>>,
-    /// `None` once the task has ended, which closes every stream.
+    /// Sender for user events. Set to `None` when the task exits, which closes all subscriber streams.
     user_events: Mutex<Option<broadcast::Sender<UserEvent>>>,
     coordinate: ArcSwapOption<Coordinate>,
     framer: ArcSwap<FrameCipher>,
     process: duplicate_id::ProcessIdentity,
     clock: Arc<dyn Clock>,
-    /// Error that ended the task; `None` while it runs and after a regular stop.
+    /// The error that terminated the task. `None` while it is running and after a clean shutdown.
     fatal_error: Mutex<Option<GossipError>>,
-    /// Held while the ring changes.
+    /// Serializes keyring updates.
     ring_lock: Mutex<()>,
-    /// Names in lower case of the members that get no keys.
+    /// Lowercase names of the members that are excluded from keyring operations.
     without_keys: ArcSwap<BTreeSet<String>>,
     ring_file: Option<KeyringFile>,
     metrics: GossipMetrics,
@@ -123,11 +122,12 @@ struct PublishedPool {
 #[derive(Debug)]
 pub struct JoinOutcome {
     pub contacted: usize,
-    /// Addresses that failed, as given, with the reason.
+    /// Each address that could not be joined, as passed by the caller, and its error.
     pub errors: Vec<(String, GossipError)>,
 }
 
-/// A running member of the pool. Dropped without [`Self::leave`], it looks like a crash to other members.
+/// Handle to a running member of the gossip pool. If it is dropped without [`Self::leave`], other members treat the
+/// node as crashed.
 pub struct Gossip {
     commands: mpsc::Sender<DriverCommand>,
     published: Arc<PublishedPool>,
@@ -135,9 +135,11 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Opens the sockets, reads the file of known addresses and starts the core's task. Needs a tokio runtime.
+    /// Binds the sockets, reads the known-addresses file and spawns the core's task. Must be called within a tokio
+    /// runtime.
     ///
-    /// Errors: invalid settings, a port in use, an unreadable file. Nothing is left running.
+    /// Fails if the settings are invalid, the port is in use or a file is unreadable. No task is left running on
+    /// failure.
     pub async fn start(
         mut config: GossipDriverConfig,
         clock: Arc<dyn Clock>,
@@ -174,7 +176,8 @@ impl Gossip {
         };
         if let Some(path) = &config.known_path {
             let incarnation = config.core.incarnation;
-            // A full disk must not stop the agent: the clock raises the incarnation, too.
+            // A full disk must not prevent startup. The incarnation still increases without the file, because it is
+            // also derived from the wall clock.
             if let Err(error) = (KnownAddresses {
                 incarnation,
                 ..known.clone()
@@ -235,14 +238,14 @@ impl Gossip {
         })
     }
 
-    /// The address on which UDP and TCP are open.
+    /// Returns the local address of the UDP socket and the TCP listener.
     #[must_use]
     pub fn bound(&self) -> SocketAddr {
         self.bound
     }
 
-    /// Exchanges states with each address (`host`, `host:port`, `[v6]:port`; the port defaults to our own).
-    /// They are also remembered as seeds.
+    /// Joins the pool by exchanging state with each address, and remembers the addresses as seeds. An address is
+    /// `host`, `host:port` or `[v6]:port`. The port defaults to this node's gossip port.
     pub async fn join(&self, addresses: &[String]) -> JoinOutcome {
         let mut outcome = JoinOutcome {
             contacted: 0,
@@ -268,24 +271,26 @@ impl Gossip {
             names: addresses.to_vec(),
             addresses: seeds,
         };
-        // If the task has ended, no seeds are needed.
+        // The send only fails if the task has exited, in which case seeds are no longer needed.
         let _ = self.commands.send(seeds).await;
         outcome
     }
 
-    /// No address leads to this node's cluster: a client agent without servers joins the one that they do lead to.
+    /// Fallback for when no join address belongs to this node's cluster. A client agent without live servers switches
+    /// to the cluster found at one of those addresses.
     async fn join_other_cluster(&self, outcome: &mut JoinOutcome) {
         let mut errors = outcome.errors.iter().enumerate();
         let Some((at, peer)) = errors.find_map(|(at, (_, error))| Some((at, foreign_peer(error)?)))
         else {
             return;
         };
-        // If the task has ended, the exchange fails.
+        // A send error can be ignored here, because the exchange below then fails too.
         let _ = self
             .commands
             .send(DriverCommand::AcceptClusterOf(Some(peer)))
             .await;
-        // The first exchange changes the cluster of this node; only the second one is accepted by the peer.
+        // Two exchanges are needed. The first switches this node to the peer's cluster, and only then does the peer
+        // accept this node's state.
         if self.exchange_with(peer).await.is_ok() && self.exchange_with(peer).await.is_ok() {
             outcome.contacted = 1;
             outcome.errors.remove(at);
@@ -296,19 +301,20 @@ impl Gossip {
             .await;
     }
 
-    /// Exchanges the full states with `peer` once. Unlike [`Self::join`], this does not remember the address.
+    /// Performs one full state exchange with `peer`. Unlike [`Self::join`], this does not remember the address as a
+    /// seed.
     ///
-    /// Errors: why the peer could not be reached, or was refused.
+    /// Fails if the peer is unreachable or its state is rejected.
     pub async fn exchange_with(&self, peer: SocketAddr) -> Result<(), GossipError> {
         exchange::exchange_with(peer, true, &self.commands, &self.published).await
     }
 
-    /// Sets the id of this server's cluster. `replaces`: a cluster whose client agents follow this one if their servers are
-    /// gone; empty: none.
+    /// Sets this server's cluster ID. If `replaces` is not empty, client agents of the cluster with that ID switch to
+    /// this cluster once their servers are gone.
     pub async fn set_cluster(&self, cluster: &str, replaces: &str) {
         let cluster = cluster.to_owned();
         let replaces = replaces.to_owned();
-        // If the task has ended, this node is in no pool.
+        // The send only fails if the task has exited, in which case there is nothing to update.
         let _ = self
             .commands
             .send(DriverCommand::SetCluster { cluster, replaces })
@@ -336,32 +342,32 @@ impl Gossip {
         Err(last)
     }
 
-    /// The pool as this node sees it, itself included, by name. Never blocks.
+    /// Returns all known members, including this node, sorted by name. Never blocks.
     #[must_use]
     pub fn members(&self) -> Arc<Vec<Arc<GossipMember>>> {
         self.published.members.load_full()
     }
 
-    /// Those of [`Self::members`] that have the server role, whatever their status. Never blocks.
+    /// Returns the subset of [`Self::members`] with the server role, regardless of status. Never blocks.
     #[must_use]
     pub fn servers(&self) -> Arc<Vec<Arc<GossipMember>>> {
         self.published.servers.load_full()
     }
 
-    /// Members that were pruned or whose time in the list has run out, as they were last. They are kept until they
-    /// return; at most 4,096. Never blocks.
+    /// Returns the last known state of up to 4,096 members that were pruned or have expired. A member remains in this
+    /// list until it rejoins. Never blocks.
     #[must_use]
     pub fn removed_members(&self) -> Arc<Vec<Arc<GossipMember>>> {
         self.published.removed.load_full()
     }
 
-    /// This node. Never blocks.
+    /// Returns the member record of this node. Never blocks.
     #[must_use]
     pub fn local(&self) -> Arc<GossipMember> {
         self.published.local.load_full()
     }
 
-    /// Subscribes to events; the first one is a [`MemberEvent::Resync`] with the current members.
+    /// Subscribes to membership events. The first event is a [`MemberEvent::Resync`] with the current members.
     #[must_use]
     pub fn events(&self) -> EventStream {
         let events = self
@@ -369,7 +375,7 @@ impl Gossip {
             .events
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // If the pool has stopped, the stream has the snapshot only and then ends.
+        // If gossip has stopped, the stream yields only the initial snapshot and then ends.
         let receiver = events
             .as_ref()
             .map_or_else(|| broadcast::channel(1).1, broadcast::Sender::subscribe);
@@ -380,16 +386,16 @@ impl Gossip {
         }
     }
 
-    /// This node's network coordinate; `None` with `disable_coordinates`. Never blocks.
+    /// Returns this node's network coordinate, or `None` if `disable_coordinates` is set. Never blocks.
     #[must_use]
     pub fn coordinate(&self) -> Option<Coordinate> {
         self.published.coordinate.load().as_deref().copied()
     }
 
-    /// Fires a user event: every current member delivers it once, this one included. Returns its Lamport time once it
-    /// is queued for sending.
+    /// Fires a user event, which is delivered once on every current member, including this node. Returns the event's
+    /// Lamport time once it is queued for sending.
     ///
-    /// Errors: [`GossipError::EventTooLarge`], [`GossipError::EventsWaiting`], [`GossipError::Stopped`].
+    /// Fails with [`GossipError::EventTooLarge`], [`GossipError::EventsWaiting`] or [`GossipError::Stopped`].
     pub async fn fire(&self, id: EventId, body: Vec<u8>) -> Result<u64, GossipError> {
         self.ask(|reply| DriverCommand::Fire { id, body, reply })
             .await?
@@ -412,7 +418,7 @@ impl Gossip {
         }
     }
 
-    /// Metrics of this pool.
+    /// Returns the metrics of this pool.
     #[must_use]
     pub fn metrics(&self) -> &GossipMetrics {
         &self.published.metrics
@@ -420,24 +426,24 @@ impl Gossip {
 
     /// Replaces this node's tags and gossips them.
     ///
-    /// Errors: [`GossipError::TagsTooLarge`], [`GossipError::Stopped`].
+    /// Fails with [`GossipError::TagsTooLarge`] or [`GossipError::Stopped`].
     pub async fn set_tags(&self, tags: MemberTags) -> Result<(), GossipError> {
         self.ask(|reply| DriverCommand::SetTags { tags, reply })
             .await?
     }
 
-    /// Sets or removes one tag, and keeps the others.
+    /// Sets or removes one tag, leaving all other tags unchanged.
     pub async fn set_tag(&self, name: &'static str, value: Option<String>) {
-        // If the task has ended, this node is in no pool.
+        // The send only fails if the task has exited, in which case there is nothing to update.
         let _ = self
             .commands
             .send(DriverCommand::SetTag { name, value })
             .await;
     }
 
-    /// Marks a failed member as left on all nodes; `prune` also removes it from the list.
+    /// Marks a failed member as left on all nodes. If `prune` is set, also removes it from the member list.
     ///
-    /// Errors: [`GossipError::UnknownMember`], [`GossipError::MemberAlive`], [`GossipError::Stopped`].
+    /// Fails with [`GossipError::UnknownMember`], [`GossipError::MemberAlive`] or [`GossipError::Stopped`].
     pub async fn force_leave(&self, name: &str, prune: bool) -> Result<(), GossipError> {
         let name = name.to_owned();
         self.ask(|reply| DriverCommand::ForceLeave { name, prune, reply })
@@ -452,46 +458,47 @@ impl Gossip {
         matches!(left, Ok(Ok(())))
     }
 
-    /// Stops without a leave message, so other members will mark it as failed. Returns once the sockets are closed.
+    /// Stops without sending a leave message, so other members will mark this node as failed. Returns once the sockets
+    /// are closed.
     pub async fn shutdown(&self) {
-        // An error means that it has already stopped.
+        // An error means that the task has already stopped.
         let _ = self.ask(DriverCommand::Shutdown).await;
     }
 
-    /// Completes when the core's task has ended: after [`Self::shutdown`], on a conflict over name or id, or by a
-    /// panic.
+    /// Waits until the core's task exits, which happens after [`Self::shutdown`], a name or ID conflict, or a panic.
     pub async fn ended(&self) {
         self.commands.closed().await;
     }
 
-    /// The error that ended the task; `None` after a shutdown or a panic.
+    /// Takes the error that terminated the task. Returns `None` after a shutdown or a panic.
     #[must_use]
     pub fn take_fatal_error(&self) -> Option<GossipError> {
         let mut fate = self.published.fatal_error.lock();
         fate.as_deref_mut().ok().and_then(Option::take)
     }
 
-    /// A diagnostic report on every member: its status and since when, its accusers, its last probe.
+    /// Returns a diagnostic report for every member, including its status, the members that suspect it and the result
+    /// of its last probe.
     ///
-    /// Errors: [`GossipError::Stopped`].
+    /// Fails with [`GossipError::Stopped`] if gossip has stopped.
     pub async fn diagnose(&self) -> Result<Vec<GossipMemberReport>, GossipError> {
         self.ask(DriverCommand::Diagnose).await
     }
 
-    /// Leaves the members with these names, in lower case, out of all operations on keys.
+    /// Excludes the members in `names` from all keyring operations. The names must be lowercase.
     pub fn withhold_keys_from(&self, names: BTreeSet<String>) {
         self.published.without_keys.store(Arc::new(names));
     }
 
-    /// The keys, or `None` when gossip is in clear text.
+    /// Returns the keyring, or `None` if gossip is not encrypted.
     #[must_use]
     pub fn keyring(&self) -> Option<GossipKeyring> {
         self.published.framer.load().ring().cloned()
     }
 
-    /// Changes the ring atomically: `change` installs, uses or removes keys on a copy.
+    /// Updates the local keyring atomically by applying `change` to a copy.
     ///
-    /// Errors: those of `change`, or gossip is not encrypted. The old ring stays in effect then.
+    /// Fails, leaving the keyring unchanged, if `change` fails or gossip is not encrypted.
     pub fn update_keyring(
         &self,
         change: impl FnOnce(&mut GossipKeyring) -> Result<(), GossipError>,
@@ -527,7 +534,7 @@ impl std::fmt::Debug for Gossip {
     }
 }
 
-/// One subscriber's stream of membership events.
+/// A subscription to membership events.
 pub struct EventStream {
     receiver: broadcast::Receiver<MemberEvent>,
     published: Arc<PublishedPool>,
@@ -535,15 +542,16 @@ pub struct EventStream {
 }
 
 impl EventStream {
-    /// Drops the events that wait. [`Gossip::members`] already has their changes.
+    /// Discards all pending events. Their changes are already reflected in [`Gossip::members`].
     pub fn skip_waiting(&mut self) {
         self.receiver = self.receiver.resubscribe();
         self.resync = false;
     }
 
-    /// Waits for the next event; `None` when the pool has stopped. Cancel-safe.
+    /// Waits for the next event. Returns `None` once gossip has stopped. Cancel-safe.
     ///
-    /// A subscriber that fell more than 1,024 events behind gets [`MemberEvent::Resync`] instead of them.
+    /// A subscriber that falls more than 1,024 events behind receives a [`MemberEvent::Resync`] instead of the missed
+    /// events.
     pub async fn next(&mut self) -> Option<MemberEvent> {
         loop {
             if std::mem::take(&mut self.resync) {
@@ -567,16 +575,17 @@ impl std::fmt::Debug for EventStream {
     }
 }
 
-/// One subscriber's stream of user events.
+/// A subscription to user events.
 pub struct UserEventStream {
     receiver: broadcast::Receiver<UserEvent>,
     published: Arc<PublishedPool>,
 }
 
 impl UserEventStream {
-    /// Waits for the next event; `None` when the pool has stopped. Cancel-safe.
+    /// Waits for the next event. Returns `None` once gossip has stopped. Cancel-safe.
     ///
-    /// A subscriber that falls more than 1,024 events behind misses the oldest; these are counted.
+    /// A subscriber that falls more than 1,024 events behind loses the oldest events, which are counted in the
+    /// `events_missed` metric.
     pub async fn next(&mut self) -> Option<UserEvent> {
         loop {
             match self.receiver.recv().await {
@@ -597,7 +606,8 @@ impl std::fmt::Debug for UserEventStream {
     }
 }
 
-/// The initial ring. The keyring file takes precedence over the configured key, which may have been rotated since.
+/// Returns the keyring to start with. The keyring file takes precedence over the configured key, because the key may
+/// have been rotated.
 fn first_ring(config: &mut GossipDriverConfig) -> Result<Option<GossipKeyring>, GossipError> {
     let given = config.keyring.take();
     let Some(file) = config.keyring_file() else {

@@ -8,11 +8,11 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn packets() {
+fn packet_fuzz_corpus_replays_without_failure() {
     replay("gossip_packets", checks::packets);
 }
 
 #[test]
-fn exchanged_states() {
+fn state_exchange_fuzz_corpus_replays_without_failure() {
     replay("gossip_exchange", checks::exchange);
 }

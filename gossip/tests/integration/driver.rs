@@ -1,4 +1,5 @@
-//! The driver on loopback sockets: join, tags, leave, failure, keys, the known file, slow consumers.
+//! Driver tests over loopback sockets, covering join, tags, leave, failure, keys, the known-addresses file and slow
+//! subscribers.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -50,7 +51,7 @@ fn at(gossip: &Gossip) -> Vec<String> {
     vec![gossip.bound().to_string()]
 }
 
-/// Waits for a condition; the limit only ends a test that would hang.
+/// Polls until `done` returns `true`. The generous timeout only prevents a failing test from hanging.
 async fn until(what: &str, done: impl Fn() -> bool) {
     for _ in 0..3_000 {
         if done() {
@@ -83,7 +84,7 @@ async fn full_pool(nodes: &[&Gossip]) {
 }
 
 #[tokio::test]
-async fn three_nodes_join_leave_fail_and_forget() {
+async fn members_can_join_leave_fail_and_be_pruned() {
     let a = node(1, Some(KEY_ONE)).await;
     let b = node(2, Some(KEY_ONE)).await;
     let c = node(3, Some(KEY_ONE)).await;
@@ -92,7 +93,7 @@ async fn three_nodes_join_leave_fail_and_forget() {
         assert_eq!(outcome.contacted, 1, "{outcome:?}");
     }
     full_pool(&[&a, &b, &c]).await;
-    // The nodes may know each other over TCP already, before the first datagram was sent.
+    // Wait for the metrics, because the nodes may have converged over TCP before any datagram was sent.
     until("packets are sent, and members counted", || {
         a.metrics().packets_sent.get() > 0 && a.metrics().members_alive.get() == 3
     })
@@ -136,7 +137,7 @@ async fn three_nodes_join_leave_fail_and_forget() {
 }
 
 #[tokio::test]
-async fn wrong_and_missing_keys_are_refused_with_the_reason() {
+async fn join_with_wrong_or_missing_key_fails_with_reason() {
     let a = node(1, Some(KEY_ONE)).await;
     let wrong = node(2, Some(KEY_TWO)).await;
     let none = node(3, None).await;
@@ -167,7 +168,7 @@ async fn wrong_and_missing_keys_are_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn another_datacenter_is_named() {
+async fn join_error_names_both_datacenters_on_mismatch() {
     let a = node(1, None).await;
     let mut other = config(2, None);
     other.core.datacenter = "dc2".into();
@@ -182,7 +183,7 @@ async fn another_datacenter_is_named() {
 }
 
 #[tokio::test]
-async fn the_known_file_leads_back_after_a_restart_elsewhere() {
+async fn node_rejoins_via_known_addresses_after_restart_on_new_port() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("serf/local.snapshot");
     let with_file = |path: &Path| {
@@ -216,7 +217,7 @@ async fn the_known_file_leads_back_after_a_restart_elsewhere() {
 }
 
 #[tokio::test]
-async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
+async fn subscriber_receives_resync_initially_and_after_lagging() {
     let a = node(1, None).await;
     let mut early = a.events();
     let mut slow = a.events();
@@ -230,7 +231,7 @@ async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
             .await
             .unwrap();
     }
-    // The stream ends at the current state, after a resync on the way.
+    // The slow subscriber must receive a resync and eventually reach the latest state.
     let mut resynced = false;
     let mut last = String::new();
     while last != "1099" {
@@ -254,7 +255,7 @@ async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
 }
 
 #[tokio::test]
-async fn skipped_events_are_in_the_list_and_later_ones_arrive() {
+async fn skip_waiting_discards_pending_events_but_not_later_events() {
     let a = node(1, None).await;
     let mut events = a.events();
     let tags = |value: &str| MemberTags::from([("n".into(), value.into())]);
@@ -269,7 +270,7 @@ async fn skipped_events_are_in_the_list_and_later_ones_arrive() {
 }
 
 #[tokio::test]
-async fn the_list_of_servers_follows_joins_roles_and_removals() {
+async fn server_list_tracks_joins_role_changes_and_removals() {
     let a = node(1, None).await;
     let b = node(2, None).await;
     assert_eq!(a.servers(), a.members());
@@ -290,9 +291,10 @@ async fn the_list_of_servers_follows_joins_roles_and_removals() {
 }
 
 #[tokio::test]
-async fn no_datagram_of_a_burst_is_dropped() {
+async fn datagram_burst_is_received_without_drops() {
     let a = node(1, None).await;
-    // The driver runs on this thread, so all datagrams wait in its socket. They are more than it reads in one turn.
+    // The driver runs on this thread, so all datagrams queue up in its socket. Send more than it reads in one loop
+    // iteration.
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..100 {
         socket.send_to(b"x", a.bound()).unwrap();
@@ -304,7 +306,7 @@ async fn no_datagram_of_a_burst_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named_in_the_error() {
+async fn start_error_contains_address_when_port_is_in_use() {
     let a = node(1, None).await;
     let mut twin = config(2, None);
     twin.bind = a.bound();
@@ -319,7 +321,7 @@ async fn a_port_in_use_is_named_in_the_error() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_task_is_noticed() {
+async fn ended_completes_only_after_shutdown() {
     let a = node(1, None).await;
     let early = tokio::time::timeout(Duration::from_millis(20), a.ended()).await;
     assert!(early.is_err(), "it runs");
@@ -328,7 +330,7 @@ async fn the_end_of_the_task_is_noticed() {
 }
 
 #[tokio::test]
-async fn events_reach_every_consumer_of_every_member() {
+async fn user_event_reaches_all_subscribers_on_all_members() {
     let a = node(1, Some(KEY_ONE)).await;
     let b = node(2, Some(KEY_ONE)).await;
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
@@ -356,7 +358,7 @@ async fn events_reach_every_consumer_of_every_member() {
 }
 
 #[tokio::test]
-async fn keys_are_rotated_everywhere_and_survive_a_restart() {
+async fn key_rotation_applies_to_all_members_and_survives_restart() {
     let directory = tempfile::tempdir().unwrap();
     let with_file = |n: u8| {
         let mut config = config(n, Some(KEY_ONE));
@@ -405,7 +407,7 @@ async fn keys_are_rotated_everywhere_and_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn keys_are_not_listed_without_a_valid_key() {
+async fn unencrypted_key_list_request_is_rejected() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut lenient = config(1, Some(KEY_ONE));
     lenient.verify_incoming = false;
@@ -420,7 +422,7 @@ async fn keys_are_not_listed_without_a_valid_key() {
     let length = stream.read_u32().await.unwrap();
     let mut greeting = vec![0; length as usize];
     stream.read_exact(&mut greeting).await.unwrap();
-    // A request to list keys in clear text, with any nonce.
+    // Send a plaintext request to list the keys, with an arbitrary nonce.
     stream
         .write_all(&say(&[[18].as_slice(), &[0; 18]].concat()))
         .await
@@ -432,7 +434,7 @@ async fn keys_are_not_listed_without_a_valid_key() {
 }
 
 #[tokio::test]
-async fn silent_and_malformed_connections_are_counted_and_closed() {
+async fn idle_and_malformed_connections_are_counted_and_closed() {
     use tokio::io::AsyncWriteExt as _;
     let a = node(1, Some(KEY_ONE)).await;
     let b = node(2, Some(KEY_ONE)).await;
@@ -460,7 +462,7 @@ async fn silent_and_malformed_connections_are_counted_and_closed() {
     full_pool(&[&a, &b]).await;
 }
 
-/// A clock that is wrong by this many milliseconds.
+/// A clock that offsets the wall time by the given number of milliseconds.
 struct Wrong(SystemClock, i64);
 
 impl Clock for Wrong {
@@ -474,7 +476,7 @@ impl Clock for Wrong {
 }
 
 #[tokio::test]
-async fn a_clock_that_is_wrong_is_measured_by_the_others() {
+async fn clock_skew_is_measured_by_both_members() {
     for (key, by) in [(None, 3_600_000), (Some(KEY_ONE), -60_000)] {
         let right = node(1, key).await;
         let clock = Arc::new(Wrong(SystemClock::new(), by));
@@ -491,7 +493,7 @@ async fn a_clock_that_is_wrong_is_measured_by_the_others() {
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            // The round trip is the measurement error; above five seconds the query times out.
+            // The measurement error is bounded by the round-trip time, and a query times out after five seconds.
             let off = measured.unwrap() - expected;
             assert!(off.abs() <= 6_000, "{there}: {measured:?}");
             let least = here.metrics().clock_skew_millis.get();

@@ -1,4 +1,4 @@
-//! Two clusters with one datacenter name, and servers that are rebuilt.
+//! Tests for two clusters with the same datacenter name, and for replacing a cluster's servers.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use weft_gossip::core::GossipAction;
 
 use super::world::World;
 
-/// Starts node `n` at the address of `host`. `cluster`: of a server; `None` starts a client agent.
+/// Starts node `n` at the address of `host`. Starts a server in `cluster`, or a client agent if `cluster` is `None`.
 fn start(w: &mut World, n: usize, host: usize, cluster: Option<&str>) {
     let mut config = World::config(n, host);
     if cluster.is_none() {
@@ -22,7 +22,7 @@ fn cluster_of(w: &World, n: usize) -> String {
     w.nodes[&n].core.local().cluster().to_owned()
 }
 
-/// Server 1 of `a` with the client agents 11 and 12, and server 2 of `b`.
+/// Builds two clusters: `a` with server 1 and client agents 11 and 12, and `b` with server 2.
 fn two_clusters() -> World {
     let mut w = World::seed(1);
     for (n, cluster) in [(1, Some("a")), (2, Some("b")), (11, None), (12, None)] {
@@ -40,7 +40,7 @@ fn lose_server(w: &mut World) {
     w.run(Duration::from_secs(60));
 }
 
-/// As `retry_join` and `weft join` do it.
+/// Joins `from` to `to` the way `retry_join` and `weft join` do, which allows switching clusters.
 fn join_as_named(w: &mut World, from: usize, to: usize) {
     let peer = w.nodes[&to].address;
     w.act(from, |core, _| core.accept_cluster_of(Some(peer)));
@@ -50,7 +50,7 @@ fn join_as_named(w: &mut World, from: usize, to: usize) {
 }
 
 #[test]
-fn members_of_two_clusters_refuse_each_other() {
+fn join_between_different_clusters_is_rejected() {
     let mut w = two_clusters();
     for (from, to) in [(11, 2), (2, 11), (1, 2)] {
         let refused = w.join(from, to).unwrap_err();
@@ -61,7 +61,7 @@ fn members_of_two_clusters_refuse_each_other() {
 }
 
 #[test]
-fn an_agent_that_is_moved_during_an_outage_takes_no_other_along() {
+fn moving_one_agent_during_outage_does_not_move_other_agents() {
     let mut w = two_clusters();
     lose_server(&mut w);
     join_as_named(&mut w, 11, 2);
@@ -69,8 +69,9 @@ fn an_agent_that_is_moved_during_an_outage_takes_no_other_along() {
 }
 
 #[test]
-fn agents_follow_the_successors_of_their_servers() {
-    // At the old address; formed in their pool; restored from their snapshot.
+fn agents_switch_to_replacement_cluster() {
+    // The replacement server either reuses the old address, bootstraps within the agents' pool, or is restored from the
+    // old cluster's snapshot.
     for (host, cluster, replaces) in [(1, "new", ""), (3, "", ""), (3, "new", "a")] {
         let mut w = two_clusters();
         lose_server(&mut w);
@@ -78,7 +79,7 @@ fn agents_follow_the_successors_of_their_servers() {
         if !replaces.is_empty() {
             w.act(3, |core, now| core.set_cluster(now, cluster, replaces));
         }
-        // The server may refuse this first state, which still has the old id.
+        // The server may reject this first exchange, because the agent still has the old cluster ID.
         let _ = w.join(3, 11);
         w.run(Duration::from_secs(3));
         w.act(3, |core, now| core.set_cluster(now, "new", ""));
@@ -89,7 +90,7 @@ fn agents_follow_the_successors_of_their_servers() {
 }
 
 #[test]
-fn a_member_that_answers_only_over_tcp_is_no_suspect() {
+fn member_reachable_only_over_tcp_is_not_suspected() {
     for answers in [true, false] {
         let mut w = World::seed(1);
         w.servers(2);

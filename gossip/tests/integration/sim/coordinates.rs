@@ -1,4 +1,4 @@
-//! Network coordinates in a pool whose round-trip times are known.
+//! Tests of network coordinates in a pool with known round-trip times.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use weft_gossip::GossipCoreConfig;
 use super::world::{World, is_failed, seconds};
 
 #[test]
-fn every_member_computes_its_coordinate() {
+fn member_coordinates_approximate_simulated_rtt() {
     let mut world = World::seed(50);
     world.servers(8);
     world.start(
@@ -21,7 +21,7 @@ fn every_member_computes_its_coordinate() {
     world.join(9, 1).unwrap();
     world.run(seconds(600));
     assert!(world.nodes[&9].core.coordinate().is_none());
-    // A packet takes 0.2 to 3 ms one way, so a round trip 3.2 ms at the median.
+    // The one-way latency is 0.2 to 3 ms, so the median round-trip time is 3.2 ms.
     let place = |n: usize| world.nodes[&n].core.coordinate().unwrap();
     for a in 1..=8 {
         assert!(place(a).error < 0.8, "{:?}", place(a));
@@ -35,7 +35,7 @@ fn every_member_computes_its_coordinate() {
 }
 
 #[test]
-fn an_unsolicited_coordinate_is_ignored() {
+fn unsolicited_coordinate_is_ignored() {
     let mut world = World::seed(51);
     world.servers(2);
     let far = weft_proto::coordinate::Coordinate {

@@ -1,4 +1,4 @@
-//! Joins, failures, packet loss, partitions, keys, and conflicts of names and ids.
+//! Simulation tests covering joins, failures, packet loss, partitions, keys, and name and ID conflicts.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const KEY_ONE: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const KEY_TWO: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 
 #[test]
-fn pools_of_3_10_and_100_join_fully_with_tags() {
+fn pools_of_3_10_and_100_nodes_converge_with_tags() {
     for count in [3, 10, 100] {
         let mut world = World::seed(count as u64);
         world.servers(count);
@@ -34,7 +34,7 @@ fn pools_of_3_10_and_100_join_fully_with_tags() {
 }
 
 #[test]
-fn a_crash_is_seen_by_all_in_time() {
+fn crash_is_detected_by_all_members_within_time_limit() {
     for (count, limit) in [(3, 6), (5, 7), (50, 12)] {
         for seed in 0..5 {
             let mut world = World::seed(seed);
@@ -45,7 +45,8 @@ fn a_crash_is_seen_by_all_in_time() {
                 let lacks = |n: &&usize| w.status(**n, 2) != Some(GossipMemberStatus::Failed);
                 w.nodes.keys().filter(lacks).count()
             };
-            // Gossip may miss one node of many; its own probe or a state exchange finds the failure.
+            // In a large pool, gossip may miss one node. That node detects the failure later through a probe or a state
+            // exchange.
             let took = world.run_until(seconds(limit), |w| unaware(w) <= count / 50);
             world.run_until(seconds(75), |w| unaware(w) == 0);
             println!("{count} nodes: crash seen by all after {took:?}");
@@ -54,7 +55,7 @@ fn a_crash_is_seen_by_all_in_time() {
 }
 
 #[test]
-fn two_percent_loss_fails_no_member() {
+fn two_percent_packet_loss_causes_no_false_failures() {
     for (count, minutes) in [(5, 20), (30, 4)] {
         let mut world = World::seed(7);
         world.servers(count);
@@ -66,7 +67,7 @@ fn two_percent_loss_fails_no_member() {
 }
 
 #[test]
-fn leaving_is_not_failing() {
+fn graceful_leave_marks_member_as_left_not_failed() {
     let mut world = World::seed(3);
     world.servers(5);
     world.run(seconds(5));
@@ -97,7 +98,7 @@ fn leaving_is_not_failing() {
 }
 
 #[test]
-fn a_failed_member_can_be_forced_out_and_pruned() {
+fn failed_member_can_be_force_left_and_pruned() {
     let mut world = World::seed(4);
     world.servers(4);
     world.run(seconds(5));
@@ -130,7 +131,7 @@ fn a_failed_member_can_be_forced_out_and_pruned() {
 }
 
 #[test]
-fn a_restart_with_a_new_address_updates_everybody() {
+fn new_address_after_restart_propagates_to_all_members() {
     let mut world = World::seed(5);
     world.servers(5);
     world.run(seconds(10));
@@ -153,7 +154,7 @@ fn a_restart_with_a_new_address_updates_everybody() {
 }
 
 #[test]
-fn servers_restarted_with_new_addresses_find_each_other_by_one_seed_that_works() {
+fn servers_with_new_addresses_rejoin_through_one_valid_seed() {
     let mut world = World::seed(6);
     world.servers(3);
     world.run(seconds(10));
@@ -178,7 +179,7 @@ fn servers_restarted_with_new_addresses_find_each_other_by_one_seed_that_works()
 }
 
 #[test]
-fn a_clock_that_ran_back_does_not_lock_a_node_out() {
+fn node_rejoins_after_clock_moves_backwards() {
     let mut world = World::seed(8);
     let mut ahead = World::config(2, 2);
     ahead.incarnation = 1_000_000;
@@ -201,7 +202,7 @@ fn a_clock_that_ran_back_does_not_lock_a_node_out() {
 }
 
 #[test]
-fn a_split_heals() {
+fn pool_reconverges_after_network_partition() {
     for (count, cut) in [(3, 1), (5, 2), (20, 8)] {
         let mut world = World::seed(count as u64);
         world.servers(count);
@@ -226,7 +227,7 @@ fn a_split_heals() {
 }
 
 #[test]
-fn another_key_or_datacenter_stays_out() {
+fn node_with_wrong_key_or_datacenter_cannot_join() {
     let mut world = World::seed(9);
     world.start(1, World::config(1, 1), Some(KEY_ONE));
     world.start(2, World::config(2, 2), Some(KEY_ONE));
@@ -257,7 +258,7 @@ fn another_key_or_datacenter_stays_out() {
 }
 
 #[test]
-fn tags_change_everywhere_and_reach_late_joiners() {
+fn tag_update_reaches_all_members_and_late_joiners() {
     let mut world = World::seed(10);
     world.servers(10);
     world.run(seconds(5));
@@ -282,14 +283,14 @@ fn tags_change_everywhere_and_reach_late_joiners() {
 }
 
 #[test]
-fn of_two_live_nodes_with_one_name_the_first_is_shown() {
+fn first_node_keeps_name_when_two_live_nodes_conflict() {
     let mut world = World::seed(11);
     world.servers(3);
     let mut twin = World::config(9, 9);
     twin.name = "node-2".into();
     world.start(9, twin, None);
     world.join(9, 1).unwrap();
-    // A node that replaced another one looks the same at first.
+    // No conflict is reported at first, because the new node might be a replacement for the old node.
     world.run(seconds(5));
     assert_eq!(world.conflicts, 0);
     world.run(seconds(8));
@@ -302,7 +303,7 @@ fn of_two_live_nodes_with_one_name_the_first_is_shown() {
 }
 
 #[test]
-fn only_the_later_node_with_a_taken_name_must_stop() {
+fn only_newer_node_stops_on_name_conflict() {
     let mut world = World::seed(61);
     world.servers(5);
     world.run(seconds(200));
@@ -319,7 +320,7 @@ fn only_the_later_node_with_a_taken_name_must_stop() {
     let holder = World::config(2, 2).advertise;
     assert_eq!(world.taken, [(9, "node-2".to_owned(), holder)]);
 
-    // If the holder fails meanwhile, the other node takes over the name.
+    // If the holder of the name fails during the grace period, the new node takes over the name.
     world.kill(9);
     world.run(seconds(10));
     let mut heir = World::config(8, 8);
@@ -333,7 +334,7 @@ fn only_the_later_node_with_a_taken_name_must_stop() {
 }
 
 #[test]
-fn a_member_report_has_accusers_and_the_last_probe() {
+fn member_report_includes_accusers_and_last_probe() {
     let mut world = World::seed(62);
     world.servers(6);
     world.run(seconds(30));
@@ -366,7 +367,7 @@ fn a_member_report_has_accusers_and_the_last_probe() {
 }
 
 #[test]
-fn the_table_is_bounded() {
+fn member_table_is_limited_by_members_max() {
     let mut world = World::seed(12);
     let mut small = World::config(1, 1);
     small.members_max = 5;
@@ -381,7 +382,7 @@ fn the_table_is_bounded() {
 }
 
 #[test]
-fn malformed_packets_are_refused_and_change_no_member() {
+fn malformed_packets_do_not_affect_membership() {
     let mut world = World::seed(13);
     world.servers(3);
     world.run(seconds(5));
@@ -400,7 +401,7 @@ fn malformed_packets_are_refused_and_change_no_member() {
 }
 
 #[test]
-fn two_processes_with_one_node_id_are_reported_and_do_not_storm() {
+fn duplicate_node_id_is_reported_without_packet_storm() {
     let mut world = World::seed(14);
     world.servers(4);
     world.run(seconds(5));
@@ -421,7 +422,7 @@ fn two_processes_with_one_node_id_are_reported_and_do_not_storm() {
 }
 
 #[test]
-fn missed_probes_are_counted_until_one_is_answered() {
+fn missed_probe_count_resets_on_ack() {
     let mut world = World::seed(63);
     for n in 1..=2 {
         let mut config = World::config(n, n);

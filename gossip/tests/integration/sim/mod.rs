@@ -1,4 +1,4 @@
-//! A seeded network in virtual time around real cores.
+//! Simulation tests that run real gossip cores on a seeded network in virtual time.
 
 mod clusters;
 mod coordinates;

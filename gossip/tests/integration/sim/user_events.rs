@@ -1,11 +1,11 @@
-//! User events reach every member once, also after packet loss and partitions.
+//! Tests that user events reach every member exactly once, even with packet loss and partitions.
 
 use std::time::Duration;
 
 use super::world::{World, is_failed, seconds};
 
 #[test]
-fn every_member_receives_an_event_once_despite_packet_loss() {
+fn event_is_delivered_once_to_every_member_despite_packet_loss() {
     for (seed, count) in [(40, 3), (41, 30), (42, 100)] {
         let mut world = World::seed(seed);
         world.loss = 0.05;
@@ -35,7 +35,7 @@ fn every_member_receives_an_event_once_despite_packet_loss() {
 }
 
 #[test]
-fn a_late_joiner_receives_only_later_events() {
+fn late_joiner_receives_only_later_events() {
     let mut world = World::seed(43);
     world.servers(3);
     world.run_until(seconds(15), |w| w.all_see_alive(&[1, 2, 3]));
@@ -57,7 +57,7 @@ fn a_late_joiner_receives_only_later_events() {
 }
 
 #[test]
-fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
+fn earlier_event_is_not_delivered_when_gossip_precedes_join_reply() {
     let mut world = World::seed(46);
     world.servers(2);
     world.run_until(seconds(15), |w| w.all_see_alive(&[1, 2]));
@@ -66,7 +66,7 @@ fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
     world.start(3, World::config(3, 3), None);
     let request = world.act(3, |core, now| core.sync_state(now));
     let from = world.nodes[&3].address;
-    // The reply is lost, and the event is still being repeated.
+    // Simulate a lost join reply while the earlier event is still being retransmitted.
     let merged = world.act(1, |core, now| core.merge(now, from, request));
     merged.unwrap();
     world.run(seconds(2));
@@ -77,7 +77,7 @@ fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
 }
 
 #[test]
-fn a_partitioned_member_receives_missed_events() {
+fn partitioned_member_receives_missed_events_after_heal() {
     let mut world = World::seed(44);
     world.servers(5);
     let all = [1, 2, 3, 4, 5];
@@ -96,7 +96,7 @@ fn a_partitioned_member_receives_missed_events() {
 }
 
 #[test]
-fn a_storm_of_events_is_refused_at_its_source_and_what_was_taken_arrives() {
+fn event_flood_is_rejected_at_source_and_accepted_events_are_delivered() {
     let mut world = World::seed(45);
     world.servers(3);
     world.run_until(seconds(15), |w| w.all_see_alive(&[1, 2, 3]));

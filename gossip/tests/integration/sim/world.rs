@@ -1,7 +1,5 @@
-//! The simulated network: real cores, seeded packet delays and losses, and virtual time.
-//!
-//! Owns: the nodes, the packets on their way, and which nodes can reach each other.
-//! Never: decides whether a test has passed.
+//! A simulated network that runs real gossip cores in virtual time, with seeded packet delays, packet loss and
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -104,7 +102,7 @@ impl World {
         self.side[&a] == self.side[&b]
     }
 
-    /// A state exchange over TCP in both directions; `Err` has the reason of a failure.
+    /// Simulates a bidirectional state exchange over TCP. Returns the reason on failure.
     pub(crate) fn join(&mut self, from: usize, to: usize) -> Result<(), String> {
         if !self.connected(from, to) || self.nodes[&to].left {
             return Err("unreachable".into());
@@ -127,13 +125,14 @@ impl World {
             &self.nodes[&to].core,
         )?;
         let state = |bytes: &[u8]| weft_gossip::core::SyncState::decode(bytes).unwrap();
-        // A member that refuses a state still introduces itself.
+        // Merge in both directions even if the first merge fails, because a member that rejects a state still replies
+        // with its identity.
         let pushed = self.act(to, |core, now| core.merge(now, back, state(&push)));
         let pulled = self.act(from, |core, now| core.merge(now, there, state(&pull)));
         pushed.and(pulled).map_err(|e| e.to_string())
     }
 
-    /// Calls the core of node `n`, and performs what it then wants.
+    /// Runs `call` on the core of node `n` and then performs the resulting actions.
     pub(crate) fn act<T>(
         &mut self,
         n: usize,
@@ -166,7 +165,7 @@ impl World {
                     self.taken.push((n, name, holder));
                 }
                 GossipAction::LeaveDone => self.nodes.get_mut(&n).unwrap().left = true,
-                // Faults of this network affect both protocols.
+                // Ignore TCP probes, because simulated network faults affect TCP and UDP alike.
                 GossipAction::ProbeOverTcp(_) => {}
                 GossipAction::NameConflict { .. } | GossipAction::IdConflict { .. } => {
                     self.conflicts += 1
@@ -248,7 +247,7 @@ impl World {
         self.now - start
     }
 
-    /// Per node: listed members that are not alive, or lack their tags.
+    /// Formats, for each node, the listed members that are not alive or have no tags. Used in failure messages.
     pub(crate) fn shortfalls(&self) -> String {
         let row = |m: &GossipMember| {
             format!(
@@ -290,7 +289,7 @@ impl World {
             .map(|(_, status)| *status)
     }
 
-    /// Whether every running node sees exactly these nodes alive, with their tags.
+    /// Returns `true` if every running node lists exactly the `expected` nodes as alive, with their tags.
     pub(crate) fn all_see_alive(&self, expected: &[usize]) -> bool {
         let names: BTreeSet<String> = expected.iter().map(|n| format!("node-{n}")).collect();
         self.nodes.values().all(|node| {
@@ -327,7 +326,7 @@ impl World {
         fired
     }
 
-    /// User events that node `n` received, in the order of their Lamport times.
+    /// Returns the user events that node `n` received, ordered by Lamport time.
     pub(crate) fn received_events(&self, n: usize) -> Vec<String> {
         let mut received_events: Vec<_> = self.nodes[&n].received_events.iter().collect();
         received_events.sort_by_key(|event| event.time);
