@@ -25,11 +25,11 @@ const ACCEPTED_LAG: u64 = 512;
 /// Maximum number of events stored for deduplication.
 const REMEMBERED_MAX: usize = 2_048;
 /// Maximum number of events included in a state exchange. The newest events are preferred.
-const HANDED_OVER_MAX: usize = 512;
+const EXCHANGED_EVENTS_MAX: usize = 512;
 /// Exclusive upper bound for valid Lamport times.
 const TIME_MAX: u64 = 1 << 62;
 /// Maximum jump of the Lamport clock in one step, so that a faulty peer cannot exhaust the range of valid times.
-const LEAP_MAX: u64 = 1 << 32;
+const CLOCK_JUMP_MAX: u64 = 1 << 32;
 
 /// Period after startup, in milliseconds, during which gossip may still carry events that were fired before startup.
 const EARLIER_EVENTS_MS: i64 = 10_000;
@@ -78,7 +78,7 @@ pub(crate) struct UserEventLog {
     /// Start time of this member. Events that other members received before this time are not delivered locally.
     started_ms: i64,
     /// True once a state exchange has identified the events that predate this member's start.
-    knows_earlier_events: bool,
+    has_initial_exchange: bool,
     /// Number of events dropped because they were older than the deduplication window.
     pub(crate) late: u64,
 }
@@ -103,7 +103,7 @@ impl UserEventLog {
             received: BTreeMap::new(),
             now_ms: millis(now),
             started_ms: millis(now),
-            knows_earlier_events: false,
+            has_initial_exchange: false,
             late: 0,
         }
     }
@@ -132,7 +132,7 @@ impl UserEventLog {
     /// Gossiped events carry no age, so before the first state exchange, an event that predates startup would look new.
     /// Any new events that are ignored during that period are delivered by a later state exchange.
     pub(crate) fn accepts_gossip(&self) -> bool {
-        self.knows_earlier_events
+        self.has_initial_exchange
             || self.now_ms.saturating_sub(self.started_ms) >= EARLIER_EVENTS_MS
     }
 
@@ -161,7 +161,7 @@ impl UserEventLog {
     }
 
     fn is_valid_time(&self, time: u64) -> bool {
-        time < TIME_MAX && time <= self.time.saturating_add(LEAP_MAX)
+        time < TIME_MAX && time <= self.time.saturating_add(CLOCK_JUMP_MAX)
     }
 
     /// Evicts old events and raises `floor` above their times, so that they cannot be accepted again.
@@ -186,7 +186,7 @@ impl UserEventLog {
 
     /// Returns a checksum of the events that this member would include in a state exchange.
     pub(crate) fn digest(&self) -> u64 {
-        let skipped = self.received.len().saturating_sub(HANDED_OVER_MAX);
+        let skipped = self.received.len().saturating_sub(EXCHANGED_EVENTS_MAX);
         let received = self.received.keys().skip(skipped);
         received.fold(self.time, |sum, (time, id)| {
             sum.wrapping_add(fnv1a(id) ^ *time)
@@ -195,7 +195,7 @@ impl UserEventLog {
 
     /// Returns the Lamport clock and the newest events, for use in a state exchange.
     pub(crate) fn exchange_state(&self) -> UserEventState {
-        let skipped = self.received.len().saturating_sub(HANDED_OVER_MAX);
+        let skipped = self.received.len().saturating_sub(EXCHANGED_EVENTS_MAX);
         let events = self.received.iter().skip(skipped);
         UserEventState {
             time: self.time,
@@ -212,7 +212,7 @@ impl UserEventLog {
         }
     }
 
-    /// Merges the events from a state exchange and returns the events to deliver. At most [`HANDED_OVER_MAX`] events
+    /// Merges the events from a state exchange and returns the events to deliver. At most [`EXCHANGED_EVENTS_MAX`] events
     /// are examined.
     ///
     /// Events that predate this member's start are recorded for deduplication but not delivered, so that a restart does
@@ -222,8 +222,8 @@ impl UserEventLog {
             self.time = self.time.max(received.time);
         }
         // The time is 0 if the exchange contained no event state.
-        self.knows_earlier_events |= received.time >= FIRST_TIME;
-        let skipped = received.events.len().saturating_sub(HANDED_OVER_MAX);
+        self.has_initial_exchange |= received.time >= FIRST_TIME;
+        let skipped = received.events.len().saturating_sub(EXCHANGED_EVENTS_MAX);
         let mut missed = Vec::new();
         for AgedUserEvent { event, age_ms } in received.events.into_iter().skip(skipped) {
             let age_ms = i64::try_from(age_ms).unwrap_or(i64::MAX);
@@ -368,7 +368,10 @@ mod tests {
             time: 9,
             events: (0..2_000).map(received).collect(),
         };
-        assert_eq!(events.merge_exchange_state(received).len(), HANDED_OVER_MAX);
+        assert_eq!(
+            events.merge_exchange_state(received).len(),
+            EXCHANGED_EVENTS_MAX
+        );
     }
 
     #[test]
@@ -381,7 +384,7 @@ mod tests {
             assert!(events.record_if_new(&event));
         }
         let received = events.exchange_state();
-        assert_eq!(received.events.len(), HANDED_OVER_MAX);
+        assert_eq!(received.events.len(), EXCHANGED_EVENTS_MAX);
         assert_eq!(times(&received).last(), Some(&301));
     }
 
@@ -411,7 +414,7 @@ mod tests {
             events.time, 1,
             "one event cannot exhaust the range of times"
         );
-        events.merge_exchange_state(leap(LEAP_MAX));
+        events.merge_exchange_state(leap(CLOCK_JUMP_MAX));
         let own = events.stamp([4; 16], Vec::new()).unwrap();
         assert!(events.record_if_new(&own));
     }

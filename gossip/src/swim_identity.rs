@@ -48,7 +48,7 @@ impl Identity for SwimIdentity {
 }
 
 impl SwimIdentity {
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_well_formed(&self) -> bool {
         !self.name.is_empty() && self.name.len() <= NAME_MAX_BYTES && self.address.port() != 0
     }
 }

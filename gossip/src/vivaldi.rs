@@ -31,7 +31,12 @@ const RTT_MAX: f64 = 10.0;
 const PEERS_MAX: usize = 4_096;
 
 /// Moves `place` away from `other` by `force` seconds, or towards it if negative.
-fn pushed(mut place: Coordinate, force: f64, other: &Coordinate, rng: &mut impl Rng) -> Coordinate {
+fn apply_force(
+    mut place: Coordinate,
+    force: f64,
+    other: &Coordinate,
+    rng: &mut impl Rng,
+) -> Coordinate {
     let (direction, apart) = direction(&place, other, rng);
     for (x, part) in place.vector.iter_mut().zip(direction) {
         *x += part * force;
@@ -128,12 +133,12 @@ impl Vivaldi {
     fn pull(&mut self, theirs: &Coordinate, rtt: f64, rng: &mut impl Rng) {
         let distance = self.own.distance(theirs);
         let rtt = rtt.max(ZERO);
-        let wrong = (distance - rtt).abs() / rtt;
+        let relative_error = (distance - rtt).abs() / rtt;
         let weight = self.own.error / (self.own.error + theirs.error).max(ZERO);
         let share = ERROR_SHARE * weight;
-        self.own.error = (share * wrong + self.own.error * (1.0 - share)).min(ERROR_MAX);
+        self.own.error = (share * relative_error + self.own.error * (1.0 - share)).min(ERROR_MAX);
         let force = FORCE_SHARE * weight * (rtt - distance);
-        self.own = pushed(self.own, force, theirs, rng);
+        self.own = apply_force(self.own, force, theirs, rng);
     }
 
     /// Sets the adjustment term to half of the mean residual. The peer's adjustment term covers the other half.
@@ -148,7 +153,7 @@ impl Vivaldi {
     fn gravitate(&mut self, rng: &mut impl Rng) {
         let origin = Coordinate::default();
         let pull = (origin.distance(&self.own) / GRAVITY_RHO).powi(2);
-        self.own = pushed(self.own, -pull, &origin, rng);
+        self.own = apply_force(self.own, -pull, &origin, rng);
     }
 }
 

@@ -217,7 +217,7 @@ impl CodecState {
             self.note_own(peer);
             return true;
         }
-        if !peer.is_sound() || !self.allowed_networks.contains(peer.address) {
+        if !peer.is_well_formed() || !self.allowed_networks.contains(peer.address) {
             return false;
         }
         if self.known.contains(&peer.id) {
@@ -252,13 +252,13 @@ impl CodecState {
     /// Passes a new notice to the core. Returns its key if it should also be relayed.
     fn receive(&mut self, notice: GossipNotice) -> Option<NoticeKey> {
         let key = self.record_notice_if_new(&notice)?;
-        let passed_on = match &notice {
+        let should_relay = match &notice {
             GossipNotice::Event(_) => self.relays,
             GossipNotice::Accuse(accusation) => accusation.id != self.own.id,
             _ => true,
         };
         self.inbox.push(notice);
-        passed_on.then_some(key)
+        should_relay.then_some(key)
     }
 
     /// Records a suspicion report and returns `true` if it is new. At most `ACCUSERS_MAX` reports are accepted per
@@ -389,11 +389,11 @@ impl Codec<SwimIdentity> for WireCodec {
                 ref origin,
                 probe_number,
             } => {
-                let errand = (header.dst.clone(), origin.address, probe_number);
+                let indirect_probe = (header.dst.clone(), origin.address, probe_number);
                 lock(&self.shared)
                     .observed_probes
                     .indirect_probes
-                    .push(errand);
+                    .push(indirect_probe);
             }
             _ => {}
         }

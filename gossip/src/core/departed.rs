@@ -31,7 +31,7 @@ impl GossipCore {
     /// Returns `true` if a departed client agent that was learned from another member's state should be added to the
     /// table.
     pub(super) fn has_room_for_departed(&self, down_for: Duration) -> bool {
-        self.swim.iter_membership_state().len() < self.crowded_above()
+        self.swim.iter_membership_state().len() < self.eviction_threshold()
             && !self.may_be_removed_early(down_for)
     }
 
@@ -42,7 +42,7 @@ impl GossipCore {
     }
 
     /// Returns the table size above which departed members are evicted to leave room for new members.
-    fn crowded_above(&self) -> usize {
+    fn eviction_threshold(&self) -> usize {
         self.config.members_max - self.config.members_max / 4
     }
 
@@ -51,7 +51,7 @@ impl GossipCore {
         self.forget_unlisted();
         let now = self.effects.now;
         let held = self.swim.iter_membership_state().len();
-        let crowding = held.saturating_sub(self.crowded_above());
+        let crowding = held.saturating_sub(self.eviction_threshold());
         self.departed.is_at_limit =
             held.saturating_sub(self.swim.num_members()) >= self.config.departed_max;
         if crowding == 0 && !self.departed.is_at_limit {
@@ -81,7 +81,7 @@ impl GossipCore {
     /// Removes members that are down in foca but not in the member table. They never expire, but count towards
     /// `members_max`, so they are evicted first when the table is nearly full.
     fn forget_unlisted(&mut self) {
-        let is_crowded = self.swim.iter_membership_state().len() > self.crowded_above();
+        let is_crowded = self.swim.iter_membership_state().len() > self.eviction_threshold();
         if self.effects.now < self.departed.next_search && !is_crowded {
             return;
         }

@@ -17,7 +17,7 @@ use crate::wire::GossipNotice;
 
 /// Period after startup during which a name conflict makes this node stop. An established member never stops because of
 /// a conflict.
-const NEWCOMER: Duration = Duration::from_secs(120);
+const NAME_CONFLICT_STARTUP_PERIOD: Duration = Duration::from_secs(120);
 /// How long a name conflict must keep being reported before this node stops. The delay covers the case where the other
 /// node with the name has just died.
 const NAME_TAKEN_DELAY: Duration = Duration::from_secs(10);
@@ -146,9 +146,9 @@ impl GossipCore {
     /// Handles a member's report that the live node at `holder` has this node's name.
     pub(super) fn handle_name_taken(&mut self, from: SocketAddr, holder: SocketAddr) {
         let now = self.effects.now;
-        let newcomer = now < self.started + NEWCOMER;
-        let of_the_pool = self.table.id_at(from).is_some();
-        if !newcomer || !of_the_pool || self.phase != MembershipPhase::Running {
+        let newcomer = now < self.started + NAME_CONFLICT_STARTUP_PERIOD;
+        let is_from_member = self.table.id_at(from).is_some();
+        if !newcomer || !is_from_member || self.phase != MembershipPhase::Running {
             return;
         }
         let since = *self.name_taken_since.get_or_insert(now);

@@ -112,7 +112,7 @@ impl GossipCore {
         let ours = if is_ours {
             self.sync_state(now)
         } else {
-            self.state_for_strangers(now, &theirs.datacenter)
+            self.state_for_foreign_node(now, &theirs.datacenter)
         };
         ExchangeReply {
             frame: Some(framed(REST, &ours.encode())),
@@ -125,7 +125,7 @@ impl GossipCore {
             || theirs.buckets.len() != BUCKETS
             || self.is_foreign(&theirs.own.tags)
         {
-            let introduction = self.state_for_strangers(now, &theirs.datacenter);
+            let introduction = self.state_for_foreign_node(now, &theirs.datacenter);
             let stranger = SyncState {
                 datacenter: theirs.datacenter,
                 rows: vec![theirs.own],

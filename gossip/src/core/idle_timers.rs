@@ -57,6 +57,6 @@ impl GossipCore {
     fn is_quiet(&self) -> bool {
         self.swim.updates_backlog() == 0
             && self.swim.custom_broadcast_backlog() == 0
-            && !self.failure_detector.has_doubts()
+            && !self.failure_detector.suspects_failure()
     }
 }

@@ -71,7 +71,7 @@ const LEAVE_DIRECT_MAX: usize = 32;
 /// Maximum number of requests for missing tags per sweep.
 const TAG_REQUESTS_MAX: usize = 16;
 /// Minimum interval between incarnation bumps caused by another process that uses this node's ID.
-const OVERTAKE_INTERVAL: Duration = Duration::from_secs(1);
+const INCARNATION_BUMP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses that [`GossipCore::known_addresses`] returns.
 const KNOWN_MAX: usize = 1_024;
 
@@ -128,8 +128,8 @@ pub struct GossipCore {
     phase: MembershipPhase,
     seeds: BTreeSet<SocketAddr>,
     scaled_for: usize,
-    overtaken_at: Option<Duration>,
-    hurried_at: Option<Duration>,
+    incarnation_bumped_at: Option<Duration>,
+    extra_round_at: Option<Duration>,
     vivaldi: Vivaldi,
     probe: Option<coordinates::CoordinateProbe>,
     coordinate_counts: CoordinateCounts,
@@ -299,8 +299,8 @@ impl GossipCore {
             phase: MembershipPhase::Running,
             seeds: BTreeSet::new(),
             scaled_for: 1,
-            overtaken_at: None,
-            hurried_at: None,
+            incarnation_bumped_at: None,
+            extra_round_at: None,
             vivaldi: Vivaldi::default(),
             probe: None,
             coordinate_counts: CoordinateCounts::default(),
@@ -325,8 +325,8 @@ impl GossipCore {
         self.publish_tags();
         // Schedule the first exchange early, because in a burst of joins, gossip may run out of retransmissions before
         // every member has received every update.
-        self.after_about(self.config.timing.sync_interval / 8, CoreTimer::Sync);
-        self.after_about(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
+        self.after_jittered(self.config.timing.sync_interval / 8, CoreTimer::Sync);
+        self.after_jittered(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
         self.effects.after(SWEEP_INTERVAL, CoreTimer::Sweep);
         self.settle();
         // Discard the startup events. There are no subscribers yet, and the first member list already contains this
@@ -407,7 +407,7 @@ impl GossipCore {
             return true;
         }
         let was_probing = self.failure_detector.unanswered_probe().is_some();
-        let sound = match body.split_first() {
+        let is_valid = match body.split_first() {
             Some((&KIND_SWIM, data)) => match self.swim.handle_data(data, &mut self.effects) {
                 Ok(()) => true,
                 Err(error) => {
@@ -424,7 +424,7 @@ impl GossipCore {
         if was_probing && self.failure_detector.unanswered_probe().is_none() {
             self.skip_indirect_probe();
         }
-        sound
+        is_valid
     }
 
     /// Runs every timer that is due.
@@ -446,7 +446,7 @@ impl GossipCore {
                 CoreTimer::Sweep => self.on_sweep_timer(),
                 CoreTimer::LeaveStep => self.on_leave_step(),
                 CoreTimer::Tags => self.on_tags_timer(),
-                CoreTimer::NackDeadline(errand) => self.on_nack_deadline(errand),
+                CoreTimer::NackDeadline(indirect_probe) => self.on_nack_deadline(indirect_probe),
             }
             self.settle();
         }
@@ -669,7 +669,7 @@ impl GossipCore {
     }
 
     /// Schedules `due` after `base` with ±20 % jitter, so that nodes that start together do not act in lockstep.
-    fn after_about(&mut self, base: Duration, due: CoreTimer) {
+    fn after_jittered(&mut self, base: Duration, due: CoreTimer) {
         self.effects
             .after(base.mul_f64(self.rng.random_range(0.8..1.2)), due);
     }

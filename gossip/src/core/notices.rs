@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use rand::seq::IteratorRandom;
 
 use super::{
-    CoreTimer, GossipAction, GossipCore, KIND_NOTICE, LEAVE_DIRECT_MAX, LEAVE_STEP,
-    MembershipPhase, OVERTAKE_INTERVAL,
+    CoreTimer, GossipAction, GossipCore, INCARNATION_BUMP_INTERVAL, KIND_NOTICE, LEAVE_DIRECT_MAX,
+    LEAVE_STEP, MembershipPhase,
 };
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::{GossipNotice, KIND_TAGS, lock};
@@ -198,8 +198,8 @@ impl GossipCore {
         let own = self.swim.identity().clone();
         let behind = incarnation >= own.incarnation;
         let waited = self
-            .overtaken_at
-            .is_none_or(|at| self.effects.now >= at + OVERTAKE_INTERVAL);
+            .incarnation_bumped_at
+            .is_none_or(|at| self.effects.now >= at + INCARNATION_BUMP_INTERVAL);
         if behind && (!waited || self.phase == MembershipPhase::Left) {
             return;
         }
@@ -207,7 +207,12 @@ impl GossipCore {
         if !behind {
             return;
         }
-        if self.overtaken_at.replace(self.effects.now).is_some() && address != own.address {
+        if self
+            .incarnation_bumped_at
+            .replace(self.effects.now)
+            .is_some()
+            && address != own.address
+        {
             self.effects
                 .actions
                 .push_back(GossipAction::IdConflict { elsewhere: address });

@@ -16,7 +16,7 @@ use crate::wire::lock;
 impl GossipCore {
     pub(super) fn on_sync_timer(&mut self) {
         let every = self.config.timing.sync_every(self.swim.num_members() + 1);
-        self.after_about(every, CoreTimer::Sync);
+        self.after_jittered(every, CoreTimer::Sync);
         let peer = self
             .swim
             .iter_members()
@@ -32,7 +32,7 @@ impl GossipCore {
     /// Attempts state exchanges with a failed member and with inactive seeds. Both sides of a network partition do
     /// this, so the partition heals.
     pub(super) fn on_reconnect_timer(&mut self) {
-        self.after_about(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
+        self.after_jittered(self.config.timing.reconnect_interval, CoreTimer::Reconnect);
         if self.phase != MembershipPhase::Running {
             return;
         }
@@ -73,7 +73,7 @@ impl GossipCore {
         let untagged: Vec<SwimIdentity> = untagged
             .map(|r| r.peer.clone())
             .sample(&mut self.rng, TAG_REQUESTS_MAX);
-        self.ask_for_tags(untagged);
+        self.request_tags(untagged);
         self.prune_suspicions();
         self.review_cluster();
         self.table.report_conflicts(self.effects.now);
@@ -90,10 +90,10 @@ impl GossipCore {
             .filter(|r| r.member.status.is_active())
             .map(|r| r.peer.clone())
             .sample(&mut self.rng, TAG_REQUESTS_MAX);
-        self.ask_for_tags(waiting);
+        self.request_tags(waiting);
     }
 
-    fn ask_for_tags(&mut self, peers: Vec<SwimIdentity>) {
+    fn request_tags(&mut self, peers: Vec<SwimIdentity>) {
         let own = self.swim.identity().id;
         for peer in peers.into_iter().filter(|p| p.id != own) {
             self.want_tags(&peer);

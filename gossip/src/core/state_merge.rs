@@ -76,7 +76,7 @@ impl GossipCore {
 
     /// Returns the reduced state sent to a node of a different datacenter or cluster. It contains this node's row and,
     /// within the same datacenter, the rows of live servers, which let a client agent detect a replacement cluster.
-    pub(super) fn state_for_strangers(&self, now: Duration, datacenter: &str) -> SyncState {
+    pub(super) fn state_for_foreign_node(&self, now: Duration, datacenter: &str) -> SyncState {
         let mut state = self.sync_state(now);
         let own = state.rows[0].peer.id;
         let is_neighbor = datacenter == self.config.datacenter;
@@ -128,7 +128,7 @@ impl GossipCore {
         }
         self.check_cluster(now, from, &state)?;
         // Do not re-gossip anything on the initial join, because the rest of the pool already has this state.
-        let pass_on = self.swim.num_members() > 0;
+        let should_relay = self.swim.num_members() > 0;
         // foca's member lookup is linear, so for a large state, pass it only the rows that contain changes.
         let large = state.rows.len() > SMALL_STATE_ROWS;
         let held: BTreeMap<NodeId, foca::Member<SwimIdentity>> = self
@@ -146,10 +146,10 @@ impl GossipCore {
                 continue;
             }
             let known = held.get(&row.peer.id);
-            self.merge_row(row, known, pass_on);
+            self.merge_row(row, known, should_relay);
             self.settle();
         }
-        self.merge_events(state.events, pass_on);
+        self.merge_events(state.events, should_relay);
         self.review_cluster();
         Ok(())
     }
@@ -158,7 +158,7 @@ impl GossipCore {
         &mut self,
         row: StateRow,
         known: Option<&foca::Member<SwimIdentity>>,
-        pass_on: bool,
+        should_relay: bool,
     ) {
         let StateRow {
             peer,
@@ -174,7 +174,7 @@ impl GossipCore {
         // Skip expired or evicted members before calling `admit`, so that they do not count towards the member limit.
         if !active
             && peer.id != self.swim.identity().id
-            && (self.is_over(status, down_seconds)
+            && (self.is_expired(status, down_seconds)
                 || (self.table.get(&peer.id).is_none()
                     && !is_server(&tags)
                     && !self.has_room_for_departed(down_for))
@@ -205,7 +205,7 @@ impl GossipCore {
         }
         let update = foca::Member::new(peer.clone(), swim_incarnation, state);
         if known.is_none_or(|known| supersedes(known, &update)) {
-            self.apply(update, pass_on);
+            self.apply(update, should_relay);
             self.apply_foca_notifications();
         }
         match status {
@@ -233,7 +233,7 @@ impl GossipCore {
                 version: tags_version,
                 tags,
             };
-            if pass_on {
+            if should_relay {
                 self.gossip_notice(&notice.encode());
             } else {
                 lock(&self.shared).receive_without_relay(notice);
@@ -241,7 +241,7 @@ impl GossipCore {
         }
     }
 
-    fn is_over(&self, status: WireStatus, down_seconds: u64) -> bool {
+    fn is_expired(&self, status: WireStatus, down_seconds: u64) -> bool {
         let kept = if status == WireStatus::Left {
             self.config.tombstone_timeout
         } else {
@@ -250,10 +250,10 @@ impl GossipCore {
         Duration::from_secs(down_seconds) >= kept
     }
 
-    pub(super) fn apply(&mut self, update: foca::Member<SwimIdentity>, pass_on: bool) {
+    pub(super) fn apply(&mut self, update: foca::Member<SwimIdentity>, should_relay: bool) {
         if let Err(error) =
             self.swim
-                .apply_many(std::iter::once(update), pass_on, &mut self.effects)
+                .apply_many(std::iter::once(update), should_relay, &mut self.effects)
         {
             tracing::debug!(%error, "gossip state row refused");
         }

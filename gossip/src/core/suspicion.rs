@@ -84,7 +84,7 @@ pub(super) struct FailureDetector {
 
 impl FailureDetector {
     /// Returns `true` if a member is suspected or has missed a direct probe, or if the local health score is degraded.
-    pub(super) fn has_doubts(&self) -> bool {
+    pub(super) fn suspects_failure(&self) -> bool {
         let is_overdue = |round: &ProbeRound| round.acked.is_none() && round.intermediaries > 0;
         self.health > 0
             || !self.suspicions.is_empty()
@@ -222,12 +222,12 @@ impl GossipCore {
         }
         for (target, origin, number) in &passed.indirect_probes {
             if self.failure_detector.indirect_probes.len() < INDIRECT_PROBES_MAX {
-                let errand = (target.id, *origin, *number);
-                self.failure_detector.indirect_probes.insert(errand);
+                let indirect_probe = (target.id, *origin, *number);
+                self.failure_detector.indirect_probes.insert(indirect_probe);
                 // Use a shorter timeout, so that the nack arrives before the requester's probe ends.
                 let time_limit = self.config.timing.probe_timeout.mul_f64(0.75);
                 self.effects
-                    .after(time_limit, CoreTimer::NackDeadline(errand));
+                    .after(time_limit, CoreTimer::NackDeadline(indirect_probe));
             }
         }
         for id in &passed.indirect_acks {
@@ -271,9 +271,13 @@ impl GossipCore {
     }
 
     /// Sends a nack to the requester of an indirect probe that got no ack.
-    pub(super) fn on_nack_deadline(&mut self, errand: (NodeId, SocketAddr, u8)) {
-        if self.failure_detector.indirect_probes.remove(&errand) {
-            let (target, origin, number) = errand;
+    pub(super) fn on_nack_deadline(&mut self, indirect_probe: (NodeId, SocketAddr, u8)) {
+        if self
+            .failure_detector
+            .indirect_probes
+            .remove(&indirect_probe)
+        {
+            let (target, origin, number) = indirect_probe;
             let data = postcard::to_stdvec(&ProbeNack { target, number });
             let data = data.expect("plain data always encodes");
             self.effects.send(origin, KIND_NACK, &data);

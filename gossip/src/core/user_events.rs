@@ -39,12 +39,12 @@ impl GossipCore {
     fn send_extra_gossip_round(&mut self) {
         let pause = self.config.timing.gossip_interval / 4;
         if self
-            .hurried_at
+            .extra_round_at
             .is_some_and(|at| self.effects.now < at + pause)
         {
             return;
         }
-        self.hurried_at = Some(self.effects.now);
+        self.extra_round_at = Some(self.effects.now);
         if let Err(error) = self.swim.gossip(&mut self.effects) {
             tracing::debug!(%error, "gossip round");
         }

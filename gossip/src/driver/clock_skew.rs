@@ -32,20 +32,21 @@ impl ClockSkew {
     /// Computes the skew from the peer's timestamp `theirs`, which was read between the local timestamps `before` and
     /// `after`. All values are in milliseconds.
     fn between(before: u64, theirs: u64, after: u64) -> Self {
-        let way = after.saturating_sub(before);
+        let round_trip = after.saturating_sub(before);
         let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         Self {
-            ahead_millis: signed(theirs).saturating_sub(signed(before.saturating_add(way / 2))),
-            error_margin: Duration::from_millis(way.div_ceil(2)),
+            ahead_millis: signed(theirs)
+                .saturating_sub(signed(before.saturating_add(round_trip / 2))),
+            error_margin: Duration::from_millis(round_trip.div_ceil(2)),
         }
     }
 
     /// Returns `true` if the skew exceeds [`SKEW_WARNING_THRESHOLD`] even after subtracting the measurement error.
-    pub(super) fn is_over(&self) -> bool {
-        self.least() > SKEW_WARNING_THRESHOLD
+    pub(super) fn exceeds_threshold(&self) -> bool {
+        self.lower_bound() > SKEW_WARNING_THRESHOLD
     }
 
-    fn least(&self) -> Duration {
+    fn lower_bound(&self) -> Duration {
         Duration::from_millis(self.ahead_millis.unsigned_abs()).saturating_sub(self.error_margin)
     }
 }
@@ -117,7 +118,7 @@ impl ClockSkewTable {
 
     /// Returns the largest measured skew in milliseconds, after subtracting the measurement error.
     pub(super) fn worst_millis(&self) -> u64 {
-        let worst = self.by_id.values().map(ClockSkew::least).max();
+        let worst = self.by_id.values().map(ClockSkew::lower_bound).max();
         saturating_millis(worst.unwrap_or_default())
     }
 }
@@ -187,11 +188,11 @@ mod tests {
     #[test]
     fn skew_within_round_trip_error_is_ignored() {
         let same = ClockSkew::between(10_000, 10_040, 10_100);
-        assert_eq!((same.ahead_millis, same.is_over()), (-10, false));
-        assert!(!ClockSkew::between(10_000, 15_000, 20_000).is_over());
-        assert!(!ClockSkew::between(10_000, 18_900, 20_000).is_over());
-        assert!(ClockSkew::between(10_000, 12_101, 10_100).is_over());
-        assert!(ClockSkew::between(10_000, 7_900, 10_050).is_over());
+        assert_eq!((same.ahead_millis, same.exceeds_threshold()), (-10, false));
+        assert!(!ClockSkew::between(10_000, 15_000, 20_000).exceeds_threshold());
+        assert!(!ClockSkew::between(10_000, 18_900, 20_000).exceeds_threshold());
+        assert!(ClockSkew::between(10_000, 12_101, 10_100).exceeds_threshold());
+        assert!(ClockSkew::between(10_000, 7_900, 10_050).exceeds_threshold());
         assert!(ClockSkew::between(10_000, 0, 10_000).ahead_millis < 0);
     }
 }

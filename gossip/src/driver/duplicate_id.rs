@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{first_ring, resolve};
+use super::{initial_keyring, resolve};
 use crate::config::GossipDriverConfig;
 use crate::error::GossipError;
 use crate::keyring::FrameCipher;
@@ -27,16 +27,16 @@ pub(super) const ID_QUERY: u8 = 17;
 /// First byte of a wall clock query.
 pub(super) const CLOCK_QUERY: u8 = 18;
 /// Maximum size of a response, in bytes.
-const ANSWER_MAX_BYTES: u32 = 64 << 10;
+const RESPONSE_MAX_BYTES: u32 = 64 << 10;
 /// Maximum number of known addresses, and of join addresses, to query at startup.
 const QUERIED_ADDRESSES_MAX: usize = 5;
 /// Maximum number of addresses in one response.
 const RESPONSE_ADDRESSES_MAX: usize = 4;
 /// Connect timeout. Kept short, because an unreachable old address delays the startup of a replacement node by this
 /// long.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Response timeout once the connection is open.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies one process of a node. Used to decide which of two processes with the same node ID must stop. Fields are
 /// compared in declaration order.
@@ -96,7 +96,7 @@ pub async fn refuse_duplicate_id(
             .map(|(_, at)| at),
     );
     let resolved = join_all(join.iter().take(QUERIED_ADDRESSES_MAX).map(|name| async {
-        let addresses = tokio::time::timeout(CONNECT_WITHIN, resolve(name, own.port())).await;
+        let addresses = tokio::time::timeout(CONNECT_TIMEOUT, resolve(name, own.port())).await;
         addresses.ok().and_then(Result::ok).unwrap_or_default()
     }));
     first.extend(
@@ -132,7 +132,7 @@ pub async fn refuse_duplicate_id(
 }
 
 fn framer_of(config: &mut GossipDriverConfig) -> Result<FrameCipher, GossipError> {
-    let ring = first_ring(config)?;
+    let ring = initial_keyring(config)?;
     Ok(FrameCipher::new(
         &config.core.datacenter,
         ring,
@@ -164,9 +164,9 @@ async fn query_id(
     framer: &FrameCipher,
     id: &uuid::Uuid,
 ) -> Option<IdQueryResponse> {
-    let mut question = vec![ID_QUERY];
-    question.extend_from_slice(id.as_bytes());
-    let answer = send_query(peer, framer, &question).await?;
+    let mut query = vec![ID_QUERY];
+    query.extend_from_slice(id.as_bytes());
+    let answer = send_query(peer, framer, &query).await?;
     postcard::from_bytes(&answer).ok()
 }
 
@@ -176,16 +176,16 @@ pub(super) async fn clock_at(peer: SocketAddr, framer: &FrameCipher) -> Option<u
     Some(u64::from_be_bytes(answer.try_into().ok()?))
 }
 
-async fn send_query(peer: SocketAddr, framer: &FrameCipher, question: &[u8]) -> Option<Vec<u8>> {
-    let connecting = tokio::time::timeout(CONNECT_WITHIN, TcpStream::connect(peer));
+async fn send_query(peer: SocketAddr, framer: &FrameCipher, query: &[u8]) -> Option<Vec<u8>> {
+    let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer));
     let mut stream = connecting.await.ok()?.ok()?;
-    let asking = async {
-        let frame = framer.seal(question).ok()?;
+    let round_trip = async {
+        let frame = framer.seal(query).ok()?;
         let length = u32::try_from(frame.len()).ok()?;
         stream.write_all(&length.to_be_bytes()).await.ok()?;
         stream.write_all(&frame).await.ok()?;
         let length = stream.read_u32().await.ok()?;
-        if length > ANSWER_MAX_BYTES {
+        if length > RESPONSE_MAX_BYTES {
             return None;
         }
         let mut frame = Vec::new();
@@ -193,17 +193,19 @@ async fn send_query(peer: SocketAddr, framer: &FrameCipher, question: &[u8]) -> 
         limited.read_to_end(&mut frame).await.ok()?;
         framer.open_any(&frame).ok()
     };
-    tokio::time::timeout(ANSWER_WITHIN, asking).await.ok()?
+    tokio::time::timeout(RESPONSE_TIMEOUT, round_trip)
+        .await
+        .ok()?
 }
 
 /// Builds the response to a node ID query. Returns `None` if the query is malformed.
 pub(super) fn respond_to_query(
-    question: &[u8],
+    query: &[u8],
     process: &ProcessIdentity,
     own: &GossipMember,
     members: &[std::sync::Arc<GossipMember>],
 ) -> Option<Vec<u8>> {
-    let (kind, id) = question.split_first()?;
+    let (kind, id) = query.split_first()?;
     let id = uuid::Uuid::from_slice(id).ok()?;
     if *kind != ID_QUERY {
         return None;
@@ -265,17 +267,17 @@ mod tests {
                 GossipMemberStatus::Alive,
             )
         };
-        let mut question = vec![ID_QUERY];
-        question.extend_from_slice(id.as_bytes());
-        let response_to = |question: &[u8]| {
-            let bytes = respond_to_query(question, &process(false, 1, 1), &own, &[])?;
+        let mut query = vec![ID_QUERY];
+        query.extend_from_slice(id.as_bytes());
+        let response_to = |query: &[u8]| {
+            let bytes = respond_to_query(query, &process(false, 1, 1), &own, &[])?;
             postcard::from_bytes::<IdQueryResponse>(&bytes).ok()
         };
-        assert!(response_to(&question).unwrap().mine.is_some());
-        *question.last_mut().unwrap() ^= 1;
-        assert!(response_to(&question).unwrap().mine.is_none());
-        question.pop();
-        assert!(response_to(&question).is_none());
+        assert!(response_to(&query).unwrap().mine.is_some());
+        *query.last_mut().unwrap() ^= 1;
+        assert!(response_to(&query).unwrap().mine.is_none());
+        query.pop();
+        assert!(response_to(&query).is_none());
         assert!(response_to(&[]).is_none());
     }
 }

@@ -34,8 +34,8 @@ const DATAGRAMS_PER_TURN: usize = 64;
 const SEED_NAMES_MAX: usize = 64;
 /// Maximum number of addresses tried per seed name.
 const SEED_ADDRESSES_MAX: usize = 3;
-const HOUSEKEEPING: Duration = Duration::from_secs(5);
-const RESEED: Duration = Duration::from_secs(30);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
+const RESEED_INTERVAL: Duration = Duration::from_secs(30);
 /// Window length for the gauges of recently rejected frames. A node with the wrong key or datacenter retries within
 /// half of this time (`retry_interval`).
 const RECENT_PERIOD: Duration = Duration::from_secs(40);
@@ -76,7 +76,7 @@ pub(super) fn spawn(
         datagram_warnings: LogThrottle::new(WARNING_INTERVAL),
         exchange_warnings: Arc::new(Mutex::new(LogThrottle::new(WARNING_INTERVAL))),
         clocks: ClockSkewTable::default(),
-        lately: RecentRefusals::default(),
+        recent_refusals: RecentRefusals::default(),
     };
     tokio::spawn(run.run(parts.tcp, parts.inbox));
 }
@@ -105,7 +105,7 @@ struct GossipEventLoop {
     /// Like `datagram_warnings`, but shared with the tasks that serve state exchanges.
     exchange_warnings: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     clocks: ClockSkewTable,
-    lately: RecentRefusals,
+    recent_refusals: RecentRefusals,
 }
 
 /// Totals of rejected frames at the start of the current period and of the previous period.
@@ -134,8 +134,10 @@ impl RecentRefusals {
             self.earlier = self.before;
             self.before = counts;
         }
-        for ((count, (_, lately)), earlier) in counts.into_iter().zip(refused).zip(self.earlier) {
-            lately.set(count.saturating_sub(earlier));
+        for ((count, (_, recent_refusals)), earlier) in
+            counts.into_iter().zip(refused).zip(self.earlier)
+        {
+            recent_refusals.set(count.saturating_sub(earlier));
         }
     }
 }
@@ -148,15 +150,14 @@ enum LoopControl {
 impl GossipEventLoop {
     async fn run(mut self, tcp: TcpListener, mut inbox: mpsc::Receiver<DriverCommand>) {
         let mut buffer = [0u8; 2048];
-        let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         let stopped = loop {
             if let LoopControl::Stop(reply) = self.perform().await {
                 break reply;
             }
-            let wait = self
-                .core
-                .next_timer()
-                .map_or(HOUSEKEEPING, |at| at.saturating_sub(self.clock.monotonic()));
+            let wait = self.core.next_timer().map_or(HOUSEKEEPING_INTERVAL, |at| {
+                at.saturating_sub(self.clock.monotonic())
+            });
             let turn = tokio::select! {
                 biased;
                 command = inbox.recv() => command.map_or(LoopControl::Stop(None), |c| self.command(c)),
@@ -204,14 +205,14 @@ impl GossipEventLoop {
                 drop(reply.send(self.core.exchange(now, from, &frame)))
             }
             DriverCommand::Diagnose(reply) => {
-                let mut insights = self.core.member_reports(now);
-                for one in &mut insights {
+                let mut reports = self.core.member_reports(now);
+                for one in &mut reports {
                     let skew = self.clocks.skew_of(&one.id);
                     one.clock_ahead_millis = skew.map(|skew| skew.ahead_millis);
                 }
-                drop(reply.send(insights));
+                drop(reply.send(reports));
             }
-            DriverCommand::Clock { member, skew } => self.clock_read(&member, skew),
+            DriverCommand::Clock { member, skew } => self.record_clock_skew(&member, skew),
             DriverCommand::AddSeeds { names, addresses } => {
                 self.core.add_seeds(addresses);
                 for name in names {
@@ -359,9 +360,10 @@ impl GossipEventLoop {
             }
         }
         self.measure_clock_skew();
-        self.lately.update_gauges(now, &self.published.metrics);
+        self.recent_refusals
+            .update_gauges(now, &self.published.metrics);
         if self.core.peers_active() == 0 && now >= self.reseed_at && self.leaving.is_none() {
-            self.reseed_at = now + RESEED;
+            self.reseed_at = now + RESEED_INTERVAL;
             for name in self.seed_names.clone() {
                 self.start_exchange(name);
             }
@@ -483,7 +485,7 @@ impl GossipEventLoop {
         });
     }
 
-    fn clock_read(&mut self, member: &GossipMember, skew: clock_skew::ClockSkew) {
+    fn record_clock_skew(&mut self, member: &GossipMember, skew: clock_skew::ClockSkew) {
         // Discard the measurement if the member is no longer alive, because no later event would remove it.
         let current = self.core.member_named(&member.name);
         if !current.is_some_and(|m| m.id == member.id && m.status == GossipMemberStatus::Alive) {
@@ -493,7 +495,7 @@ impl GossipEventLoop {
         let metrics = &self.published.metrics;
         metrics.clock_skew_millis.set(self.clocks.worst_millis());
         let now = self.clock.monotonic();
-        if skew.is_over()
+        if skew.exceeds_threshold()
             && self
                 .datagram_warnings
                 .should_log(now, (member.address, "clock"))
@@ -530,7 +532,7 @@ impl GossipEventLoop {
         }
         let local = self.core.local();
         tracing::error!(reason = "gossip.id_taken", node.id = %local.id, peer.addr = %rival.address, "stopping: this node's data_dir is a copy of a live node's");
-        let fate = GossipError::IdTaken {
+        let fatal = GossipError::IdTaken {
             id: local.id,
             elsewhere: rival.address,
             own: process.address,
@@ -539,7 +541,7 @@ impl GossipEventLoop {
             .published
             .fatal_error
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(fate);
+            .unwrap_or_else(PoisonError::into_inner) = Some(fatal);
         LoopControl::Stop(None)
     }
 
@@ -587,12 +589,12 @@ impl GossipEventLoop {
                 GossipAction::NameTaken { name, holder } => {
                     tracing::error!(node.name = %name, %holder, "stopping: a live member already has this node's name; set another node_name");
                     let own = self.core.local().socket_address();
-                    let fate = GossipError::NameTaken { name, holder, own };
+                    let fatal = GossipError::NameTaken { name, holder, own };
                     *self
                         .published
                         .fatal_error
                         .lock()
-                        .unwrap_or_else(PoisonError::into_inner) = Some(fate);
+                        .unwrap_or_else(PoisonError::into_inner) = Some(fatal);
                     turn = LoopControl::Stop(None);
                 }
                 GossipAction::IdConflict { elsewhere } => {
@@ -748,13 +750,13 @@ mod tests {
     #[test]
     fn recent_rejection_gauges_return_to_zero_after_two_periods() {
         let metrics = GossipMetrics::default();
-        let mut lately = RecentRefusals::default();
+        let mut recent_refusals = RecentRefusals::default();
         let mut shown = Vec::new();
         for second in (0..300).step_by(5) {
             if (100..=150).contains(&second) {
                 metrics.decrypt_failures.add(1);
             }
-            lately.update_gauges(Duration::from_secs(second), &metrics);
+            recent_refusals.update_gauges(Duration::from_secs(second), &metrics);
             if metrics.decrypt_failures_recent.get() > 0 {
                 shown.push(second);
             }

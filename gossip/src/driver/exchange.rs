@@ -44,7 +44,7 @@ pub(super) async fn exchange_with(
         let frame = read(&mut stream, peer, published).await?;
         exchange_frames(&mut stream, peer, frame, commands, published).await
     };
-    let done = limited(peer, call).await;
+    let done = with_exchange_timeout(peer, call).await;
     let took = published.clock.monotonic().saturating_sub(begun);
     published.metrics.sync_durations.observe(took);
     match &done {
@@ -65,7 +65,7 @@ pub(super) async fn serve_connection(
         let first = read(&mut stream, peer, published);
         let Ok(first) = tokio::time::timeout(FIRST_FRAME_TIMEOUT, first).await else {
             published.metrics.half_open.add(1);
-            return Err(late(peer, "no frame within 3 s of connecting"));
+            return Err(timed_out(peer, "no frame within 3 s of connecting"));
         };
         let first = first?;
         if first == [keyring_operations::HELLO] {
@@ -87,7 +87,7 @@ pub(super) async fn serve_connection(
         }
         exchange_frames(&mut stream, peer, first, &commands, published).await
     };
-    limited(peer, call).await
+    with_exchange_timeout(peer, call).await
 }
 
 /// Passes each received frame to the core and sends its reply, until the exchange is complete.
@@ -124,20 +124,20 @@ async fn exchange_frames(
     })
 }
 
-fn late(peer: SocketAddr, what: &'static str) -> GossipError {
+fn timed_out(peer: SocketAddr, what: &'static str) -> GossipError {
     GossipError::Exchange {
         peer,
         cause: Error::new(ErrorKind::TimedOut, what),
     }
 }
 
-async fn limited(
+async fn with_exchange_timeout(
     peer: SocketAddr,
     call: impl Future<Output = Result<(), GossipError>>,
 ) -> Result<(), GossipError> {
     match tokio::time::timeout(EXCHANGE_TIMEOUT, call).await {
         Ok(done) => done,
-        Err(_) => Err(late(peer, "no response within 10 s")),
+        Err(_) => Err(timed_out(peer, "no response within 10 s")),
     }
 }
 

@@ -24,9 +24,9 @@ const ASK: u8 = 18;
 const ANSWER: u8 = 19;
 const NONCE_BYTES: usize = 16;
 /// Maximum number of members queried at the same time.
-const REQUESTS_AT_ONCE: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 /// Timeout for one member's response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keyring operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,19 +84,26 @@ impl Gossip {
             KeyringKey::parse(key)?;
         }
         if action == KeyAction::Use {
-            let mut held = self.ask_all(KeyAction::List, "", Some(key)).await;
+            let mut held = self
+                .request_all_members(KeyAction::List, "", Some(key))
+                .await;
             if !held.errors.is_empty() {
                 held.keys.clear();
                 held.primary.clear();
                 return Ok(held);
             }
         }
-        Ok(self.ask_all(action, key, None).await)
+        Ok(self.request_all_members(action, key, None).await)
     }
 
     /// Sends `action` to all active members and collects the results. If `needed` is set, members that lack that key
     /// are reported as errors.
-    async fn ask_all(&self, action: KeyAction, key: &str, needed: Option<&str>) -> KeyReport {
+    async fn request_all_members(
+        &self,
+        action: KeyAction,
+        key: &str,
+        needed: Option<&str>,
+    ) -> KeyReport {
         let members = self.members();
         let excluded = self.published.without_keys.load_full();
         let local = self.local();
@@ -113,7 +120,7 @@ impl Gossip {
             nodes: active.len(),
             ..KeyReport::default()
         };
-        let permits = Arc::new(Semaphore::new(REQUESTS_AT_ONCE));
+        let permits = Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX));
         let own = self.local();
         let mut calls = JoinSet::new();
         for member in active {
@@ -200,7 +207,7 @@ async fn request_member(
         answer.ok_or_else(|| malformed(peer))
     };
     let timeout = std::io::Error::new(std::io::ErrorKind::TimedOut, "no response within 5 s");
-    tokio::time::timeout(ANSWER_TIMEOUT, call)
+    tokio::time::timeout(RESPONSE_TIMEOUT, call)
         .await
         .unwrap_or(Err(GossipError::Exchange {
             peer,

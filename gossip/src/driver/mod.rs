@@ -193,7 +193,7 @@ impl Gossip {
                 .tags
                 .insert(CLUSTER_TAG.to_owned(), known.cluster.clone());
         }
-        let ring = first_ring(&mut config)?;
+        let ring = initial_keyring(&mut config)?;
         let mut core = GossipCore::new(config.core.clone(), clock.monotonic(), seed()?)?;
         core.add_seeds(known.addresses.iter().map(|(_, address)| *address));
         let published = Arc::new(PublishedPool {
@@ -397,7 +397,7 @@ impl Gossip {
     ///
     /// Fails with [`GossipError::EventTooLarge`], [`GossipError::EventsWaiting`] or [`GossipError::Stopped`].
     pub async fn fire(&self, id: EventId, body: Vec<u8>) -> Result<u64, GossipError> {
-        self.ask(|reply| DriverCommand::Fire { id, body, reply })
+        self.send_command(|reply| DriverCommand::Fire { id, body, reply })
             .await?
     }
 
@@ -428,7 +428,7 @@ impl Gossip {
     ///
     /// Fails with [`GossipError::TagsTooLarge`] or [`GossipError::Stopped`].
     pub async fn set_tags(&self, tags: MemberTags) -> Result<(), GossipError> {
-        self.ask(|reply| DriverCommand::SetTags { tags, reply })
+        self.send_command(|reply| DriverCommand::SetTags { tags, reply })
             .await?
     }
 
@@ -446,14 +446,14 @@ impl Gossip {
     /// Fails with [`GossipError::UnknownMember`], [`GossipError::MemberAlive`] or [`GossipError::Stopped`].
     pub async fn force_leave(&self, name: &str, prune: bool) -> Result<(), GossipError> {
         let name = name.to_owned();
-        self.ask(|reply| DriverCommand::ForceLeave { name, prune, reply })
+        self.send_command(|reply| DriverCommand::ForceLeave { name, prune, reply })
             .await?
     }
 
     /// Leaves gracefully (about 0.8 s) and stops. Returns `false` if that took longer than `timeout`; the node stops
     /// anyway.
     pub async fn leave(&self, timeout: Duration) -> bool {
-        let left = tokio::time::timeout(timeout, self.ask(DriverCommand::Leave)).await;
+        let left = tokio::time::timeout(timeout, self.send_command(DriverCommand::Leave)).await;
         self.shutdown().await;
         matches!(left, Ok(Ok(())))
     }
@@ -462,7 +462,7 @@ impl Gossip {
     /// are closed.
     pub async fn shutdown(&self) {
         // An error means that the task has already stopped.
-        let _ = self.ask(DriverCommand::Shutdown).await;
+        let _ = self.send_command(DriverCommand::Shutdown).await;
     }
 
     /// Waits until the core's task exits, which happens after [`Self::shutdown`], a name or ID conflict, or a panic.
@@ -473,8 +473,8 @@ impl Gossip {
     /// Takes the error that terminated the task. Returns `None` after a shutdown or a panic.
     #[must_use]
     pub fn take_fatal_error(&self) -> Option<GossipError> {
-        let mut fate = self.published.fatal_error.lock();
-        fate.as_deref_mut().ok().and_then(Option::take)
+        let mut fatal = self.published.fatal_error.lock();
+        fatal.as_deref_mut().ok().and_then(Option::take)
     }
 
     /// Returns a diagnostic report for every member, including its status, the members that suspect it and the result
@@ -482,7 +482,7 @@ impl Gossip {
     ///
     /// Fails with [`GossipError::Stopped`] if gossip has stopped.
     pub async fn diagnose(&self) -> Result<Vec<GossipMemberReport>, GossipError> {
-        self.ask(DriverCommand::Diagnose).await
+        self.send_command(DriverCommand::Diagnose).await
     }
 
     /// Excludes the members in `names` from all keyring operations. The names must be lowercase.
@@ -506,7 +506,7 @@ impl Gossip {
         self.published.change_ring(change)
     }
 
-    async fn ask<T>(
+    async fn send_command<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> DriverCommand,
     ) -> Result<T, GossipError> {
@@ -608,7 +608,7 @@ impl std::fmt::Debug for UserEventStream {
 
 /// Returns the keyring to start with. The keyring file takes precedence over the configured key, because the key may
 /// have been rotated.
-fn first_ring(config: &mut GossipDriverConfig) -> Result<Option<GossipKeyring>, GossipError> {
+fn initial_keyring(config: &mut GossipDriverConfig) -> Result<Option<GossipKeyring>, GossipError> {
     let given = config.keyring.take();
     let Some(file) = config.keyring_file() else {
         return Ok(given);

@@ -52,7 +52,7 @@ fn at(gossip: &Gossip) -> Vec<String> {
 }
 
 /// Polls until `done` returns `true`. The generous timeout only prevents a failing test from hanging.
-async fn until(what: &str, done: impl Fn() -> bool) {
+async fn wait_until(what: &str, done: impl Fn() -> bool) {
     for _ in 0..3_000 {
         if done() {
             return;
@@ -62,7 +62,7 @@ async fn until(what: &str, done: impl Fn() -> bool) {
     panic!("never: {what}");
 }
 
-fn sees(gossip: &Gossip, name: &str) -> Option<GossipMemberStatus> {
+fn member_status(gossip: &Gossip, name: &str) -> Option<GossipMemberStatus> {
     let members = gossip.members();
     members
         .iter()
@@ -71,13 +71,13 @@ fn sees(gossip: &Gossip, name: &str) -> Option<GossipMemberStatus> {
         .map(|m| m.status)
 }
 
-async fn full_pool(nodes: &[&Gossip]) {
-    until("all see all", || {
+async fn wait_for_convergence(nodes: &[&Gossip]) {
+    wait_until("all see all", || {
         let names: Vec<String> = nodes.iter().map(|n| n.local().name.clone()).collect();
         nodes.iter().all(|g| {
             names
                 .iter()
-                .all(|name| sees(g, name) == Some(GossipMemberStatus::Alive))
+                .all(|name| member_status(g, name) == Some(GossipMemberStatus::Alive))
         })
     })
     .await;
@@ -92,9 +92,9 @@ async fn members_can_join_leave_fail_and_be_pruned() {
         let outcome = joiner.join(&at(&a)).await;
         assert_eq!(outcome.contacted, 1, "{outcome:?}");
     }
-    full_pool(&[&a, &b, &c]).await;
+    wait_for_convergence(&[&a, &b, &c]).await;
     // Wait for the metrics, because the nodes may have converged over TCP before any datagram was sent.
-    until("packets are sent, and members counted", || {
+    wait_until("packets are sent, and members counted", || {
         a.metrics().packets_sent.get() > 0 && a.metrics().members_alive.get() == 3
     })
     .await;
@@ -102,7 +102,7 @@ async fn members_can_join_leave_fail_and_be_pruned() {
     b.set_tags(MemberTags::from([("role".into(), "node".into())]))
         .await
         .unwrap();
-    until("new tags arrive", || {
+    wait_until("new tags arrive", || {
         a.members()
             .iter()
             .any(|m| m.name == "n2" && m.tag("role") == "node")
@@ -118,18 +118,18 @@ async fn members_can_join_leave_fail_and_be_pruned() {
     ));
 
     assert!(b.leave(Duration::from_secs(10)).await);
-    until("n2 has left", || {
-        sees(&a, "n2") == Some(GossipMemberStatus::Left)
-            && sees(&c, "n2") == Some(GossipMemberStatus::Left)
+    wait_until("n2 has left", || {
+        member_status(&a, "n2") == Some(GossipMemberStatus::Left)
+            && member_status(&c, "n2") == Some(GossipMemberStatus::Left)
     })
     .await;
     c.shutdown().await;
-    until("n3 has failed", || {
-        sees(&a, "n3") == Some(GossipMemberStatus::Failed)
+    wait_until("n3 has failed", || {
+        member_status(&a, "n3") == Some(GossipMemberStatus::Failed)
     })
     .await;
     a.force_leave("n3", true).await.unwrap();
-    until("n3 is gone", || sees(&a, "n3").is_none()).await;
+    wait_until("n3 is gone", || member_status(&a, "n3").is_none()).await;
     assert!(matches!(
         c.set_tags(MemberTags::new()).await,
         Err(GossipError::Stopped)
@@ -150,7 +150,7 @@ async fn join_with_wrong_or_missing_key_fails_with_reason() {
             "{text}"
         );
     }
-    until("counted by cause", || {
+    wait_until("counted by cause", || {
         a.metrics().decrypt_failures.get() >= 1 && a.metrics().clear_refused.get() >= 1
     })
     .await;
@@ -163,7 +163,7 @@ async fn join_with_wrong_or_missing_key_fails_with_reason() {
         .update_keyring(|ring| ring.use_key(&KeyringKey::parse(KEY_ONE)?))
         .unwrap();
     assert_eq!(wrong.join(&at(&a)).await.contacted, 1);
-    full_pool(&[&a, &wrong]).await;
+    wait_for_convergence(&[&a, &wrong]).await;
     assert!(none.update_keyring(|_| Ok(())).is_err());
 }
 
@@ -195,7 +195,7 @@ async fn node_rejoins_via_known_addresses_after_restart_on_new_port() {
     let b = start(with_file(&path)).await;
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
     let seed = a.bound().to_string();
-    until("saved", || {
+    wait_until("saved", || {
         std::fs::read_to_string(&path).is_ok_and(|text| text.contains(&seed))
     })
     .await;
@@ -204,7 +204,7 @@ async fn node_rejoins_via_known_addresses_after_restart_on_new_port() {
     b.shutdown().await;
     let b = start(with_file(&path)).await;
     assert!(b.local().incarnation > incarnation);
-    until("rejoined without being told where", || {
+    wait_until("rejoined without being told where", || {
         let here = b.bound();
         here != was
             && a.members().iter().any(|m| {
@@ -260,7 +260,7 @@ async fn skip_waiting_discards_pending_events_but_not_later_events() {
     let mut events = a.events();
     let tags = |value: &str| MemberTags::from([("n".into(), value.into())]);
     a.set_tags(tags("skipped")).await.unwrap();
-    until("the tags are listed", || {
+    wait_until("the tags are listed", || {
         a.members()[0].tag("n") == "skipped"
     })
     .await;
@@ -275,19 +275,19 @@ async fn server_list_tracks_joins_role_changes_and_removals() {
     let b = node(2, None).await;
     assert_eq!(a.servers(), a.members());
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
-    until("both are servers", || a.servers().len() == 2).await;
+    wait_until("both are servers", || a.servers().len() == 2).await;
     for (role, count) in [("node", 1), ("consul", 2)] {
         let tags = MemberTags::from([("role".into(), role.into())]);
         b.set_tags(tags).await.unwrap();
-        until(role, || a.servers().len() == count).await;
+        wait_until(role, || a.servers().len() == count).await;
     }
     b.shutdown().await;
-    until("it has failed", || {
+    wait_until("it has failed", || {
         a.servers()[1].status == GossipMemberStatus::Failed
     })
     .await;
     a.force_leave("n2", true).await.unwrap();
-    until("it is removed", || a.servers().len() == 1).await;
+    wait_until("it is removed", || a.servers().len() == 1).await;
 }
 
 #[tokio::test]
@@ -299,7 +299,7 @@ async fn datagram_burst_is_received_without_drops() {
     for _ in 0..100 {
         socket.send_to(b"x", a.bound()).unwrap();
     }
-    until("all are received", || {
+    wait_until("all are received", || {
         a.metrics().packets_received.get() == 100
     })
     .await;
@@ -334,7 +334,7 @@ async fn user_event_reaches_all_subscribers_on_all_members() {
     let a = node(1, Some(KEY_ONE)).await;
     let b = node(2, Some(KEY_ONE)).await;
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
-    full_pool(&[&a, &b]).await;
+    wait_for_convergence(&[&a, &b]).await;
     let mut streams = [a.user_events(), a.user_events(), b.user_events()];
     let time = b.fire([7; 16], b"deploy".to_vec()).await.unwrap();
     for stream in &mut streams {
@@ -343,7 +343,7 @@ async fn user_event_reaches_all_subscribers_on_all_members() {
     }
     let refused = b.fire([8; 16], vec![0; 513]).await.unwrap_err();
     assert_eq!(refused.reason(), "gossip.event_too_large");
-    until("the figures", || {
+    wait_until("the figures", || {
         let metrics = b.metrics();
         metrics.events_fired.get() == 1
             && metrics.events_refused.get() == 1
@@ -371,7 +371,7 @@ async fn key_rotation_applies_to_all_members_and_survives_restart() {
     for joiner in [&b, &c] {
         assert_eq!(joiner.join(&at(&a)).await.contacted, 1);
     }
-    full_pool(&[&a, &b, &c]).await;
+    wait_for_convergence(&[&a, &b, &c]).await;
     let listed = b.keys(KeyAction::List, "").await.unwrap();
     assert_eq!(
         (listed.nodes, listed.keys[KEY_ONE], listed.primary[KEY_ONE]),
@@ -397,7 +397,7 @@ async fn key_rotation_applies_to_all_members_and_survives_restart() {
     c.shutdown().await;
     let c = start(with_file(3)).await;
     assert_eq!(c.join(&at(&a)).await.contacted, 1);
-    full_pool(&[&a, &b, &c]).await;
+    wait_for_convergence(&[&a, &b, &c]).await;
     assert_eq!(a.metrics().decrypt_failures.get(), 0);
     let open = node(4, None).await;
     assert!(
@@ -414,23 +414,23 @@ async fn unencrypted_key_list_request_is_rejected() {
     let a = start(lenient).await;
     let clear = weft_gossip::keyring::FrameCipher::new("dc1", None, true, true);
     let mut stream = tokio::net::TcpStream::connect(a.bound()).await.unwrap();
-    let say = |body: &[u8]| {
+    let encode_frame = |body: &[u8]| {
         let frame = clear.seal(body).unwrap();
         [&(frame.len() as u32).to_be_bytes()[..], &frame].concat()
     };
-    stream.write_all(&say(&[16])).await.unwrap();
+    stream.write_all(&encode_frame(&[16])).await.unwrap();
     let length = stream.read_u32().await.unwrap();
     let mut greeting = vec![0; length as usize];
     stream.read_exact(&mut greeting).await.unwrap();
     // Send a plaintext request to list the keys, with an arbitrary nonce.
     stream
-        .write_all(&say(&[[18].as_slice(), &[0; 18]].concat()))
+        .write_all(&encode_frame(&[[18].as_slice(), &[0; 18]].concat()))
         .await
         .unwrap();
     let mut rest = Vec::new();
     let _ = stream.read_to_end(&mut rest).await;
     assert!(rest.is_empty(), "no answer");
-    until("counted", || a.metrics().clear_refused.get() == 1).await;
+    wait_until("counted", || a.metrics().clear_refused.get() == 1).await;
 }
 
 #[tokio::test]
@@ -442,7 +442,7 @@ async fn idle_and_malformed_connections_are_counted_and_closed() {
     for _ in 0..80 {
         silent.push(tokio::net::TcpStream::connect(a.bound()).await.unwrap());
     }
-    until("64 are kept, the others let go", || {
+    wait_until("64 are kept, the others let go", || {
         a.metrics().sync_refused.get() >= 16
     })
     .await;
@@ -451,21 +451,21 @@ async fn idle_and_malformed_connections_are_counted_and_closed() {
         let noise: Vec<u8> = (0..n % 1_400).map(|i| (i ^ n) as u8).collect();
         udp.send_to(&noise, a.bound()).await.unwrap();
     }
-    until("the noise is counted", || a.metrics().malformed.get() > 0).await;
-    until("silence ends after 3 s", || {
+    wait_until("the noise is counted", || a.metrics().malformed.get() > 0).await;
+    wait_until("silence ends after 3 s", || {
         a.metrics().half_open.get() == 64
     })
     .await;
     let mut long = tokio::net::TcpStream::connect(a.bound()).await.unwrap();
     long.write_all(&[0xff; 64]).await.unwrap();
     assert_eq!(b.join(&at(&a)).await.contacted, 1, "and it still answers");
-    full_pool(&[&a, &b]).await;
+    wait_for_convergence(&[&a, &b]).await;
 }
 
 /// A clock that offsets the wall time by the given number of milliseconds.
-struct Wrong(SystemClock, i64);
+struct SkewedClock(SystemClock, i64);
 
-impl Clock for Wrong {
+impl Clock for SkewedClock {
     fn monotonic(&self) -> Duration {
         self.0.monotonic()
     }
@@ -479,14 +479,14 @@ impl Clock for Wrong {
 async fn clock_skew_is_measured_by_both_members() {
     for (key, by) in [(None, 3_600_000), (Some(KEY_ONE), -60_000)] {
         let right = node(1, key).await;
-        let clock = Arc::new(Wrong(SystemClock::new(), by));
+        let clock = Arc::new(SkewedClock(SystemClock::new(), by));
         let wrong = Gossip::start(config(2, key), clock).await.unwrap();
         assert_eq!(wrong.join(&at(&right)).await.contacted, 1);
         for (here, there, expected) in [(&right, "n2", by), (&wrong, "n1", -by)] {
             let mut measured = None;
             for _ in 0..3_000 {
-                let insights = here.diagnose().await.unwrap();
-                let one = insights.iter().find(|one| one.name == there);
+                let reports = here.diagnose().await.unwrap();
+                let one = reports.iter().find(|one| one.name == there);
                 measured = one.and_then(|one| one.clock_ahead_millis);
                 if measured.is_some() {
                     break;

@@ -41,7 +41,7 @@ fn lose_server(w: &mut World) {
 }
 
 /// Joins `from` to `to` the way `retry_join` and `weft join` do, which allows switching clusters.
-fn join_as_named(w: &mut World, from: usize, to: usize) {
+fn join_explicitly(w: &mut World, from: usize, to: usize) {
     let peer = w.nodes[&to].address;
     w.act(from, |core, _| core.accept_cluster_of(Some(peer)));
     let _ = w.join(from, to);
@@ -56,7 +56,7 @@ fn join_between_different_clusters_is_rejected() {
         let refused = w.join(from, to).unwrap_err();
         assert!(refused.contains("clusters cannot be merged"), "{refused}");
     }
-    join_as_named(&mut w, 11, 2);
+    join_explicitly(&mut w, 11, 2);
     assert_eq!((cluster_of(&w, 11), w.view(2).len()), ("a".to_owned(), 1));
 }
 
@@ -64,7 +64,7 @@ fn join_between_different_clusters_is_rejected() {
 fn moving_one_agent_during_outage_does_not_move_other_agents() {
     let mut w = two_clusters();
     lose_server(&mut w);
-    join_as_named(&mut w, 11, 2);
+    join_explicitly(&mut w, 11, 2);
     assert_eq!([11, 12].map(|n| cluster_of(&w, n)), ["b", "a"]);
 }
 

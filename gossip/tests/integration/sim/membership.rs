@@ -323,10 +323,10 @@ fn only_newer_node_stops_on_name_conflict() {
     // If the holder of the name fails during the grace period, the new node takes over the name.
     world.kill(9);
     world.run(seconds(10));
-    let mut heir = World::config(8, 8);
-    heir.name = "node-3".into();
+    let mut replacement = World::config(8, 8);
+    replacement.name = "node-3".into();
     world.kill(3);
-    world.start(8, heir, None);
+    world.start(8, replacement, None);
     world.join(8, 1).unwrap();
     world.run(seconds(40));
     assert_eq!(world.taken.len(), 1);
@@ -339,14 +339,14 @@ fn member_report_includes_accusers_and_last_probe() {
     world.servers(6);
     world.run(seconds(30));
     world.kill(4);
-    let account = |w: &World| {
+    let report_of_node_4 = |w: &World| {
         let insights = w.nodes[&1].core.member_reports(w.now);
         insights.into_iter().find(|i| i.name == "node-4").unwrap()
     };
     world.run_until(seconds(10), |w| {
-        account(w).suspected && !account(w).accusers.is_empty()
+        report_of_node_4(w).suspected && !report_of_node_4(w).accusers.is_empty()
     });
-    let seen = account(&world);
+    let seen = report_of_node_4(&world);
     assert!(seen.accusers[0].0.starts_with("node-"), "{seen:?}");
     assert_eq!(seen.status, GossipMemberStatus::Alive);
     let well = world.nodes[&1].core.member_reports(world.now);
@@ -355,13 +355,13 @@ fn member_report_includes_accusers_and_last_probe() {
     let (ago, took) = well.probed.unwrap();
     assert!(ago < seconds(10) && took.unwrap() < Duration::from_millis(7));
     world.run_until(seconds(10), |w| {
-        account(w).status == GossipMemberStatus::Failed
+        report_of_node_4(w).status == GossipMemberStatus::Failed
     });
-    assert!(account(&world).since < seconds(1));
+    assert!(report_of_node_4(&world).since < seconds(1));
     world.run(seconds(20));
-    assert!(!account(&world).suspected);
+    assert!(!report_of_node_4(&world).suspected);
     assert!(
-        !account(&world).accusers.is_empty(),
+        !report_of_node_4(&world).accusers.is_empty(),
         "who found it dead is still told"
     );
 }
@@ -417,7 +417,11 @@ fn duplicate_node_id_is_reported_without_packet_storm() {
     assert!(rate < 1_000, "{rate} datagrams a second");
     world.kill(99);
     world.run(seconds(60));
-    assert!(world.all_see_alive(&[1, 2, 3, 4]), "{}", world.shortfalls());
+    assert!(
+        world.all_see_alive(&[1, 2, 3, 4]),
+        "{}",
+        world.describe_views()
+    );
     assert_eq!(world.view(1)["node-2"].0, "10.0.0.2:8301");
 }
 

@@ -240,7 +240,7 @@ impl World {
             assert!(
                 self.now < start + limit,
                 "not reached within {limit:?}:\n{}",
-                self.shortfalls()
+                self.describe_views()
             );
             self.run(Duration::from_millis(100));
         }
@@ -248,7 +248,7 @@ impl World {
     }
 
     /// Formats, for each node, the listed members that are not alive or have no tags. Used in failure messages.
-    pub(crate) fn shortfalls(&self) -> String {
+    pub(crate) fn describe_views(&self) -> String {
         let row = |m: &GossipMember| {
             format!(
                 " {}@{}={},{}tags",
