@@ -133,7 +133,7 @@ fn write(dir: &Path, store: &str, time: Duration) -> io::Result<()> {
 
 /// Appends eight bytes at a time with an fdatasync after each write. This control run shows the measurement error of
 /// the test itself.
-fn write_control(dir: &Path, go_on: impl Fn() -> bool) -> io::Result<()> {
+fn write_control(dir: &Path, should_continue: impl Fn() -> bool) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let mut file = OpenOptions::new()
         .append(true)
@@ -142,7 +142,7 @@ fn write_control(dir: &Path, go_on: impl Fn() -> bool) -> io::Result<()> {
     File::open(dir)?.sync_all()?;
     let mut stdout = io::stdout().lock();
     for sequence in 0_u64.. {
-        if !go_on() {
+        if !should_continue() {
             break;
         }
         file.write_all(&sequence.to_le_bytes())?;

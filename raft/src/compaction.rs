@@ -122,8 +122,8 @@ pub(crate) async fn compact_until_stopped(
         let age = requested.elapsed();
         let view = compaction_inputs(&metrics, store.as_ref(), &snapshots, &progress, age);
         building = building
-            .filter(|(from, looks)| view.snapshot_next < *from && *looks > 0)
-            .map(|(from, looks)| (from, looks - 1));
+            .filter(|(from, checks_left)| view.snapshot_next < *from && *checks_left > 0)
+            .map(|(from, checks_left)| (from, checks_left - 1));
         if building.is_none() && limits.wants_snapshot(&view) {
             if raft.trigger().snapshot().await.is_err() {
                 return;

@@ -19,7 +19,7 @@ use crate::runtime::RaftRuntime;
 const SYNCS_LEFT: u32 = 3;
 /// Number of consecutive failed elections allowed before backing off. Occasional split votes are normal in a healthy
 /// cluster.
-const PROMPT_ELECTIONS: u32 = 2;
+const ELECTIONS_BEFORE_BACKOFF: u32 = 2;
 /// Backoff after repeated failed elections, which can be caused by slow disks on other servers. Jitter makes the delay
 /// up to twice as long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(4));
@@ -50,7 +50,7 @@ impl ElectionBackoff {
         recent.paused_until = Some(Instant::now() + pause);
     }
 
-    pub(crate) fn may_stand(&self) -> bool {
+    pub(crate) fn may_start_election(&self) -> bool {
         self.0
             .lock()
             .paused_until
@@ -59,11 +59,11 @@ impl ElectionBackoff {
 }
 
 fn pause(elections: u32, sync: Duration) -> Duration {
-    let of_failures = match elections.saturating_sub(PROMPT_ELECTIONS) {
+    let failure_backoff = match elections.saturating_sub(ELECTIONS_BEFORE_BACKOFF) {
         0 => Duration::ZERO,
         failures => BACKOFF.pause_after(failures),
     };
-    of_failures.max(sync * SYNCS_LEFT).min(BACKOFF.max())
+    failure_backoff.max(sync * SYNCS_LEFT).min(BACKOFF.max())
 }
 
 #[cfg(test)]

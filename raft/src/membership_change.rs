@@ -264,12 +264,12 @@ mod tests {
     use crate::types::{RaftMembership, Types};
     use crate::world::{Options, World, id};
 
-    /// Starts removing `gone` but stops in joint consensus, which simulates a leader that fails between the two steps.
-    async fn half_a_removal(world: &World, leader: usize, gone: RaftId) {
+    /// Starts removing `removed` but stops in joint consensus, which simulates a leader that fails between the two steps.
+    async fn start_joint_removal(world: &World, leader: usize, removed: RaftId) {
         let raft = world.node(leader).inner.raft.clone();
         let before = raft.metrics().borrow_watched().membership_config.clone();
         let voters: BTreeSet<RaftId> = before.membership().voter_ids().collect();
-        let remaining = voters.iter().copied().filter(|id| *id != gone).collect();
+        let remaining = voters.iter().copied().filter(|id| *id != removed).collect();
         let nodes: BTreeMap<_, _> = before
             .membership()
             .nodes()
@@ -285,21 +285,21 @@ mod tests {
         let mut world = World::cluster(4, Options::default()).await;
         let old = world.leader().await;
         world.put("x").await;
-        let gone = (old + 1) % 4;
-        half_a_removal(&world, old, id(gone)).await;
+        let removed = (old + 1) % 4;
+        start_joint_removal(&world, old, id(removed)).await;
         for n in 0..4 {
             world.wait_status(n, "joint", |status| status.joint).await;
         }
         world.stop(old).await;
 
-        let new = world.leader_but(old).await;
+        let new = world.leader_except(old).await;
         world.put("y").await;
         assert!(world.node(new).status().joint, "electing settles nothing");
         world.node(new).settle_membership().await.unwrap();
         let settled = |status: &Arc<RaftNodeStatus>| !status.joint && status.membership_settled;
         let status = world.wait_status(new, "settled", settled).await;
         let members: BTreeSet<_> = status.members.iter().map(|m| m.peer.id).collect();
-        let expected: BTreeSet<_> = (0..4).filter(|n| *n != gone).map(id).collect();
+        let expected: BTreeSet<_> = (0..4).filter(|n| *n != removed).map(id).collect();
         assert_eq!(members, expected);
     }
 

@@ -82,7 +82,7 @@ pub(crate) struct RaftNodeInner {
 }
 
 struct RaftStopHandle {
-    ask: oneshot::Sender<()>,
+    stop_tx: oneshot::Sender<()>,
     done: oneshot::Receiver<()>,
 }
 
@@ -118,9 +118,9 @@ impl RaftNode {
     ) -> Result<Self, RaftStartError> {
         let snapshots = || Ok(SnapshotStore::simulated(snapshot));
         let startup = RaftNodeStartup::prepare(config, store, snapshots, machine, dialer, clock)?;
-        let (ask, requests) = oneshot::channel();
+        let (stop_tx, requests) = oneshot::channel();
         let (finished, done) = oneshot::channel();
-        let node = startup.build(RaftStopHandle { ask, done }).await?;
+        let node = startup.build(RaftStopHandle { stop_tx, done }).await?;
         let raft = node.inner.raft.clone();
         spawn(async move {
             requests.await.ok();
@@ -447,7 +447,7 @@ impl RaftNode {
             return;
         };
         // An error means that the thread has already ended.
-        stop.ask.send(()).ok();
+        stop.stop_tx.send(()).ok();
         stop.done.await.ok();
     }
 }
@@ -657,9 +657,9 @@ impl RaftNodeStartup {
         let (started, node) = std::sync::mpsc::sync_channel(1);
         let (finished, done) = oneshot::channel();
         let thread = move || {
-            let (ask, requests) = oneshot::channel();
+            let (stop_tx, requests) = oneshot::channel();
             runtime.block_on(async move {
-                let stop = RaftStopHandle { ask, done };
+                let stop = RaftStopHandle { stop_tx, done };
                 let store = Arc::clone(&self.store);
                 let node = self.build(stop).await;
                 let raft = node.as_ref().ok().map(|node| node.inner.raft.clone());

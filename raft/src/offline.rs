@@ -143,11 +143,11 @@ impl<M: StateMachine> OfflineServer<M> {
         self.snapshots
             .write(meta, |to| frozen.write(to))
             .map_err(cannot("write the snapshot"))?;
-        self.forget_log().map_err(cannot("shorten the log"))
+        self.purge_log().map_err(cannot("shorten the log"))
     }
 
     /// Purges the whole log, which the snapshot covers.
-    fn forget_log(&self) -> io::Result<()> {
+    fn purge_log(&self) -> io::Result<()> {
         let up_to = LogPosition {
             term: term_of(&self.last),
             leader: 0,
@@ -207,7 +207,7 @@ mod tests {
             last = world.put(&format!("x{n}")).await;
         }
         let kept = (leader + 1) % 3;
-        world.agree(kept, leader, last).await;
+        world.assert_in_sync(kept, leader, last).await;
         for n in 0..3 {
             world.stop(n).await;
         }

@@ -100,7 +100,7 @@ impl ReadRoundRunner {
         let mut round = Vec::new();
         while waiting.recv_many(&mut round, WAITING_MAX).await > 0 {
             self.metrics.read_round(round.len());
-            let answer = match self.ask_followers().await {
+            let answer = match self.confirm_with_followers().await {
                 Some(index) => Ok(index),
                 None => confirm(&self.raft, self.time_limit).await,
             };
@@ -111,7 +111,7 @@ impl ReadRoundRunner {
         }
     }
 
-    async fn ask_followers(&mut self) -> Option<u64> {
+    async fn confirm_with_followers(&mut self) -> Option<u64> {
         let leadership = self.leadership.upgrade()?;
         let term = leadership.term()?;
         self.followers.update(&term, || leadership.other_voters());

@@ -56,7 +56,7 @@ impl SimulatedScheduler {
     pub fn start() -> Self {
         let scheduler = Self::default();
         let state = scheduler.0.clone();
-        tokio::spawn(poll_fn(move |cx| state.lock().give_turn(cx)));
+        tokio::spawn(poll_fn(move |cx| state.lock().schedule_next(cx)));
         scheduler
     }
 
@@ -100,7 +100,7 @@ impl SimulatedScheduler {
 impl SchedulerState {
     /// Schedules the next ready task. tokio polls the scheduler again only after that task and all previously woken
     /// tasks, so the set of ready tasks does not depend on the wake order.
-    fn give_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
+    fn schedule_next(&mut self, cx: &Context<'_>) -> Poll<()> {
         let after_last = self.ready.range(self.last + 1..).next();
         let next = after_last.or_else(|| self.ready.first_key_value());
         let next = next.map(|(number, _)| *number);

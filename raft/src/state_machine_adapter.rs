@@ -76,13 +76,16 @@ impl StateMachineAdapter {
         })
     }
 
-    async fn ask<T>(&self, make: impl FnOnce(oneshot::Sender<T>) -> ApplyWork) -> io::Result<T> {
+    async fn submit_work<T>(
+        &self,
+        make: impl FnOnce(oneshot::Sender<T>) -> ApplyWork,
+    ) -> io::Result<T> {
         let (done, answer) = oneshot::channel();
         match &self.work {
-            Some(queue) => queue.send(make(done)).map_err(|_| apply_thread_gone())?,
+            Some(queue) => queue.send(make(done)).map_err(|_| apply_thread_exited())?,
             None => self.inline.perform(make(done)),
         }
-        answer.await.map_err(|_| apply_thread_gone())
+        answer.await.map_err(|_| apply_thread_exited())
     }
 
     async fn apply_batch(&mut self, mut batch: ApplyBatch) -> io::Result<()> {
@@ -110,7 +113,7 @@ impl StateMachineAdapter {
         if let Some(applied) = self.inline.try_apply(&mut batch, next) {
             return applied;
         }
-        self.ask(|done| ApplyWork::Apply {
+        self.submit_work(|done| ApplyWork::Apply {
             entries: batch.entries,
             responders: batch.responders,
             next,
@@ -155,7 +158,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<FrozenStateWriter> {
-        let frozen = self.ask(|done| ApplyWork::Freeze { done }).await;
+        let frozen = self.submit_work(|done| ApplyWork::Freeze { done }).await;
         Some(FrozenStateWriter {
             frozen: Mutex::new(Some(frozen)),
             meta: SnapshotMeta {
@@ -185,7 +188,7 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
         // between.
         let stored = on_thread("weft-snapshot", move || snapshots.publish(kept, snapshot)).await?;
         let next = meta.last_log_id.as_ref().map_or(0, |id| id.index + 1);
-        self.ask(|done| ApplyWork::Restore {
+        self.submit_work(|done| ApplyWork::Restore {
             data: stored.data,
             next,
             done,
@@ -259,7 +262,7 @@ fn into_openraft(stored: StoredSnapshot) -> openraft::alias::SnapshotOf<Types, S
     }
 }
 
-fn apply_thread_gone() -> io::Error {
+fn apply_thread_exited() -> io::Error {
     io::Error::other("the apply thread has ended (the state machine panicked)")
 }
 
@@ -296,9 +299,9 @@ mod tests {
     /// State machine that records each applied index and the thread that applied it. Bodies that begin with `l` count
     /// as light entries.
     #[derive(Clone, Default)]
-    struct Notes(Arc<Mutex<Vec<(u64, ThreadId)>>>);
+    struct ThreadRecordingMachine(Arc<Mutex<Vec<(u64, ThreadId)>>>);
 
-    impl StateMachine for Notes {
+    impl StateMachine for ThreadRecordingMachine {
         fn apply(&mut self, batch: &[CommittedEntry]) -> Result<Vec<Bytes>, FatalError> {
             assert!(
                 batch.iter().all(|entry| entry.body != "l panic"),
@@ -324,7 +327,7 @@ mod tests {
         }
     }
 
-    fn machine(notes: &Notes) -> StateMachineAdapter {
+    fn machine(recorder: &ThreadRecordingMachine) -> StateMachineAdapter {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let shared = MachineDependencies {
             snapshots: Arc::new(SnapshotStore::open(None).unwrap()),
@@ -332,7 +335,7 @@ mod tests {
             metrics: Arc::new(RaftMetrics::new()),
             clock,
         };
-        StateMachineAdapter::start(notes.clone(), None, StoredMembership::default(), shared)
+        StateMachineAdapter::start(recorder.clone(), None, StoredMembership::default(), shared)
             .unwrap()
     }
 
@@ -352,9 +355,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_small_batches_of_light_entries_are_applied_inline() {
-        let notes = Notes::default();
+        let recorder = ThreadRecordingMachine::default();
         let here = std::thread::current().id();
-        let machine = machine(&notes);
+        let machine = machine(&recorder);
         let mut first = 0;
         for (bodies, expected_here) in [
             (&["l"][..], true),
@@ -367,7 +370,7 @@ mod tests {
             let (batch, next) = batch(first, bodies);
             machine.apply_entries(batch, next).await.unwrap();
             assert_eq!(machine.progress.applied_next(), next);
-            let applied = notes.0.lock().clone();
+            let applied = recorder.0.lock().clone();
             assert_eq!(applied.len() as u64, next, "each once");
             for (index, thread) in &applied[usize::try_from(first).unwrap()..] {
                 assert_eq!(
@@ -378,7 +381,7 @@ mod tests {
             }
             first = next;
         }
-        let applied = notes.0.lock().clone();
+        let applied = recorder.0.lock().clone();
         assert!(
             applied.iter().map(|(index, _)| *index).eq(0..first),
             "in order"
@@ -387,13 +390,13 @@ mod tests {
 
     #[tokio::test]
     async fn batch_above_inline_byte_limit_is_applied_on_apply_thread() {
-        let notes = Notes::default();
+        let recorder = ThreadRecordingMachine::default();
         let here = std::thread::current().id();
-        let machine = machine(&notes);
+        let machine = machine(&recorder);
         let (mut batch, next) = batch(0, &["l"]);
         batch.bytes = INLINE_BYTES_MAX + 1;
         machine.apply_entries(batch, next).await.unwrap();
-        assert_ne!(notes.0.lock()[0].1, here);
+        assert_ne!(recorder.0.lock()[0].1, here);
     }
 
     struct FullDisk;
@@ -406,7 +409,7 @@ mod tests {
 
     #[tokio::test]
     async fn first_snapshot_failing_on_full_disk_is_not_fatal() {
-        let machine = machine(&Notes::default());
+        let machine = machine(&ThreadRecordingMachine::default());
         let frozen: Box<dyn FrozenState> = Box::new(FullDisk);
         let mut writer = FrozenStateWriter {
             frozen: Mutex::new(Some(Ok(frozen))),
@@ -425,7 +428,7 @@ mod tests {
 
     #[tokio::test]
     async fn panic_during_inline_apply_is_returned_as_error() {
-        let machine = machine(&Notes::default());
+        let machine = machine(&ThreadRecordingMachine::default());
         let (batch, next) = batch(0, &["l panic"]);
         let error = machine.apply_entries(batch, next).await.unwrap_err();
         assert!(error.to_string().contains("panicked"), "{error}");

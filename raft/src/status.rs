@@ -297,20 +297,20 @@ const UNANSWERED_HEARTBEATS: u32 = 3;
 impl StatusPublisher {
     pub(crate) async fn run(self) {
         let mut from = self.raft.metrics();
-        let mut turn = None;
+        let mut last_change = None;
         let mut published = Instant::now();
         let mut running = true;
         loop {
             let metrics = from.borrow_watched().clone();
             let now = PublishedChange::of(&metrics);
-            let turned = turn.as_ref() != Some(&now);
-            if turned {
-                self.on_change(&metrics, turn.as_ref(), &now);
-                turn = Some(now);
+            let has_changed = last_change.as_ref() != Some(&now);
+            if has_changed {
+                self.on_change(&metrics, last_change.as_ref(), &now);
+                last_change = Some(now);
             }
             // Publish when openraft updates its metrics for a heartbeat, which saves a separate timer wakeup. The
             // timeout below covers periods without updates.
-            if turned || !running || published.elapsed() >= self.every / 4 {
+            if has_changed || !running || published.elapsed() >= self.every / 4 {
                 published = Instant::now();
                 self.publish(&metrics, running);
             }

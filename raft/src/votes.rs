@@ -56,7 +56,7 @@ pub(crate) struct VoteRecord {
     lease: Duration,
     /// Deadline before which no vote is granted, because this server may have acknowledged heartbeats just before it
     /// restarted.
-    silent_until: Option<Instant>,
+    no_votes_until: Option<Instant>,
     /// Lowest term in which a lease is valid. Leases of earlier terms have been revoked.
     lease_term_min: AtomicU64,
 }
@@ -70,7 +70,7 @@ impl VoteRecord {
             // The lease is not scaled by `raft_multiplier`, because another server may use a lower value. A quarter of
             // the timeout is reserved as a margin for clock drift.
             lease: config.election_min * 3 / 4,
-            silent_until: had_leader.then(|| Instant::now() + config.election_min),
+            no_votes_until: had_leader.then(|| Instant::now() + config.election_min),
             lease_term_min: AtomicU64::new(0),
         }
     }
@@ -83,7 +83,7 @@ impl VoteRecord {
 
     /// Waits until any leader lease based on heartbeats acknowledged before this server's restart has expired.
     pub(crate) async fn wait_after_restart(&self) {
-        if let Some(until) = self.silent_until {
+        if let Some(until) = self.no_votes_until {
             sleep_until(until).await;
         }
     }

@@ -599,15 +599,15 @@ impl LogQueueWriter {
     }
 
     fn run(mut self) {
-        let mut restless = false;
+        let mut wrote_since_idle = false;
         loop {
-            let outcome = match self.wait(restless) {
+            let outcome = match self.wait(wrote_since_idle) {
                 WriterWork::Batch(queued, committed) => {
-                    restless = true;
+                    wrote_since_idle = true;
                     self.commit(queued, committed)
                 }
                 WriterWork::Idle => {
-                    restless = false;
+                    wrote_since_idle = false;
                     self.write_committed().and_then(|()| self.engine.idle())
                 }
                 WriterWork::Close(committed) => {
@@ -651,7 +651,7 @@ impl LogQueueWriter {
     }
 
     /// Blocks until the writer has work to do.
-    fn wait(&self, restless: bool) -> WriterWork {
+    fn wait(&self, wrote_since_idle: bool) -> WriterWork {
         let mut inner = self.shared.inner.lock();
         loop {
             if !inner.queue.is_empty() {
@@ -661,7 +661,7 @@ impl LogQueueWriter {
                 return WriterWork::Close(inner.take_committed());
             }
             inner.waiting = true;
-            if !restless {
+            if !wrote_since_idle {
                 self.shared.wake.wait(&mut inner);
             } else if self
                 .shared
@@ -686,7 +686,7 @@ impl LogQueueWriter {
             // Poison first, so that no callback can observe a store that still accepts calls.
             self.poison(&e);
             for one in queued {
-                (one.flushed)(Err(same_error(&e)));
+                (one.flushed)(Err(clone_error(&e)));
             }
             return Err(e);
         }
@@ -748,7 +748,7 @@ impl LogQueueWriter {
             std::mem::take(&mut inner.queue)
         };
         for one in queued {
-            (one.flushed)(Err(same_error(error)));
+            (one.flushed)(Err(clone_error(error)));
         }
     }
 }
@@ -797,7 +797,7 @@ impl FrontendState {
 }
 
 /// Copies an error for another caller, since `io::Error` is not `Clone`.
-fn same_error(error: &io::Error) -> io::Error {
+fn clone_error(error: &io::Error) -> io::Error {
     LogError::of(error).map_or_else(
         || io::Error::new(error.kind(), error.to_string()),
         |log| io::Error::new(error.kind(), log.to_string()),

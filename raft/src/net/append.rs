@@ -170,7 +170,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendSession<'_, S>
                 Poll::Ready(None) => self.input = None,
                 Poll::Ready(Some(request)) => {
                     self.in_flight += 1;
-                    conn.expect_answer();
+                    conn.expect_reply();
                     self.sent_upto = self.sent_upto.max(last_of(&request));
                     self.urgent |= !request.entries.is_empty();
                     if let Some(committed) = &request.leader_commit {
@@ -182,7 +182,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendSession<'_, S>
         }
     }
 
-    fn poll_answer(
+    fn poll_reply(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Option<StreamAppendResult<Types>>>> {
@@ -237,7 +237,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for AppendSes
         if this.ended {
             return Poll::Ready(None);
         }
-        let item = match std::task::ready!(this.poll_answer(cx)) {
+        let item = match std::task::ready!(this.poll_reply(cx)) {
             Ok(Some(answer)) => {
                 this.ended = answer.is_err();
                 Some(Ok(answer))
@@ -306,13 +306,13 @@ mod tests {
     }
 
     /// Test fixture with both ends of a connection. The remote end never replies.
-    struct Scene {
+    struct SessionFixture {
         transport: Arc<PeerTransport>,
         near: Option<RaftConnection>,
         far: RaftConnection,
     }
 
-    impl Scene {
+    impl SessionFixture {
         async fn new() -> Self {
             let (near, far) = duplex(100_000);
             let opening = HelloParameters {
@@ -358,31 +358,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_index_update_is_delayed_unless_sent_with_entries() {
-        let mut scene = Scene::new().await;
+        let mut fixture = SessionFixture::new().await;
         let (send, requests) = mpsc::unbounded();
         send.unbounded_send(request(7, 7, None)).unwrap();
-        assert!(scene.arrivals(requests, 1).await >= COMMIT_INDEX_DELAY);
+        assert!(fixture.arrivals(requests, 1).await >= COMMIT_INDEX_DELAY);
 
         let (send, requests) = mpsc::unbounded();
         send.unbounded_send(request(7, 7, None)).unwrap();
         send.unbounded_send(request(7, 7, Some(8))).unwrap();
-        assert_eq!(scene.arrivals(requests, 2).await, Duration::ZERO);
+        assert_eq!(fixture.arrivals(requests, 2).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
     async fn expedited_commits_and_heartbeats_are_sent_immediately() {
-        let mut scene = Scene::new().await;
-        scene.transport.expedite_commits();
+        let mut fixture = SessionFixture::new().await;
+        fixture.transport.expedite_commits();
         let (send, requests) = mpsc::unbounded();
         send.unbounded_send(request(7, 7, None)).unwrap();
-        assert_eq!(scene.arrivals(requests, 1).await, Duration::ZERO);
+        assert_eq!(fixture.arrivals(requests, 1).await, Duration::ZERO);
 
         tokio::time::sleep(Duration::from_secs(1)).await;
         let (send, requests) = mpsc::unbounded();
         send.unbounded_send(request(7, 8, None)).unwrap();
         drop(send);
         assert_eq!(
-            scene.arrivals(requests, 1).await,
+            fixture.arrivals(requests, 1).await,
             Duration::ZERO,
             "the only request of its stream is a heartbeat"
         );

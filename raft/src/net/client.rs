@@ -48,10 +48,10 @@ const EXPEDITE_PERIOD: Duration = Duration::from_millis(20);
 /// Maximum number of idle connections pooled per peer.
 const IDLE_MAX: usize = 4;
 /// Retry delay when a peer is unreachable. Kept short so that the leader reaches a restarted server quickly.
-const PAUSE_ABSENT: Duration = Duration::from_millis(50);
+const UNREACHABLE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Initial and maximum backoff when a peer rejects the connection. The backoff doubles with each rejection, because
 /// every attempt costs the peer a handshake and rejections are rarely transient.
-const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
+const REJECTED_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
 
 /// How often an append stream checks whether its connection is dead.
 pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -176,7 +176,7 @@ impl PeerTransport {
         self.idle.lock().get_mut(&peer)?.pop()
     }
 
-    fn give_back(&self, peer: RaftId, conn: RaftConnection) {
+    fn return_to_pool(&self, peer: RaftId, conn: RaftConnection) {
         let mut idle = self.idle.lock();
         let kept = idle.entry(peer).or_default();
         if kept.len() < IDLE_MAX {
@@ -237,9 +237,9 @@ fn is_refusal(cause: &io::Error) -> bool {
 
 /// Returns the backoff before the next connection attempt, given the number of consecutive rejections.
 fn pause(refusals: u32) -> Duration {
-    let (first, most) = PAUSE_REFUSED;
+    let (first, most) = REJECTED_BACKOFF;
     match refusals {
-        0 => PAUSE_ABSENT,
+        0 => UNREACHABLE_RETRY_DELAY,
         more => (first * 2_u32.saturating_pow((more - 1).min(10))).min(most),
     }
 }
@@ -369,7 +369,7 @@ impl PeerLink {
     ///
     /// Fails with [`io::ErrorKind::Unsupported`] if the peer uses an older protocol version.
     pub(super) async fn read_index(&mut self, vote: &RaftVote) -> io::Result<Option<u64>> {
-        if !self.connected().await?.answers_read_queries() {
+        if !self.connected().await?.supports_read_queries() {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let mut conn = self.conn.get_mut().take().expect("connected above");
@@ -392,7 +392,7 @@ impl PeerLink {
         let answer = timeout(limit, conn.call())
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        self.transport.give_back(self.peer.id, conn);
+        self.transport.return_to_pool(self.peer.id, conn);
         Ok(answer)
     }
 
@@ -405,11 +405,11 @@ impl PeerLink {
             compares_logs: true,
             ..convert::vote_request_record(request, true)
         };
-        self.ask_vote(request).await
+        self.send_vote_request(request).await
     }
 
     /// Sends a vote or pre-vote request with this server as the candidate.
-    async fn stand(
+    async fn request_vote(
         &mut self,
         request: &VoteRequest<Types>,
         pre_vote: bool,
@@ -418,10 +418,13 @@ impl PeerLink {
             restarted: !self.transport.has_caught_up(),
             ..convert::vote_request_record(request, pre_vote)
         };
-        self.ask_vote(request).await
+        self.send_vote_request(request).await
     }
 
-    async fn ask_vote(&mut self, request: wire::VoteRequest) -> RpcResult<VoteResponse<Types>> {
+    async fn send_vote_request(
+        &mut self,
+        request: wire::VoteRequest,
+    ) -> RpcResult<VoteResponse<Types>> {
         let answer = self.call(Kind::Vote(request)).await;
         let reply = match answer.map_err(unreachable)? {
             Kind::VoteReply(reply) => reply,
@@ -461,7 +464,7 @@ impl NetVote<Types> for PeerLink {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        with_own_timeout(self.stand(&request, false)).await
+        with_own_timeout(self.request_vote(&request, false)).await
     }
 
     async fn pre_vote(
@@ -469,12 +472,12 @@ impl NetVote<Types> for PeerLink {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        if !self.transport.elections.may_stand() {
+        if !self.transport.elections.may_start_election() {
             return Err(unreachable(io::Error::other(
                 "the last election may still succeed",
             )));
         }
-        self.stand(&request, true).await
+        self.request_vote(&request, true).await
     }
 }
 
@@ -590,9 +593,9 @@ mod tests {
 
     /// Dialer that reaches a server with an unexpected Raft ID, which simulates a peer that has lost its log.
     #[derive(Default)]
-    struct Replaced(AtomicUsize);
+    struct WrongIdDialer(AtomicUsize);
 
-    impl RaftDialer for Replaced {
+    impl RaftDialer for WrongIdDialer {
         fn dial(&self, _: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             let (near, far) = duplex(10_000);
@@ -613,7 +616,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dialing_backs_off_when_peer_rejects_connections() {
-        let dialer = Arc::new(Replaced::default());
+        let dialer = Arc::new(WrongIdDialer::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer.clone());
         let peer = Peer {
             id: id(2),
@@ -634,15 +637,15 @@ mod tests {
         assert!(!is_refusal(&io::Error::from_raw_os_error(111)));
         assert!(!is_refusal(&io::ErrorKind::UnexpectedEof.into()));
         assert!(is_refusal(&io::Error::other("certificate unknown")));
-        assert_eq!(pause(0), PAUSE_ABSENT);
-        assert_eq!(pause(50), PAUSE_REFUSED.1);
+        assert_eq!(pause(0), UNREACHABLE_RETRY_DELAY);
+        assert_eq!(pause(50), REJECTED_BACKOFF.1);
     }
 
     /// Dialer for a peer that completes the handshake and then never replies.
     #[derive(Default)]
-    struct FallsSilent(AtomicUsize);
+    struct UnresponsiveDialer(AtomicUsize);
 
-    impl RaftDialer for FallsSilent {
+    impl RaftDialer for UnresponsiveDialer {
         fn dial(&self, _: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             let (near, far) = duplex(1_000_000);
@@ -660,7 +663,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dead_connection_is_detected_even_when_heartbeats_are_cancelled() {
-        let dialer = Arc::new(FallsSilent::default());
+        let dialer = Arc::new(UnresponsiveDialer::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer.clone());
         let peer = Peer {
             id: id(2),
@@ -701,9 +704,9 @@ mod tests {
     /// Dialer that simulates a broken route. The first two connections stop responding after one reply, and later
     /// connections work.
     #[derive(Default)]
-    struct Reroutes(AtomicUsize);
+    struct BrokenRouteDialer(AtomicUsize);
 
-    impl RaftDialer for Reroutes {
+    impl RaftDialer for BrokenRouteDialer {
         fn dial(&self, _: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
             let works = self.0.fetch_add(1, Ordering::Relaxed) >= 2;
             let (near, far) = duplex(1_000_000);
@@ -731,7 +734,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeat_and_append_links_abandon_broken_route_before_timeout() {
-        let dialer = Arc::new(Reroutes::default());
+        let dialer = Arc::new(BrokenRouteDialer::default());
         let transport = PeerTransport::new(&RaftNodeConfig::new(id(1), "dc1"), dialer);
         let peer = Peer {
             id: id(2),

@@ -63,7 +63,7 @@ impl RaftConnection {
     }
 
     /// Records that a reply is expected for a buffered request.
-    pub(super) fn expect_answer(&mut self) {
+    pub(super) fn expect_reply(&mut self) {
         if self.outstanding_replies == 0 {
             self.last_received_at = Instant::now();
         }
@@ -80,7 +80,7 @@ impl RaftConnection {
         }
     }
 
-    /// Returns the time of the last reply to a request recorded with [`Self::expect_answer`].
+    /// Returns the time of the last reply to a request recorded with [`Self::expect_reply`].
     pub(super) fn last_reply_at(&self) -> Option<Instant> {
         self.last_reply_at
     }
@@ -110,7 +110,7 @@ impl RaftConnection {
     }
 
     /// Returns `true` if the peer supports read index queries. Only meaningful on outgoing connections.
-    pub(super) fn answers_read_queries(&self) -> bool {
+    pub(super) fn supports_read_queries(&self) -> bool {
         self.peer_version >= 2
     }
 
@@ -278,7 +278,7 @@ fn refusal(
         Some(from) if from == me => {
             Some("raft_duplicate_id: caller and server have the same id".into())
         }
-        Some(from) if !gate.knows(from) => Some(format!(
+        Some(from) if !gate.is_allowed(from) => Some(format!(
             "raft_unknown_server: {from} is neither a member of this cluster nor in its gossip pool"
         )),
         Some(_) => None,
@@ -314,7 +314,7 @@ mod tests {
     }
 
     /// Runs the handshake against server 2 of "dc1", using `opening` on the client side.
-    async fn meet(
+    async fn handshake(
         opening: HelloParameters,
     ) -> (
         io::Result<RaftConnection>,
@@ -341,7 +341,7 @@ mod tests {
 
     #[tokio::test]
     async fn handshake_succeeds_and_large_frame_arrives_intact() {
-        let (near, far) = meet(opening(1, 2, "dc1")).await;
+        let (near, far) = handshake(opening(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, from) = far.unwrap();
         assert_eq!(from, id(1));
@@ -362,7 +362,7 @@ mod tests {
             (opening(2, 2, "dc1"), "raft_duplicate_id"),
             (opening(3, 2, "dc1"), "raft_unknown_server"),
         ] {
-            let (near, far) = meet(opening).await;
+            let (near, far) = handshake(opening).await;
             let refusal = near.err().unwrap().to_string();
             assert!(refusal.contains(reason), "{refusal}");
             assert!(far.err().unwrap().to_string().contains(reason));
@@ -371,7 +371,7 @@ mod tests {
 
     #[tokio::test]
     async fn handshake_accepts_gossip_pool_server_that_is_not_raft_member() {
-        let (near, far) = meet(opening(5, 2, "dc1")).await;
+        let (near, far) = handshake(opening(5, 2, "dc1")).await;
         assert!(near.is_ok());
         assert_eq!(far.unwrap().1, id(5));
     }
@@ -398,7 +398,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_frame_is_rejected_before_buffering() {
-        let (near, far) = meet(opening(1, 2, "dc1")).await;
+        let (near, far) = handshake(opening(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, _) = far.unwrap();
         let data = bytes::Bytes::from(vec![9; LIMIT + 1]);

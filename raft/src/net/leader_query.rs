@@ -34,7 +34,7 @@ impl LeaderQuery {
     /// Returns the read index for reads that started before this call, or `None` if `leader` does not confirm an index
     /// before the timeout.
     pub(crate) async fn read_index(&self, leader: Peer, vote: SavedVote) -> Option<u64> {
-        let asking = async {
+        let query = async {
             let mut known = self.link.lock().await;
             if known.as_ref().is_none_or(|(id, _)| *id != leader.id) {
                 *known = Some((leader.id, PeerLink::new(self.transport.clone(), leader)));
@@ -43,6 +43,6 @@ impl LeaderQuery {
             let vote = new_vote(vote.term, vote.leader, true);
             link.read_index(&vote).await.ok()?
         };
-        timeout(self.time_limit, asking).await.ok()?
+        timeout(self.time_limit, query).await.ok()?
     }
 }

@@ -43,7 +43,7 @@ impl PeerFilter {
 
     /// Returns `true` if `id` is allowed to connect. A server without a membership accepts every ID, so that it can be
     /// added to a cluster.
-    pub(super) fn knows(&self, id: RaftId) -> bool {
+    pub(super) fn is_allowed(&self, id: RaftId) -> bool {
         let known = self.known.lock();
         known.members.is_empty() || known.members.contains(&id) || known.pool.contains(&id)
     }

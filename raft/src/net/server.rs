@@ -42,7 +42,7 @@ pub(crate) type OpenraftHandle = openraft::Raft<Types, StateMachineAdapter>;
 const IN_FLIGHT_MAX: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between warnings about connections that are rejected for the same reason.
-const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum size of unsent replies, in bytes. The server stops reading requests from a connection that reaches this
 /// limit.
 const OUTPUT_MAX_BYTES: usize = 1024 * 1024;
@@ -119,7 +119,7 @@ impl RaftAcceptor {
         let now = self.clock.monotonic();
         let mut last = self.refusal.lock();
         let known = last.as_ref().is_some_and(|(known, at)| {
-            *known == why && now.saturating_sub(*at) < REFUSAL_LOG_EVERY
+            *known == why && now.saturating_sub(*at) < REFUSAL_LOG_INTERVAL
         });
         if known {
             tracing::debug!(error = %why, "raft connection refused again");
@@ -375,7 +375,7 @@ impl RaftAcceptor {
 /// Checks that the server ID in a request matches the sender, and that the sender has not been removed from the cluster
 /// since it connected.
 fn check_sender(gate: &PeerFilter, request: &Kind, from: RaftId) -> io::Result<()> {
-    if !gate.knows(from) {
+    if !gate.is_allowed(from) {
         let why = format!(
             "raft_unknown_server: {from} is no longer a member of this cluster, nor in its gossip pool"
         );
@@ -409,7 +409,7 @@ struct ConnectionWatchdog {
 struct WatchdogReading {
     requests: u64,
     idle_ticks: u128,
-    untaken: bool,
+    has_unsent_output: bool,
     taken_bytes: u64,
 }
 
@@ -434,9 +434,12 @@ impl ConnectionWatchdog {
         cx: &mut Context<'_>,
     ) -> io::Result<()> {
         while self.tick.poll_tick(cx).is_ready() {
-            let untaken = conn.pending_output() > 0;
+            let has_unsent_output = conn.pending_output() > 0;
             let taken_bytes = conn.taken_bytes();
-            if untaken && self.seen.untaken && taken_bytes == self.seen.taken_bytes {
+            if has_unsent_output
+                && self.seen.has_unsent_output
+                && taken_bytes == self.seen.taken_bytes
+            {
                 return Err(timed_out("the client does not read the replies"));
             }
             let idle = answers == 0 && self.requests == self.seen.requests;
@@ -447,7 +450,7 @@ impl ConnectionWatchdog {
             self.seen = WatchdogReading {
                 requests: self.requests,
                 idle_ticks,
-                untaken,
+                has_unsent_output,
                 taken_bytes,
             };
         }

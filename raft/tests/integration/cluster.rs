@@ -27,7 +27,7 @@ async fn three_servers_elect_leader_and_replicate_entries() {
         last = applied.index;
     }
     for n in 0..3 {
-        world.agree(n, leader, last).await;
+        world.assert_in_sync(n, leader, last).await;
         assert_eq!(world.journal(n).0.len(), 20);
         assert!(world.node(n).is_initialized());
     }
@@ -107,7 +107,7 @@ async fn committed_write_survives_leader_failure() {
     let after = world.put("after").await;
     assert!(after > index);
     world.start(old).unwrap();
-    world.agree(old, new, after).await;
+    world.assert_in_sync(old, new, after).await;
     let bodies: Vec<_> = world.journal(old).0.into_values().collect();
     assert_eq!(bodies, ["before", "after"]);
 }
@@ -122,7 +122,7 @@ async fn partitioned_leader_rejects_reads_and_writes() {
     let old = world.leader().await;
     world.put("before").await;
     world.isolate(old);
-    let new = world.leader_but(old).await;
+    let new = world.leader_except(old).await;
     let index = world
         .node(new)
         .propose(Bytes::from_static(b"newer"))
@@ -149,9 +149,9 @@ async fn partitioned_leader_rejects_reads_and_writes() {
     );
 
     world.heal();
-    world.agree(old, new, index).await;
+    world.assert_in_sync(old, new, index).await;
     let end = world.put("end").await;
-    world.agree(old, new, end).await;
+    world.assert_in_sync(old, new, end).await;
     assert!(world.node(new).read_index().await.is_ok() || world.leader().await != new);
 }
 
@@ -180,7 +180,7 @@ async fn follower_vote_confirms_read_index_in_three_server_cluster() {
     let leader = world.leader().await;
     let follower = (leader + 1) % 3;
     let third = (leader + 2) % 3;
-    world.agree(follower, leader, written).await;
+    world.assert_in_sync(follower, leader, written).await;
     let vote = world.node(follower).saved_vote().unwrap();
     assert_eq!(vote.leader, id(leader));
 
@@ -247,7 +247,7 @@ async fn lease_expires_before_new_leader_is_elected() {
         assert_eq!(world.node(n).lease(), None, "only a leader has one");
     }
     world.isolate(old);
-    world.leader_but(old).await;
+    world.leader_except(old).await;
     assert_eq!(world.node(old).lease(), None);
 }
 
@@ -281,7 +281,7 @@ async fn learner_can_be_added_promoted_demoted_and_removed() {
     let node = world.node(leader).clone();
 
     node.add_learner(world.peer(new)).await.unwrap();
-    world.agree(new, leader, index).await;
+    world.assert_in_sync(new, leader, index).await;
     assert!(!member(&world, leader, new).await.voter);
     node.promote(id(new)).await.unwrap();
     assert!(member(&world, leader, new).await.voter);
@@ -336,7 +336,7 @@ async fn transfer_leader_moves_leadership_to_another_voter() {
     assert!(matches!(refused, ChangeError::Refused(_)), "{refused:?}");
 }
 
-const SNAPPY: fn(&mut weft_raft::RaftNodeConfig) = |config| {
+const FREQUENT_SNAPSHOTS: fn(&mut weft_raft::RaftNodeConfig) = |config| {
     config.snapshot_entries = 200;
     config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 300;
@@ -373,7 +373,7 @@ async fn replacement_server_catches_up_from_snapshot() {
             3,
             Options {
                 on_disk,
-                tune: SNAPPY,
+                tune: FREQUENT_SNAPSHOTS,
             },
         )
         .await;
@@ -388,7 +388,7 @@ async fn replacement_server_catches_up_from_snapshot() {
         let new = world.add();
         node.add_learner(world.peer(new)).await.unwrap();
         let index = world.put("after").await;
-        world.agree(new, leader, index).await;
+        world.assert_in_sync(new, leader, index).await;
         assert!(
             world.node(new).status().snapshot > 0 || world.node(new).log_usage().entries < 1_000
         );
@@ -402,7 +402,7 @@ async fn follower_catches_up_after_leader_purged_missing_entries() {
         3,
         Options {
             on_disk: true,
-            tune: SNAPPY,
+            tune: FREQUENT_SNAPSHOTS,
         },
     )
     .await;
@@ -414,11 +414,15 @@ async fn follower_catches_up_after_leader_purged_missing_entries() {
     purged(&world, leader).await;
     world.start(slow).unwrap();
     let index = world.put("after").await;
-    world.agree(slow, world.leader().await, index).await;
+    world
+        .assert_in_sync(slow, world.leader().await, index)
+        .await;
     // Restart the follower to check that the received snapshot was persisted.
     world.stop(slow).await;
     world.start(slow).unwrap();
-    world.agree(slow, world.leader().await, index).await;
+    world
+        .assert_in_sync(slow, world.leader().await, index)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -431,16 +435,16 @@ async fn follower_catches_up_after_disk_loses_synced_entries() {
     let leader = world.leader().await;
     let follower = (leader + 1) % 3;
     let index = world.put("kept").await;
-    world.agree(follower, leader, index).await;
+    world.assert_in_sync(follower, leader, index).await;
     world.stop(follower).await;
     world.save_disk(follower);
     world.start(follower).unwrap();
     let index = world.put("lost by the follower").await;
-    world.agree(follower, leader, index).await;
+    world.assert_in_sync(follower, leader, index).await;
     world.stop(follower).await;
     world.restore_disk(follower);
     world.start(follower).unwrap();
-    world.agree(follower, leader, index).await;
+    world.assert_in_sync(follower, leader, index).await;
     assert_eq!(
         world.leader().await,
         leader,
@@ -463,7 +467,7 @@ async fn acknowledged_write_survives_election_after_one_disk_rolls_back() {
     let mut world = World::cluster(3, options).await;
     let index = world.put("before").await;
     for n in 0..3 {
-        world.agree(n, world.leader().await, index).await;
+        world.assert_in_sync(n, world.leader().await, index).await;
     }
     world.stop(1).await;
     world.save_disk(1);
@@ -478,7 +482,7 @@ async fn acknowledged_write_survives_election_after_one_disk_rolls_back() {
     }
     let index = world.put("after").await;
     for n in 0..3 {
-        world.agree(n, world.leader().await, index).await;
+        world.assert_in_sync(n, world.leader().await, index).await;
         let bodies = world.journal(n).0.into_values();
         assert_eq!(bodies.filter(|body| body == "acknowledged").count(), 1);
     }
@@ -490,7 +494,7 @@ async fn state_is_preserved_across_full_cluster_restart() {
         3,
         Options {
             on_disk: true,
-            tune: SNAPPY,
+            tune: FREQUENT_SNAPSHOTS,
         },
     )
     .await;
@@ -507,7 +511,7 @@ async fn state_is_preserved_across_full_cluster_restart() {
     let leader = world.leader().await;
     for n in 0..3 {
         world.node(n).wait_recovered(TIME_LIMIT).await.unwrap();
-        world.agree(n, leader, index).await;
+        world.assert_in_sync(n, leader, index).await;
         assert_eq!(world.journal(n), before);
     }
     let next = world.put("next").await;
@@ -529,7 +533,7 @@ async fn cluster_recovers_after_all_servers_change_address() {
         world.alias(n, &format!("10.0.0.{n}:8300"));
     }
     let leader = world.leader().await;
-    world.agree((leader + 1) % 3, leader, index).await;
+    world.assert_in_sync((leader + 1) % 3, leader, index).await;
     let moved = (leader + 1) % 3;
     world
         .node(leader)
@@ -551,7 +555,7 @@ async fn cluster_recovers_after_all_servers_change_address() {
     world.isolate(moved);
     world.heal();
     let index = world.put("after").await;
-    world.agree(moved, leader, index).await;
+    world.assert_in_sync(moved, leader, index).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -571,7 +575,7 @@ async fn corrupt_snapshot_falls_back_to_older_snapshot_or_fails_startup() {
         1,
         Options {
             on_disk: true,
-            tune: SNAPPY,
+            tune: FREQUENT_SNAPSHOTS,
         },
     )
     .await;
@@ -605,7 +609,7 @@ async fn corrupt_snapshot_falls_back_to_older_snapshot_or_fails_startup() {
     damage(&snapshots[1]);
     world.start(0).unwrap();
     world.leader().await;
-    world.agree(0, 0, end).await;
+    world.assert_in_sync(0, 0, end).await;
     assert_eq!(world.journal(0), before);
     world.stop(0).await;
 

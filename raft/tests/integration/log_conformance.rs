@@ -99,15 +99,15 @@ fn append(log: &dyn LogStore, entries: Vec<LogEntry>) {
     durable(|flushed| log.append(entries, flushed));
 }
 
-/// Runs `story` on every store, then checks that reopening changes neither state nor entries.
-fn check(story: impl Fn(&dyn LogStore)) {
+/// Runs `scenario` on every store, then checks that reopening changes neither state nor entries.
+fn check(scenario: impl Fn(&dyn LogStore)) {
     for mut store in Store::all() {
         let log = store.open();
-        story(&*log);
-        let (state, entries, usage) = picture(&*log);
+        scenario(&*log);
+        let (state, entries, usage) = log_contents(&*log);
         drop(log);
         let log = store.open();
-        let again = picture(&*log);
+        let again = log_contents(&*log);
         assert_eq!(again.0, state, "{}: state after reopening", store.name());
         assert_eq!(
             again.1,
@@ -119,7 +119,7 @@ fn check(story: impl Fn(&dyn LogStore)) {
     }
 }
 
-fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>, (u64, u64)) {
+fn log_contents(log: &dyn LogStore) -> (LogState, Vec<LogEntry>, (u64, u64)) {
     let state = log.state();
     let next = state.last.map_or(0, |p| p.index + 1);
     let usage = log.usage();
@@ -249,7 +249,7 @@ fn queued_operations_take_effect_in_order() {
     check(|log| {
         let (done, waits) = mpsc::channel();
         for round in 0..40_u64 {
-            let tell = |number: u64| {
+            let callback = |number: u64| {
                 let done = done.clone();
                 Box::new(move |outcome: io::Result<()>| {
                     done.send((number, outcome.is_ok())).unwrap()
@@ -260,10 +260,10 @@ fn queued_operations_take_effect_in_order() {
                 (first..first + 6)
                     .map(|i| entry(round + 1, i, 30))
                     .collect(),
-                tell(round * 2),
+                callback(round * 2),
             )
             .unwrap();
-            log.truncate_after(Some(at(round + 1, first + 2)), tell(round * 2 + 1))
+            log.truncate_after(Some(at(round + 1, first + 2)), callback(round * 2 + 1))
                 .unwrap();
         }
         let order: Vec<(u64, bool)> = waits.iter().take(80).collect();

@@ -60,7 +60,7 @@ fn open(disk: &FaultDisk) -> Result<WriteAheadLog, LogError> {
 }
 
 /// Opens a log that writes an end marker as soon as its queue is empty, so that power cuts also tear marker records.
-fn open_restless(disk: &FaultDisk) -> Result<WriteAheadLog, LogError> {
+fn open_with_eager_end_marks(disk: &FaultDisk) -> Result<WriteAheadLog, LogError> {
     WriteAheadLog::open(
         Arc::new(disk.clone()),
         WalOptions {
@@ -153,7 +153,7 @@ fn random_entry(random: &mut SeededRandom, term: u64, index: u64) -> LogEntry {
 }
 
 /// Returns the state and all entries of `log`.
-fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
+fn log_contents(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     let state = log.state();
     let next = state.last.map_or(0, |p| p.index + 1);
     let kept = log.usage().entries;
@@ -169,7 +169,7 @@ struct LogRun {
 
 /// Issues up to `count` random operations, stopping early if the disk fails. Randomly waits for completion, so that
 /// batch sizes vary.
-fn live(
+fn run_random_calls(
     random: &mut SeededRandom,
     disk: &FaultDisk,
     base: &MemoryLog,
@@ -179,7 +179,7 @@ fn live(
     let log = if random.below(2) == 0 {
         open(disk)
     } else {
-        open_restless(disk)
+        open_with_eager_end_marks(disk)
     }
     .ok()?;
     let acked = Arc::new(Mutex::new(0));
@@ -188,7 +188,7 @@ fn live(
         calls: Vec::new(),
         acked: 0,
     };
-    let mut under_way = 0;
+    let mut in_flight = 0;
     for _ in 0..count {
         let call = random_call(random, base, term);
         let number = log_run.calls.len() + 1;
@@ -204,12 +204,12 @@ fn live(
             break;
         }
         call.on(base, Box::new(|_| ())).unwrap();
-        under_way += u64::from(!matches!(call, Call::Committed(_)));
+        in_flight += u64::from(!matches!(call, Call::Committed(_)));
         log_run.calls.push(call);
         // Randomly either wait for all pending operations or let them queue up.
-        let steps_to_wait = if random.below(3) == 0 { under_way } else { 0 };
+        let steps_to_wait = if random.below(3) == 0 { in_flight } else { 0 };
         for _ in 0..steps_to_wait {
-            under_way -= 1;
+            in_flight -= 1;
             let _ = acks.recv();
         }
     }
@@ -238,7 +238,7 @@ fn replay(base: &(LogState, Vec<LogEntry>), calls: &[Call]) -> MemoryLog {
 /// Returns the log contents normalized for comparison. A missing vote counts as empty, and the commit position is
 /// ignored because it may lag.
 fn comparable(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
-    let (mut state, entries) = picture(log);
+    let (mut state, entries) = log_contents(log);
     state.vote.get_or_insert_default();
     state.committed = None;
     (state, entries)
@@ -248,7 +248,7 @@ fn comparable(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
 /// acknowledged operations.
 ///
 /// The last append may survive partially, because its entries are separate records.
-fn check_survivor(
+fn check_recovered_log(
     log: &WriteAheadLog,
     base: &(LogState, Vec<LogEntry>),
     log_run: &LogRun,
@@ -296,10 +296,11 @@ fn power_cuts_preserve_acknowledged_writes() {
                 ..FaultPlan::default()
             });
             let model = replay(&base, &[]);
-            let log_run = live(&mut random, &disk, &model, 60, &mut term).unwrap_or(LogRun {
-                calls: Vec::new(),
-                acked: 0,
-            });
+            let log_run =
+                run_random_calls(&mut random, &disk, &model, 60, &mut term).unwrap_or(LogRun {
+                    calls: Vec::new(),
+                    acked: 0,
+                });
             if random.below(3) == 0 {
                 // Simulate a process crash without a power cut. Unsynced writes remain visible but are not durable.
                 disk.plan(FaultPlan::default());
@@ -307,8 +308,8 @@ fn power_cuts_preserve_acknowledged_writes() {
                 disk = disk.after_power_cut(seed * 31 + cut);
             }
             let log = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, cut {cut}: {e}"));
-            check_survivor(&log, &base, &log_run, seed);
-            base = picture(&log);
+            check_recovered_log(&log, &base, &log_run, seed);
+            base = log_contents(&log);
             let committed = base.0.committed;
             assert!(
                 committed.is_none_or(|c| base.0.last.is_some_and(|l| l.index >= c.index)),
@@ -323,13 +324,13 @@ fn power_cuts_preserve_acknowledged_writes() {
 fn log_recovers_from_power_cut_at_every_disk_operation() {
     // Run a fixed workload that rotates, truncates, purges and recycles, and cut the power at each disk operation in
     // turn.
-    let story = |random: &mut SeededRandom, disk: &FaultDisk| {
+    let workload = |random: &mut SeededRandom, disk: &FaultDisk| {
         let mut term = 1;
-        live(random, disk, &MemoryLog::new(), 50, &mut term)
+        run_random_calls(random, disk, &MemoryLog::new(), 50, &mut term)
     };
     let whole = FaultDisk::new();
     whole.plan(FaultPlan::default());
-    let _ = story(&mut SeededRandom::new(77), &whole);
+    let _ = workload(&mut SeededRandom::new(77), &whole);
     let changes = whole.changes();
     assert!(changes > 100, "the story made {changes} changes only");
     let base = (LogState::default(), Vec::new());
@@ -340,13 +341,13 @@ fn log_recovers_from_power_cut_at_every_disk_operation() {
                 dies_at_change: Some(change),
                 ..FaultPlan::default()
             });
-            let log_run = story(&mut SeededRandom::new(77), &disk).unwrap_or(LogRun {
+            let log_run = workload(&mut SeededRandom::new(77), &disk).unwrap_or(LogRun {
                 calls: Vec::new(),
                 acked: 0,
             });
             let log = open(&disk.after_power_cut(seed))
                 .unwrap_or_else(|e| panic!("change {change}, seed {seed}: {e}"));
-            check_survivor(&log, &base, &log_run, seed);
+            check_recovered_log(&log, &base, &log_run, seed);
         }
     }
 }
@@ -357,11 +358,11 @@ fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
     let log = open(&disk).unwrap();
     let mut random = SeededRandom::new(5);
     let (done, waits) = mpsc::channel();
-    let tell = || -> weft_raft::log::FlushCallback {
+    let callback = || -> weft_raft::log::FlushCallback {
         let done = done.clone();
         Box::new(move |outcome| done.send(outcome).unwrap())
     };
-    log.save_vote(Bytes::from_static(b"a vote"), tell())
+    log.save_vote(Bytes::from_static(b"a vote"), callback())
         .unwrap();
     for index in 0..120 {
         let body = vec![index as u8; 40 + random.below(300) as usize];
@@ -372,23 +373,23 @@ fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
                 kind,
                 body: body.into(),
             }],
-            tell(),
+            callback(),
         )
         .unwrap();
         waits.recv().unwrap().unwrap();
     }
-    log.truncate_after(Some(at(1, 109)), tell()).unwrap();
+    log.truncate_after(Some(at(1, 109)), callback()).unwrap();
     log.save_committed(Some(at(1, 100))).unwrap();
-    log.purge(at(1, 30), tell()).unwrap();
+    log.purge(at(1, 30), callback()).unwrap();
     waits.iter().take(3).for_each(|outcome| outcome.unwrap());
-    let kept = picture(&log);
+    let kept = log_contents(&log);
     drop(log);
     (disk.contents(), kept)
 }
 
 /// Opens a log from possibly corrupted files and returns its contents.
 fn reopen(files: &BTreeMap<String, Vec<u8>>) -> Result<(LogState, Vec<LogEntry>), LogError> {
-    open(&FaultDisk::of(files)).map(|log| picture(&log))
+    open(&FaultDisk::of(files)).map(|log| log_contents(&log))
 }
 
 fn names_file_and_offset(error: &LogError, file: &str) -> bool {
@@ -483,7 +484,7 @@ fn missing_segment_file_is_detected() {
 }
 
 /// Returns the files of a log that was not closed cleanly, as after the process is killed.
-fn killed(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
+fn files_after_kill(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
     let disk = FaultDisk::new();
     let log = open(&disk).unwrap();
     let (done, waits) = mpsc::channel();
@@ -510,13 +511,13 @@ fn killed(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-/// On-disk size of a record written by [`killed`], which has a 100-byte body.
+/// On-disk size of a record written by [`files_after_kill`], which has a 100-byte body.
 const RECORD: usize = 160;
 const FIRST: usize = 4_096;
 
 #[test]
 fn recovery_drops_torn_last_record() {
-    let mut files = killed(3, true);
+    let mut files = files_after_kill(3, true);
     let segment = files.get_mut("segment-0000000000000001.wal").unwrap();
     segment[FIRST + 2 * RECORD + 90] ^= 1;
     let disk = FaultDisk::of(&files);
@@ -562,7 +563,7 @@ fn leftovers_of_torn_write_are_not_recovered_later() {
 
 #[test]
 fn invalid_record_before_later_batch_is_reported_as_corruption() {
-    let mut files = killed(3, true);
+    let mut files = files_after_kill(3, true);
     let name = "segment-0000000000000001.wal";
     files.get_mut(name).unwrap()[FIRST + RECORD + 90] ^= 1;
     let error = reopen(&files).unwrap_err();
@@ -689,7 +690,7 @@ fn failed_write_or_sync_poisons_log() {
             let (acked, error) = append_until_error(&log, 200);
             let Some(error) = error else {
                 // The fault hit the preallocation thread, which only discards its incomplete spare file.
-                assert_eq!(picture(&log).0.last, Some(at(1, acked - 1)));
+                assert_eq!(log_contents(&log).0.last, Some(at(1, acked - 1)));
                 continue;
             };
             ended += 1;

@@ -13,7 +13,7 @@ use weft_raft::{ProposeError, RaftNodeConfig};
 
 /// Deliberately low thresholds, so that snapshots and purges are frequent and a stopped follower falls behind the start
 /// of the log.
-const BUSY: fn(&mut RaftNodeConfig) = |config| {
+const FREQUENT_COMPACTION: fn(&mut RaftNodeConfig) = |config| {
     config.snapshot_entries = 500;
     config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 400;
@@ -32,7 +32,7 @@ async fn purging_under_load_causes_no_crash_or_data_loss() {
         3,
         Options {
             on_disk: true,
-            tune: BUSY,
+            tune: FREQUENT_COMPACTION,
         },
     )
     .await;
@@ -40,7 +40,7 @@ async fn purging_under_load_causes_no_crash_or_data_loss() {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let mut rounds = 0_u64;
     let mut last_index = 0;
-    for away in 0..seconds / 2 {
+    for round in 0..seconds / 2 {
         let leader = world.leader().await;
         ended.store(false, Ordering::Relaxed);
         let writers: Vec<_> = (0..WRITERS)
@@ -54,12 +54,12 @@ async fn purging_under_load_causes_no_crash_or_data_loss() {
             .collect();
         // In every other round, stop a follower for half of the round, so that it has to catch up from the log or a
         // snapshot.
-        let follower = (leader + 1 + (away % 2) as usize) % 3;
-        if away % 2 == 1 {
+        let follower = (leader + 1 + (round % 2) as usize) % 3;
+        if round % 2 == 1 {
             world.stop(follower).await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if away % 2 == 1 {
+        if round % 2 == 1 {
             world.start(follower).unwrap();
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -80,7 +80,7 @@ async fn purging_under_load_causes_no_crash_or_data_loss() {
     assert!(end > last_index);
     let leader = world.leader().await;
     for n in 0..3 {
-        world.agree(n, leader, end).await;
+        world.assert_in_sync(n, leader, end).await;
         let status = world
             .wait_status(n, "purged", |status| status.purged > 0)
             .await;

@@ -12,13 +12,13 @@ const LONG: Duration = Duration::from_secs(30);
 /// The durable entries, by offset.
 type Disk = Arc<Mutex<BTreeMap<u32, LogEntry>>>;
 
-struct Gated {
+struct GatedEngine {
     /// Each message received on this channel allows one batch to be written.
     go: mpsc::Receiver<()>,
     disk: Disk,
 }
 
-impl LogEngine for Gated {
+impl LogEngine for GatedEngine {
     fn commit(&mut self, batch: WriteBatch<'_>) -> io::Result<()> {
         self.go.recv().map_err(io::Error::other)?;
         for queued in batch.queued {
@@ -84,7 +84,7 @@ impl World {
     fn new() -> Self {
         let (go, allowed) = mpsc::channel();
         let disk = Disk::default();
-        let engine = Gated {
+        let engine = GatedEngine {
             go: allowed,
             disk: disk.clone(),
         };

@@ -268,7 +268,7 @@ impl WalEngine {
         let wanted = self.segment_bytes.max(needed);
         let folder = self.disk.path("");
         let SpareFile {
-            name: aside,
+            name: temp_name,
             file,
             capacity,
         } = self.full_disk.retry(&folder, || self.spares.take(wanted))?;
@@ -297,19 +297,19 @@ impl WalEngine {
         });
         self.synced = HEADER_BLOCK;
         self.prepare_again_at = 0;
-        self.restate(vote)?;
+        self.write_metadata_records(vote)?;
         self.write()?;
         self.sync(file_again.as_ref())?;
         self.synced = self.active().end;
         // On XFS, a rename can fail with ENOSPC.
         self.full_disk
-            .retry(&folder, || self.disk.rename(&aside, &name))?;
+            .retry(&folder, || self.disk.rename(&temp_name, &name))?;
         self.sync_dir()?;
         self.files.insert(epoch, file_again);
         Ok(())
     }
 
-    fn restate(&mut self, vote: Option<Bytes>) -> io::Result<()> {
+    fn write_metadata_records(&mut self, vote: Option<Bytes>) -> io::Result<()> {
         if let Some(purged) = self.tail.state.purged {
             self.put_position(RecordType::Purge, Some(purged))?;
         }

@@ -112,12 +112,12 @@ impl WriteAheadLog {
         options: WalOptions,
         has_threads: bool,
     ) -> Result<Self, LogError> {
-        let lock = disk.lock().map_err(|e| opening(&*disk, "lock", e))?;
+        let lock = disk.lock().map_err(|e| open_error(&*disk, "lock", e))?;
         let found = recover::recover_log(&*disk)?;
         let disk_bytes_end = found.segments.last().map(|s| s.end);
         let torn = found.torn;
-        let next_number =
-            clean_up_after_recovery(&*disk, &found).map_err(|e| opening(&*disk, "clean up", e))?;
+        let next_number = clean_up_after_recovery(&*disk, &found)
+            .map_err(|e| open_error(&*disk, "clean up", e))?;
         let salt = found
             .segments
             .first()
@@ -148,7 +148,7 @@ impl WriteAheadLog {
             may_have_unused_segments: true,
             _lock: lock,
         };
-        engine.begin().map_err(|e| opening(&*disk, "begin", e))?;
+        engine.begin().map_err(|e| open_error(&*disk, "begin", e))?;
         let reader = SegmentReader {
             disk: Arc::clone(&disk),
             files,
@@ -165,7 +165,7 @@ impl WriteAheadLog {
         let front = if has_threads {
             full_disk.enable();
             LogFrontend::start("raft-log", engine, reader, recovered, limits, counters)
-                .map_err(|e| opening(&*disk, "start the writer of", e))?
+                .map_err(|e| open_error(&*disk, "start the writer of", e))?
         } else {
             LogFrontend::without_thread(engine, reader, recovered, limits, counters)
         };
@@ -230,7 +230,7 @@ fn clean_up_after_recovery(disk: &dyn LogDisk, found: &recover::WalRecovery) -> 
     Ok(spares.max().unwrap_or(0))
 }
 
-fn opening(disk: &dyn LogDisk, operation: &'static str, source: io::Error) -> LogError {
+fn open_error(disk: &dyn LogDisk, operation: &'static str, source: io::Error) -> LogError {
     match source.downcast::<LogError>() {
         Ok(log) => log,
         Err(source) => LogError::Io {

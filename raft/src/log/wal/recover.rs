@@ -69,7 +69,7 @@ pub(super) fn recover_log(disk: &dyn LogDisk) -> Result<WalRecovery, LogError> {
         .filter(|n| number_in(n, "spare-").is_some())
         .cloned()
         .collect();
-    let first_of_run = unbroken_run(&epochs);
+    let first_of_run = last_consecutive_run_start(&epochs);
     let run = epochs.split_off(first_of_run);
     let mut segments = Vec::with_capacity(run.len());
     for epoch in run {
@@ -89,7 +89,7 @@ pub(super) fn recover_log(disk: &dyn LogDisk) -> Result<WalRecovery, LogError> {
 }
 
 /// Returns the index in `epochs` at which the last run of consecutive numbers starts.
-fn unbroken_run(epochs: &[u64]) -> usize {
+fn last_consecutive_run_start(epochs: &[u64]) -> usize {
     let broken = (1..epochs.len())
         .rev()
         .find(|i| epochs[*i] != epochs[*i - 1] + 1);
@@ -664,7 +664,7 @@ mod tests {
             (&[1, 3, 4], 1),
             (&[1, 3, 5], 2),
         ] {
-            assert_eq!(unbroken_run(epochs), expected, "{epochs:?}");
+            assert_eq!(last_consecutive_run_start(epochs), expected, "{epochs:?}");
         }
     }
 }

@@ -376,11 +376,11 @@ impl World {
 
     /// Waits for a leader that can confirm its leadership with a quorum, and returns its index.
     pub async fn leader(&self) -> usize {
-        self.leader_but(usize::MAX).await
+        self.leader_except(usize::MAX).await
     }
 
     /// Like [`Self::leader`], but ignores server `not`.
-    pub async fn leader_but(&self, not: usize) -> usize {
+    pub async fn leader_except(&self, not: usize) -> usize {
         let found = async {
             loop {
                 for (n, node) in self.running() {
@@ -434,7 +434,7 @@ impl World {
 
     /// Waits until servers `n` and `with` have applied `index`, and asserts that their applied entries match up to that
     /// index.
-    pub async fn agree(&self, n: usize, with: usize, index: u64) {
+    pub async fn assert_in_sync(&self, n: usize, with: usize, index: u64) {
         for server in [n, with] {
             self.node(server)
                 .wait_applied(index, TIME_LIMIT)
