@@ -1,11 +1,11 @@
-//! Wakes readers that wait for a change of the data they have read, above all blocking queries.
+//! Notifies readers, mainly blocking queries, when the data that they have read changes.
 //!
-//! No change is missed if a reader registers its watch, then reads the newest state again, and only then waits; and if
-//! the publisher stores the new state before it wakes the watchers. A change then either is in what was read, or wakes
-//! the reader.
+//! To avoid missed updates, a reader must register its watch, re-read the latest state, and only then wait. The
+//! publisher must store the new state before waking watchers. Every change is then either visible in the re-read or
+//! wakes the reader.
 //!
-//! Owns: which watchers wait for which topics. A topic is only stored while it is watched.
-//! Never: depends on an async runtime (it only uses [`std::task::Waker`]), stores a state, or waits for a reader.
+//! The hub maps topics to watchers, and stores a topic only while it is watched. It holds no catalog state and never
+//! waits for a reader. It uses only [`std::task::Waker`], so it is independent of the async runtime.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,7 +22,7 @@ use crate::topics::{TopicSet, TouchedTopics, WatchTopic};
 
 const SHARDS: usize = 32;
 
-/// The registered watchers by topic. Shared by all readers and the one publisher.
+/// Registry of watchers, keyed by topic. Shared by all readers and the single publisher.
 #[derive(Debug, Default)]
 pub struct WatchHub {
     inner: Arc<WatchHubInner>,
@@ -51,15 +51,18 @@ impl Default for WatchHubInner {
 
 type TopicShard = BTreeMap<WatchTopic, TopicWatchers>;
 
-/// Watched KV prefixes. Looking up a written key only needs the prefix lengths that are in use.
+/// Watched KV prefixes. Prefix lengths are tracked so that a written key is only looked up at lengths that are being
+/// watched.
 #[derive(Debug, Default)]
 struct WatchedPrefixes {
     slots: BTreeMap<Bytes, TopicWatchers>,
     lengths: BTreeMap<usize, usize>,
 }
 
-/// The watchers of one topic. A publish removes them from the hub together. `id` distinguishes them from watchers that
-/// were registered for the same topic later, so that a watch that was woken does not deregister one of those.
+/// The watchers of one topic, which a publish removes from the hub all at once.
+///
+/// `id` distinguishes this set from later sets for the same topic, so that dropping an already woken watch does not
+/// deregister a newer watcher.
 #[derive(Debug, Default)]
 struct TopicWatchers {
     id: u64,
@@ -67,14 +70,15 @@ struct TopicWatchers {
     free: Vec<usize>,
 }
 
-/// State of one watch. It fires once, for the first of its topics that changes.
+/// Shared state of a watch. Fires once, when any of the watched topics first changes.
 #[derive(Debug, Default)]
 struct WatchSignal {
     fired: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
-/// A future that resolves when one of its topics changes in a publish after its creation. Dropping it deregisters it.
+/// A future that resolves when a change to any of its topics is published after the watch was created. The watch is
+/// deregistered on drop.
 #[derive(Debug)]
 #[must_use = "a watch does nothing unless it is awaited"]
 pub struct TopicWatch {
@@ -97,19 +101,19 @@ pub struct HubStats {
     pub watches: u64,
     /// Number of topics with at least one watch.
     pub topics: usize,
-    /// Number of watches woken since the start.
+    /// Total number of watches woken since the hub was created.
     pub wakes_total: u64,
 }
 
 impl WatchHub {
-    /// A hub without watchers.
+    /// Creates an empty hub.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Registers a watch for all of `topics`. To miss no change: create the watch, read the latest state again, then
-    /// await the watch. A watch without topics never resolves.
+    /// Registers a watch on all of `topics`. To avoid missing a change, create the watch, re-read the latest state, and
+    /// then await the watch. A watch with no topics never resolves.
     pub fn watch(&self, topics: &TopicSet) -> TopicWatch {
         let signal = Arc::new(WatchSignal::default());
         let registrations = topics
@@ -124,7 +128,7 @@ impl WatchHub {
         }
     }
 
-    /// Wakes the watchers of the changed topics. Call it after the new state is readable.
+    /// Wakes the watchers of the changed topics. Must be called after the new state is visible to readers.
     pub fn publish(&self, touched: &TouchedTopics) {
         if touched.is_empty() {
             return;
@@ -144,13 +148,13 @@ impl WatchHub {
         self.inner.wakes.fetch_add(wakes as u64, Ordering::Relaxed);
     }
 
-    /// Number of current watches. Does not lock.
+    /// Returns the number of active watches, without locking.
     #[must_use]
     pub fn watch_count(&self) -> u64 {
         self.inner.watches.load(Ordering::Relaxed)
     }
 
-    /// Statistics for metrics. Locks every shard briefly.
+    /// Returns statistics for metrics. Briefly locks every shard.
     #[must_use]
     pub fn stats(&self) -> HubStats {
         let rows: usize = self
@@ -317,7 +321,7 @@ impl TopicWatchers {
         self.watchers.len() - 1
     }
 
-    /// Removes a watcher; `Break` if it was the last one.
+    /// Removes a watcher. Returns `Break` if no watchers remain.
     fn remove(&mut self, registration: &WatchRegistration) -> ControlFlow<()> {
         if self.id != registration.slot {
             return ControlFlow::Continue(());
@@ -339,7 +343,7 @@ impl TopicWatchers {
 }
 
 impl WatchSignal {
-    /// Wakes the watch, unless it has fired before. Returns whether it was woken now.
+    /// Wakes the watch unless it has already fired. Returns `true` if this call woke the watch.
     fn fire(&self) -> bool {
         if self.fired.swap(true, Ordering::AcqRel) {
             return false;
@@ -352,13 +356,13 @@ impl WatchSignal {
 }
 
 impl TopicWatch {
-    /// Whether the watch has been woken. A new state may be readable shortly before that.
+    /// Returns `true` if the watch has been woken. A new state may become visible shortly before the watch is woken.
     #[must_use]
     pub fn is_woken(&self) -> bool {
         self.signal.fired.load(Ordering::SeqCst)
     }
 
-    /// A handle for checking the watch after it was moved elsewhere.
+    /// Returns a handle that can check whether the watch was woken, even after the watch has been moved.
     #[must_use]
     pub fn probe(&self) -> WatchProbe {
         WatchProbe(self.signal.clone())
@@ -370,7 +374,7 @@ impl TopicWatch {
 pub struct WatchProbe(Arc<WatchSignal>);
 
 impl WatchProbe {
-    /// As [`TopicWatch::is_woken`].
+    /// Equivalent to [`TopicWatch::is_woken`].
     #[must_use]
     pub fn is_woken(&self) -> bool {
         self.0.fired.load(Ordering::SeqCst)
@@ -393,7 +397,7 @@ impl Future for TopicWatch {
                 *waker = Some(context.waker().clone());
             }
         }
-        // Check again: it may have fired before the waker was stored, and then nothing would wake this task.
+        // Check again to avoid a lost wakeup if the signal fired before the waker was stored.
         if self.signal.fired.load(Ordering::Acquire) {
             Poll::Ready(())
         } else {

@@ -1,14 +1,15 @@
-//! Intentions: decides whether one service may connect to another.
+//! Intentions, which control whether one service may connect to another.
 //!
-//! Owns: which `service-intentions` entry and source apply to a pair of services, and the resulting decision for a
-//! connection ([`decide`]).
-//! Never: reads entries from the state by itself ([`StateReader::intention_decision`] does that and traces it); decides
-//! about requests: a source with permissions never allows a whole connection ([`IntentionRule::action`]).
-//! Source: Consul docs, "Intentions", "Precedence and match order".
+//! [`decide`] selects the `service-intentions` entry and source that apply to a pair of services, and authorizes the
+//! connection. The caller supplies the entries; [`StateReader::intention_decision`] reads them from the state and
+//! traces the read. Individual requests are not evaluated here, and a source with L7 permissions never allows a whole
+//! connection (see [`IntentionRule::action`]).
 //!
-//! All names are keys ([`ServiceName`]). The source `*` allows only its own namespace. Unlike in Consul, an entry that
-//! restricts all callers of its own namespace also denies those of others, unless one of its sources matches them: a new
-//! namespace must not open a service that `* deny` has closed.
+//! All names are service keys (see [`ServiceName`]). The source `*` allows only callers in its own namespace. Unlike in
+//! Consul, an entry that restricts all callers in its own namespace also denies callers from other namespaces, unless
+//! they match another source. This prevents a new namespace from bypassing a `* deny` rule.
+//!
+//! See the Consul docs, "Intentions" and "Precedence and match order".
 
 #[cfg(test)]
 mod namespace_tests;
@@ -26,65 +27,71 @@ use crate::config_entry::intentions::{
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::read::{IndexedResult, StateReader};
 
-/// Wildcard for all services of a namespace, as a source or destination. As a key it stands for those of `default`.
+/// Source or destination wildcard that matches all services in a namespace. Without a namespace prefix, it matches the
+/// services in `default`.
 pub const ANY_SERVICE: &str = "*";
 /// Wildcard for all services of all namespaces.
 pub const EVERY_SERVICE: &str = "*/*";
 
-/// Prefix of the keys that record which names stand for a port of another service: `NAME@WRITER` has the key of that service.
-/// The controllers for Kubernetes write them. Proxies do not read them: their agents have the same fact in the records of pods.
+/// Prefix of the KV keys that mark a service name as an alias for a port of another service.
+///
+/// Each key has the form `NAME@WRITER`, and its value is the key of the other service. The Kubernetes controllers write
+/// these keys. Proxies do not read them, because agents obtain the same information from pod records.
 pub const PORT_NAME_KEYS: &str = "weft/kubernetes/ports/";
 
 /// The entries that apply to a destination, in the order of [`entry_names`].
 pub type IntentionEntries<'a> = [Option<&'a ParsedConfigEntry>; 3];
 
-/// Names of the entries that apply to a destination: its own, that of its namespace, and that of all namespaces.
+/// Returns the names of the entries that apply to a destination: the exact name, the namespace wildcard, and the global
+/// wildcard.
 #[must_use]
 pub fn entry_names(destination: &str) -> [String; 3] {
     let of_namespace = ServiceName::parse(destination).sibling(ANY_SERVICE).key();
     [destination, &of_namespace, EVERY_SERVICE].map(str::to_owned)
 }
 
-/// Whether a source or destination stands for more than one service.
+/// Returns `true` if a source or destination name is a wildcard.
 #[must_use]
 pub fn is_wildcard(name: &str) -> bool {
     ServiceName::parse(name).name() == ANY_SERVICE
 }
 
-/// Whether a source, with its peer, applies to a caller. The case of names does not matter.
+/// Returns `true` if the source name and peer match the caller. Names are compared case-insensitively.
 fn source_matches(source: &str, peer: &str, caller: CallingService<'_>) -> bool {
     peer.eq_ignore_ascii_case(caller.peer)
         && ServiceName::parse(source).covers(ServiceName::parse(caller.service))
 }
 
-/// Key and value in the `Meta` of an entry that turn audit mode on.
+/// The `Meta` key and value that enable audit mode for an entry.
 const AUDIT_MODE: (&str, &str) = ("weft-mode", "audit");
 
-/// Whether audit mode is on: proxies only record what the intentions of a `service-intentions` entry deny. The `mesh`
-/// entry turns it on for all intentions, and for the default policy.
+/// Returns `true` if the entry enables audit mode, in which proxies record denials without enforcing them.
+///
+/// On a `service-intentions` entry, audit mode applies to that entry's intentions. On the `mesh` entry, it applies to
+/// all intentions and to the default policy.
 #[must_use]
 pub fn is_in_audit_mode(entry: &ParsedConfigEntry) -> bool {
     let mode = entry.body.meta().get(AUDIT_MODE.0);
     mode.is_some_and(|mode| mode == AUDIT_MODE.1)
 }
 
-/// The calling service, and the peered cluster that it belongs to (empty: the local cluster).
+/// A calling service and the peered cluster that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallingService<'a> {
-    /// Key of the service; case does not matter.
+    /// Service key, compared case-insensitively.
     pub service: &'a str,
-    /// Name of the peered cluster.
+    /// Name of the peered cluster, or empty for the local cluster.
     pub peer: &'a str,
 }
 
 impl<'a> CallingService<'a> {
-    /// A service of the local cluster.
+    /// Creates a caller in the local cluster.
     #[must_use]
     pub const fn local(service: &'a str) -> Self {
         Self { service, peer: "" }
     }
 
-    /// The caller by the name that observations give it: `service`, or `service.peer-name.peer`.
+    /// Parses a caller from the label used in traffic observations: `service` or `service.peer-name.peer`.
     #[must_use]
     pub fn from_label(label: &'a str) -> Self {
         let of_peer = label
@@ -101,30 +108,32 @@ pub enum DefaultPolicy {
     Deny,
 }
 
-/// What a source allows for connections.
+/// The action that an intention source applies to connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntentionAction<'a> {
     Allow,
     Deny,
-    /// Depends on the request: the first matching permission decides, or the default policy if none matches.
+    /// Each request is authorized separately. The first matching permission applies, or the default policy if no
+    /// permission matches.
     Requests(&'a [IntentionPermission]),
 }
 
-/// One source of an entry, as it applies to a destination.
+/// A rule derived from one source of a `service-intentions` entry.
 #[derive(Clone, Copy, Debug)]
 pub struct IntentionRule<'a> {
     pub entry: &'a ParsedConfigEntry,
     pub source: &'a IntentionSource,
-    /// Whether this is the denial of other namespaces that follows from `source`, and not what `source` says itself.
+    /// True if this rule is the implicit denial of other namespaces derived from `source`, rather than the explicit
+    /// rule in `source`.
     pub is_implied: bool,
-    /// From 9 to 1; the rule with the highest precedence decides.
+    /// Precedence from 1 (lowest) to 9 (highest). The matching rule with the highest precedence wins.
     pub precedence: u32,
     /// The JSON Web Token that the entry requires for every request.
     pub token: Option<&'a JwtRequirement>,
 }
 
 impl<'a> IntentionRule<'a> {
-    /// What the rule allows.
+    /// Returns the action that this rule applies to connections.
     #[must_use]
     pub fn action(&self) -> IntentionAction<'a> {
         if self.is_implied {
@@ -141,13 +150,13 @@ impl<'a> IntentionRule<'a> {
         }
     }
 
-    /// Whether the rule applies to this caller. The case of names does not matter.
+    /// Returns `true` if the rule applies to `caller`. Names are compared case-insensitively.
     #[must_use]
     pub fn matches(&self, caller: CallingService<'_>) -> bool {
         source_matches(self.callers(), &self.source.peer, caller)
     }
 
-    /// The key of the services to which the rule applies, unless one with a higher precedence does.
+    /// Returns the service key, possibly a wildcard, of the callers that this rule matches.
     #[must_use]
     pub fn callers(&self) -> &'a str {
         if self.is_implied {
@@ -157,7 +166,8 @@ impl<'a> IntentionRule<'a> {
         }
     }
 
-    /// An implied denial is shown as the source that it follows from, which is the one that users find in the entry.
+    /// Describes this rule for reporting. An implicit denial is reported as the source it was derived from, because
+    /// that is what users see in the entry.
     fn matched(&self) -> MatchedIntention {
         MatchedIntention {
             source: self.source.name.clone(),
@@ -171,38 +181,43 @@ impl<'a> IntentionRule<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IntentionDecision {
     pub allowed: bool,
-    /// Stable reason id: `intention.allow`, `intention.deny`, `intention.l7` (permissions for requests do not allow
-    /// connections), `intention.jwt` (a token is required, and a connection has none), `intention.default_allow`,
-    /// `intention.default_deny`, `intention.caller` (the caller has no name).
+    /// Stable reason ID. One of:
+    ///
+    /// - `intention.allow` or `intention.deny`
+    /// - `intention.l7`: the source has L7 permissions, which cannot allow a whole connection
+    /// - `intention.jwt`: a JWT is required, but connections do not carry tokens
+    /// - `intention.default_allow` or `intention.default_deny`
+    /// - `intention.caller`: the caller's service name is empty
     pub reason: &'static str,
-    /// The intention that decided; `None` if the default policy did.
+    /// The matching intention, or `None` if the default policy was applied.
     pub matched: Option<MatchedIntention>,
-    /// Catalog index of the data behind the decision: of the deciding entry, or of the last change that could have
-    /// added one.
+    /// Catalog index that the decision is based on. This is the index of the matching entry or, if no entry matched, of
+    /// the last change that could have added a match.
     pub index: u64,
 }
 
-/// The intention that decided.
+/// The intention that determined a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MatchedIntention {
-    /// A key; may be a wildcard.
+    /// Key of the source service. May be a wildcard.
     pub source: String,
-    /// A key; may be a wildcard.
+    /// Key of the destination service. May be a wildcard.
     pub destination: String,
-    /// From 9 to 1.
+    /// Precedence from 1 (lowest) to 9 (highest).
     pub precedence: u32,
 }
 
-/// The rules for a destination, highest precedence first. Entries of other kinds are ignored.
+/// Returns the rules for a destination, highest precedence first. Entries that are not `service-intentions` are
+/// ignored.
 pub fn rules(entries: IntentionEntries<'_>) -> impl Iterator<Item = IntentionRule<'_>> {
     let entries = entries.into_iter().flatten();
     let mut rules: Vec<IntentionRule<'_>> = entries.flat_map(entry_rules).collect();
-    // The sort is stable: rules of equal precedence keep their order, so a source `*/*` comes before an implied denial.
+    // The sort is stable, so an explicit `*/*` source stays ahead of an implicit denial with the same precedence.
     rules.sort_by_key(|rule| std::cmp::Reverse(rule.precedence));
     rules.into_iter()
 }
 
-/// The sources of an entry, and then the denials that they imply.
+/// Returns a rule for each source of the entry, followed by the implicit denials derived from those sources.
 fn entry_rules(entry: &ParsedConfigEntry) -> impl Iterator<Item = IntentionRule<'_>> {
     let body = intentions(entry);
     let sources = body.into_iter().flat_map(|body| &body.sources);
@@ -226,8 +241,11 @@ fn entry_rules(entry: &ParsedConfigEntry) -> impl Iterator<Item = IntentionRule<
     }))
 }
 
-/// An entry of `default` for a version without namespaces, which refuses all callers of other ones and cannot parse their
-/// wildcards. It decides the same about callers in `default`. `None`: nothing of the entry is about them.
+/// Converts an entry in the `default` namespace for older versions that do not support namespaces.
+///
+/// Those versions reject all callers from other namespaces and cannot parse namespace wildcards. The converted entry
+/// yields the same decisions for callers in `default`. Returns `None` if no part of the entry applies to callers in
+/// `default`.
 #[must_use]
 pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedConfigEntry>> {
     let is_in_default = |source: &IntentionSource| ServiceName::parse(&source.name).is_in_default();
@@ -240,7 +258,8 @@ pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedCo
         others
             .any(|other| other.name == ANY_SERVICE && other.peer.eq_ignore_ascii_case(&source.peer))
     };
-    // The text is changed instead of validating the entry again: an error would make its denials vanish.
+    // Edit the JSON directly instead of revalidating the entry, because a validation error would drop the entry's deny
+    // rules.
     let mut json: serde_json::Value = serde_json::from_str(entry.json()).ok()?;
     let mut sources = body.sources.iter();
     let written = json["Sources"].as_array_mut()?;
@@ -263,7 +282,7 @@ pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedCo
     ParsedConfigEntry::from_row(&row).ok().map(Arc::new)
 }
 
-/// The content of a `service-intentions` entry; `None` for other kinds.
+/// Returns the body of a `service-intentions` entry, or `None` for other kinds.
 #[must_use]
 pub const fn intentions(entry: &ParsedConfigEntry) -> Option<&ServiceIntentionsEntry> {
     match &entry.body {
@@ -272,9 +291,10 @@ pub const fn intentions(entry: &ParsedConfigEntry) -> Option<&ServiceIntentionsE
     }
 }
 
-/// Decides whether `caller` may open a connection to the destination of `entries`. The matching
-/// rule with the highest precedence decides, or `default` if there is none. In that case the result has the index
-/// `floor`: the last change of entries of this kind.
+/// Decides whether `caller` may open a connection to the destination that `entries` apply to.
+///
+/// The matching rule with the highest precedence wins. If no rule matches, `default` applies and the result's index is
+/// `floor`, the index of the last change to `service-intentions` entries.
 #[must_use]
 pub fn decide(
     entries: IntentionEntries<'_>,
@@ -282,7 +302,7 @@ pub fn decide(
     default: DefaultPolicy,
     floor: u64,
 ) -> IntentionDecision {
-    // A caller without a name would match `*`.
+    // Deny callers with an empty name, which would otherwise match `*`.
     if caller.service.is_empty() {
         return IntentionDecision {
             allowed: false,
@@ -321,8 +341,11 @@ pub fn decide(
 }
 
 impl<'a> StateReader<'a> {
-    /// The service whose intentions apply in place of those of `destination`: that name stands for one of its ports, and has no
-    /// intentions of its own. Scope: the entry of `destination` and, without one, its keys below [`PORT_NAME_KEYS`].
+    /// Returns the service from which `destination` inherits its intentions, if any.
+    ///
+    /// A destination inherits intentions if it is an alias for a port of another service and has no
+    /// `service-intentions` entry itself. Blocking queries watch the destination's entry and, if that entry is missing,
+    /// the destination's keys under [`PORT_NAME_KEYS`].
     #[must_use]
     pub fn intentions_inherited_from(&self, destination: &str) -> IndexedResult<Option<&'a str>> {
         let own = self.config_entry(Kind::ServiceIntentions, destination);
@@ -335,8 +358,8 @@ impl<'a> StateReader<'a> {
         self.answer(own.index.get().max(keys.index.get()), service)
     }
 
-    /// The entries that apply to a destination, in the order of [`entry_names`]. Scope: all three, whether they exist or
-    /// not, and that of [`Self::intentions_inherited_from`].
+    /// Returns the entries that apply to a destination, in the order of [`entry_names`]. Blocking queries watch all
+    /// three entries, whether or not they exist, and the data read by [`Self::intentions_inherited_from`].
     #[must_use]
     pub fn intentions_of(
         &self,
@@ -379,7 +402,8 @@ mod tests {
             .at(index, index)
     }
 
-    /// `entries`: (destination, source, action); the index of an entry is its position.
+    /// Asserts the decision for a call. `entries` holds (destination, sources JSON) pairs, and each entry's index is
+    /// its 1-based position.
     fn check(
         entries: &[(&str, &str)],
         caller: &str,
@@ -416,7 +440,7 @@ mod tests {
     const ALLOW_ALL: &str = r#"[{"Name":"*","Action":"allow"}]"#;
 
     #[test]
-    fn the_highest_precedence_decides_alone() {
+    fn rule_with_highest_precedence_wins() {
         use DefaultPolicy::{Allow, Deny};
         let both = r#"[{"Name":"*","Action":"deny"},{"Name":"web","Action":"allow"}]"#;
         check(
@@ -468,7 +492,7 @@ mod tests {
             Allow,
             (false, "intention.deny", 1),
         );
-        // Precedence 9 before 8, and 8 before 6, and 6 before 5.
+        // Precedence 9 overrides 8, 8 overrides 6, and 6 overrides 5.
         check(
             &[("db", both)],
             "web",
@@ -529,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn an_intention_with_permissions_allows_no_tcp_connection() {
+    fn intention_with_permissions_or_jwt_denies_tcp_connection() {
         let l7 = r#"[{"Name":"web","Permissions":[{"Action":"allow","HTTP":{"PathPrefix":"/"}}]},{"Name":"*","Action":"allow"}]"#;
         check(
             &[("db", l7)],
@@ -560,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_has_the_intentions_of_its_service_until_it_has_its_own() {
+    fn port_alias_inherits_service_intentions_unless_overridden() {
         let mut catalog = crate::Catalog::default();
         let write = |catalog: &mut crate::Catalog, source: &str, name: &str, action: &str| {
             let sources = serde_json::json!([{"Name": source, "Action": action}]);
@@ -593,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_service_is_not_ours_of_the_same_name() {
+    fn peer_service_is_distinct_from_local_service_with_same_name() {
         let peered = entry(
             "db",
             r#"[{"Name":"web","Peer":"east","Action":"allow"},{"Name":"*","Action":"deny"}]"#,

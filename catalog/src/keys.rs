@@ -1,7 +1,6 @@
-//! Keys of the tables: case-folded names, and composite keys that can be looked up without an allocation.
+//! Table keys: case-folded names, and composite keys that can be looked up without allocating.
 //!
-//! Owns: how names are folded and how composite keys are compared.
-//! Never: keeps the name as written; the records do.
+//! Keys do not preserve the original case of a name. The original spelling is stored in the records.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -12,8 +11,8 @@ use equivalent::{Comparable, Equivalent};
 /// A case-folded name, as used in the keys of nodes, services, checks and sessions.
 pub(crate) type FoldedName = Arc<str>;
 
-/// Folds a name for comparison. Only ASCII is folded: Unicode tables change between compiler versions, and replicas
-/// built with different ones must agree.
+/// Lowercases a name for comparison. Only ASCII is folded, because Unicode tables change between compiler versions and
+/// all replicas must compute the same keys.
 pub(crate) fn fold(name: &str) -> Cow<'_, str> {
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         Cow::Owned(name.to_ascii_lowercase())
@@ -22,7 +21,7 @@ pub(crate) fn fold(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// The folded name as an owned key.
+/// Returns the case-folded name as an owned key.
 pub(crate) fn name(text: &str) -> FoldedName {
     Arc::from(fold(text).as_ref())
 }

@@ -1,8 +1,9 @@
-//! Tracks the services for which each machine may hold a valid leaf certificate, so that a revocation finds them after
-//! the machine has left (ADR 70).
+//! Tracks the services for which each machine may hold a valid leaf certificate, so that the certificates can be
+//! revoked even after the machine has left (ADR 70).
 //!
-//! There are two sources. The leader records each certificate that it signs for a machine. And a machine's ACL token can
-//! fetch certificates from other agents, so its services are recorded when the token is changed or removed.
+//! Services are recorded in two ways. The leader records each certificate that it signs for a machine. In addition,
+//! when a machine's ACL token is changed or removed, the token's services are recorded, because the token could have
+//! been used to fetch certificates from other agents.
 
 use std::sync::Arc;
 
@@ -17,13 +18,13 @@ use crate::state::{CatalogState, MESH_CA_KEY};
 
 /// Maximum number of services that are tracked for one machine.
 const HELD_LEAVES_MAX: usize = 4_096;
-/// Added to the lifetime of a certificate, because cluster time and the clocks of proxies differ a little.
+/// Margin added to a certificate's lifetime, to allow for clock skew between cluster time and the proxies.
 const EXPIRY_MARGIN_MILLIS: u64 = 3_600_000;
-/// Lifetime of leaf certificates if the CA's record does not state it: the default of `LeafCertTTL`.
+/// Leaf certificate lifetime assumed if the CA record does not specify one. Equal to the default `LeafCertTTL`.
 const DEFAULT_LEAF_TTL_MILLIS: u64 = 72 * 3_600_000;
 
 impl CatalogState {
-    /// The services for which `node` may hold a leaf certificate that is still valid.
+    /// Returns the services for which `node` may hold an unexpired leaf certificate.
     pub fn held_leaf_services(&self, node: &str) -> impl Iterator<Item = &str> {
         let now = self.cluster_time();
         let holder = self.leaf_holders.get(&*keys::fold(node));
@@ -34,7 +35,7 @@ impl CatalogState {
             .map(|leaf| leaf.service.as_str())
     }
 
-    /// Records a certificate. Returns false if the table, or the record of the machine, is full.
+    /// Records a certificate. Returns `false` if the table or the machine's record is full.
     pub(crate) fn add_held_leaf(&mut self, node: &str, leaf: &v1::HeldLeaf) -> bool {
         let key = keys::name(node);
         let now = self.cluster_time();
@@ -57,7 +58,7 @@ impl CatalogState {
         true
     }
 
-    /// The node of an agent token, and the certificates that the token could have fetched until now.
+    /// Returns an agent token's node name, and the leaf certificates that could have been fetched with the token.
     pub(crate) fn fetchable_leaves(
         &self,
         token: &v1::AclToken,
@@ -84,14 +85,15 @@ impl CatalogState {
         Some((identity.node_name.clone(), leaves.collect()))
     }
 
-    /// The services that the rules of a token allow to write by name, which includes requesting their certificates.
+    /// Returns the services on which the token has write permission by exact name. Write permission includes requesting
+    /// certificates for the service.
     #[must_use]
     pub fn written_services(&self, token: &v1::AclToken, datacenter: &str) -> Vec<String> {
         let rules = self.token_rules(token, datacenter);
         rules.iter().filter_map(written_service).collect()
     }
 
-    /// The nodes all of whose certificates have expired at the cluster time `now`.
+    /// Returns the nodes that hold only expired certificates at cluster time `now`.
     pub(crate) fn expired_leaf_holders(&self, now: UnixMillis) -> impl Iterator<Item = &str> {
         self.leaf_holders
             .values()
@@ -104,7 +106,7 @@ fn has_expired(leaf: &v1::HeldLeaf, now: UnixMillis) -> bool {
     leaf.expires_millis.saturating_add(EXPIRY_MARGIN_MILLIS) <= now.get()
 }
 
-/// The qualified name of the service, if the rule allows to write exactly one.
+/// Returns the qualified service name if the rule grants write permission on exactly one service.
 pub(crate) fn written_service(rule: &v1::AclRule) -> Option<String> {
     if rule.access() != AclRuleAccess::Write || rule.prefix || rule.namespace_prefix {
         return None;

@@ -1,15 +1,16 @@
-//! The replicated state as a pure function of the log.
+//! The replicated state, computed as a pure function of the Raft log.
 //!
-//! Owns: tables, commands, queries and their indexes, watches, sessions, authorization decisions.
-//! Never: does IO; reads a clock or configuration; depends on floats or hash order; knows tokio.
+//! This crate contains the tables, commands, queries and their indexes, watches, sessions and authorization decisions.
+//! It is deterministic: it performs no I/O, reads no clock or configuration, and does not depend on floating-point
+//! arithmetic, hash order or tokio.
 //!
 //! [`Catalog`] applies commands, and publishes a [`CatalogState`] with the topics that changed ([`TouchedTopics`]). A
-//! [`StateReader`] answers queries from a `CatalogState`, and records the [`TopicSet`] that they depend on. A
-//! [`WatchHub`] wakes readers that wait for a change of these topics. A [`RecordProbe`] finds what a command has
-//! changed, for people. [`snapshot`] converts a `CatalogState` to bytes and back.
+//! [`StateReader`] runs queries against a `CatalogState`, and records the [`TopicSet`] that they depend on. A
+//! [`WatchHub`] wakes the readers that are waiting for these topics to change. A [`RecordProbe`] describes a command's
+//! changes in human-readable form. [`snapshot`] serializes and deserializes a `CatalogState`.
 //!
-//! Imports go one way: `apply` and [`view`] use [`snapshot`], `read` (queries) and `rows` (changes of rows); these use
-//! `state`; and `state` uses the types of the rows, such as [`config_entry`].
+//! Module dependencies are layered. `apply` and [`view`] depend on [`snapshot`], `read` (queries) and `rows` (row
+//! updates). Those modules depend on `state`, which depends on the row types, such as [`config_entry`].
 #![forbid(unsafe_code)]
 
 pub mod acl;

@@ -1,10 +1,11 @@
-//! Machines that have joined with a join token (ADR 69).
+//! Machines that have joined the cluster with a join token (ADR 69).
 //!
-//! The certificate of such a machine contains a *grant*: what the machine may run, and when that was so. The state can
-//! therefore forget a departed machine, and restore its ACL token from the grant when it returns.
+//! A machine's certificate contains a *grant*, which lists the services that the machine may run and the time at which
+//! they were granted. This allows the record of a departed machine to be deleted, because its ACL token can be restored
+//! from the grant when the machine rejoins.
 //!
-//! Owns: what a machine's ACL token allows, when a grant is valid, and when a record is cleaned up.
-//! Never: verifies a certificate; the server does, before it proposes a command with a grant.
+//! This module defines the permissions of a machine's ACL token, the validity of grants, and the cleanup of records. It
+//! does not verify certificates: the server verifies them before proposing a command that contains a grant.
 
 use std::sync::Arc;
 
@@ -15,25 +16,27 @@ use crate::acl::identity::NAMESPACE_READ_TEMPLATE;
 use crate::keys;
 use crate::state::{CatalogState, JoinTokenTable};
 
-/// Lowest cluster version with records of machines, and with join tokens for groups.
+/// Minimum cluster version that supports machine records and group join tokens.
 pub const MACHINES_MIN_VERSION: u32 = 6;
-/// Number of records above which those of departed machines are dropped early, the oldest first.
+/// Soft limit on the number of machine records. Above this limit, records of departed machines are evicted early,
+/// oldest first.
 pub const MACHINE_RECORDS_MAX: usize = 262_144;
-/// Maximum number of services, gateways and further namespaces of one machine.
+/// Maximum total number of services, gateways and additional namespaces per machine.
 pub const MACHINE_SERVICES_MAX: usize = 64;
-/// How long a grant is valid. Agents renew theirs within 30 days, so a machine can be away for 90.
+/// Validity period of a grant. Agents renew their grants within 30 days, so a machine can be offline for 90 days.
 pub const GRANT_LIFETIME_MILLIS: u64 = 120 * 24 * 3_600_000;
-/// How long a node is missing from the catalog before its machine counts as departed. A restart takes less.
+/// Time that a node must be absent from the catalog before its machine is considered departed. Long enough to cover a
+/// restart.
 pub const DEPARTED_AFTER_MILLIS: u64 = 10 * 60_000;
-/// Maximum number of machines, and of join tokens, that one command cleans up.
+/// Maximum number of machine records that one cleanup command processes. The same limit applies to join tokens.
 pub(crate) const CLEANUP_BATCH_MAX: usize = 1_024;
 
-/// Templated policy that allows to read all nodes, services and prepared queries.
+/// Templated policy that grants read access to all nodes, services and prepared queries.
 const DNS_TEMPLATE: &str = "builtin/dns";
-/// Templated policy that allows to register a gateway, and to read its routes and certificates.
+/// Templated policy that allows registering a gateway and reading its routes and certificates.
 pub const GATEWAY_TEMPLATE: &str = "builtin/api-gateway";
 
-/// What is due for the record of a machine.
+/// The next cleanup action for a machine record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CleanupStep {
     MarkAbsent,
@@ -43,7 +46,7 @@ pub(crate) enum CleanupStep {
 }
 
 impl CatalogState {
-    /// The record of the machines with this node name.
+    /// Returns the machine record for a node name.
     #[must_use]
     pub fn machine(&self, node: &str) -> Option<&v1::MachineRecord> {
         self.machines
@@ -51,13 +54,14 @@ impl CatalogState {
             .map(|record| &**record)
     }
 
-    /// Number of records of machines; see [`MACHINE_RECORDS_MAX`].
+    /// Returns the number of machine records. See [`MACHINE_RECORDS_MAX`].
     #[must_use]
     pub fn machine_records(&self) -> usize {
         self.machines.len()
     }
 
-    /// Whether another machine has taken over the name from the one with this key.
+    /// Returns `true` if the machine identified by `key_hash` has been replaced by another machine with the same node
+    /// name.
     #[must_use]
     pub fn is_replaced(&self, node: &str, key_hash: &[u8]) -> bool {
         self.machine(node).is_some_and(|record| {
@@ -70,13 +74,13 @@ impl CatalogState {
         })
     }
 
-    /// The ACL token of the newest machine with this name, even if it is suspended.
+    /// Returns the ACL token of the newest machine with this node name, even if the token is suspended.
     #[must_use]
     pub fn machine_token(&self, node: &str) -> Option<&v1::AclToken> {
         self.token_of(self.machine(node)?.identities.last()?)
     }
 
-    /// The grant for the next certificate of a machine.
+    /// Returns the grant to embed in the machine's next certificate.
     #[must_use]
     pub fn machine_grant(&self, node: &str, key_hash: &[u8]) -> Option<v1::MachineGrant> {
         let record = self.machine(node)?;
@@ -87,7 +91,7 @@ impl CatalogState {
         self.grant_of(record, identity)
     }
 
-    /// The command that cleans up what is due at the cluster time `now`; `None`: nothing is.
+    /// Builds the cleanup command for cluster time `now`. Returns `None` if there is nothing to clean up.
     #[must_use]
     pub fn machine_cleanup(&self, now: UnixMillis) -> Option<v1::MachineCleanup> {
         if self.cluster_version() < MACHINES_MIN_VERSION {
@@ -150,7 +154,8 @@ impl CatalogState {
             .or(identity.suspended_token.as_ref())
     }
 
-    /// `None`: the last grant is void, or a grant cannot describe the machine's ACL token.
+    /// Builds the grant for a machine identity. Returns `None` if the last grant is no longer valid, or if the
+    /// machine's ACL token cannot be expressed as a grant.
     pub(crate) fn grant_of(
         &self,
         record: &v1::MachineRecord,
@@ -185,7 +190,8 @@ impl CatalogState {
     }
 }
 
-/// The last event because of which the record of a departed machine is kept; 0: there is none.
+/// Returns the start time of the retention period for a departed machine's record, or 0 if the record does not need to
+/// be retained.
 fn needed_since_millis(record: &v1::MachineRecord) -> u64 {
     if record.identities.is_empty() {
         record.withdrawn_millis
@@ -194,7 +200,7 @@ fn needed_since_millis(record: &v1::MachineRecord) -> u64 {
     }
 }
 
-/// Makes all grants void that were given for this name so far.
+/// Invalidates all grants previously issued for this node name.
 pub(crate) fn withdraw_grants(record: &mut v1::MachineRecord, now: UnixMillis) {
     let granted = record
         .identities
@@ -203,8 +209,8 @@ pub(crate) fn withdraw_grants(record: &mut v1::MachineRecord, now: UnixMillis) {
     record.withdrawn_millis = granted.fold(now.get().max(record.withdrawn_millis), u64::max);
 }
 
-/// The ACL token of a machine, without its ids and times. It allows to write the machine's own node, to read what DNS and the
-/// mesh need, and to run these services.
+/// Builds a machine's ACL token, without IDs or timestamps. The token grants write access to the machine's node, the
+/// read access needed for DNS and the mesh, and permission to run the `allowed` services.
 #[must_use]
 pub fn agent_token(node: &str, datacenter: &str, allowed: &v1::MachineServices) -> v1::AclToken {
     let mut token = v1::AclToken {
@@ -225,7 +231,7 @@ pub(crate) fn token_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
 }
 
-/// What a join token allows its machines.
+/// Returns the services, gateways and namespaces that a join token grants to machines.
 #[must_use]
 pub fn granted_services(token: &v1::JoinToken) -> v1::MachineServices {
     v1::MachineServices {
@@ -235,7 +241,7 @@ pub fn granted_services(token: &v1::JoinToken) -> v1::MachineServices {
     }
 }
 
-/// The services, gateways and further namespaces that an ACL token names.
+/// Returns the services, gateways and additional namespaces listed in an ACL token.
 #[must_use]
 pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
     let variables = |template: &str| {
@@ -257,7 +263,7 @@ pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
     }
 }
 
-/// The number of names that count towards [`MACHINE_SERVICES_MAX`].
+/// Returns the number of names that count towards [`MACHINE_SERVICES_MAX`].
 #[must_use]
 pub fn name_count(allowed: &v1::MachineServices) -> usize {
     allowed.services.len() + allowed.gateways.len() + allowed.read_namespaces.len()
@@ -299,11 +305,13 @@ fn templates(allowed: &v1::MachineServices) -> impl Iterator<Item = v1::AclTempl
         .chain(namespaces.map(|name| template(NAMESPACE_READ_TEMPLATE, name)))
 }
 
-/// Whether [`agent_token`] can make a token with the same permissions, from a grant that fits into a certificate.
+/// Returns `true` if [`agent_token`] can rebuild the token's permissions from a grant that is small enough for a
+/// certificate.
 fn has_only_services(token: &v1::AclToken) -> bool {
     let allowed = allowed_services(token);
     let plain = agent_token("", "", &allowed);
-    // A gateway that is added later follows the namespaces, whereas `plain` has the namespaces last.
+    // Sort before comparing, because `plain` lists namespaces last, while `token` may have gateways appended after
+    // them.
     let mut templates = token.templated_policies.clone();
     templates.sort_by_key(|policy| policy.template_name == NAMESPACE_READ_TEMPLATE);
     name_count(&allowed) <= MACHINE_SERVICES_MAX

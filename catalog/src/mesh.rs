@@ -1,8 +1,9 @@
-//! How the mesh reaches a service: through sidecar proxies, natively integrated instances, and gateways.
+//! Determines how a service is reachable in the mesh: through sidecar proxies, natively integrated instances or
+//! gateways.
 //!
-//! Owns: finding that out from an instance or a gateway's config entry.
-//! Never: stores it; `rows` does.
-//! Source: Consul docs, "Connect", "Ingress gateway", "Terminating gateway".
+//! This module derives that information from service instances and gateway config entries. The `rows` module stores it.
+//!
+//! See the Consul docs, "Connect", "Ingress gateway" and "Terminating gateway".
 
 pub(crate) mod address;
 pub mod registration;
@@ -22,8 +23,8 @@ use crate::keys::{self, FoldedName};
 
 /// Service kind of sidecar proxies.
 pub const CONNECT_PROXY: &str = "connect-proxy";
-/// Key of the scope "instances that offer a service to the mesh"; the scopes of gateways use the kind of gateway
-/// instead.
+/// Watch scope key for the instances that expose a service to the mesh. Gateway scopes use the gateway kind as their
+/// key instead.
 pub(crate) const CONNECT_SCOPE: &str = "connect";
 
 fn member<'v>(json: &'v Value, name: &str) -> Option<&'v Value> {
@@ -38,7 +39,7 @@ fn parsed(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_default()
 }
 
-/// The service that a sidecar proxy belongs to; `None` if the instance is not a proxy.
+/// Returns the name of the service behind a sidecar proxy, or `None` if the instance is not a proxy.
 #[must_use]
 pub fn destination(service: &v1::Service) -> Option<String> {
     if service.kind != CONNECT_PROXY {
@@ -49,7 +50,8 @@ pub fn destination(service: &v1::Service) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// Id of the service instance that a sidecar proxy belongs to; empty if its registration does not name one.
+/// Returns the ID of the service instance behind a sidecar proxy, or an empty string if the registration does not
+/// specify an ID.
 #[must_use]
 pub fn destination_id(service: &v1::Service) -> String {
     let proxy = parsed(&service.proxy_json);
@@ -57,14 +59,14 @@ pub fn destination_id(service: &v1::Service) -> String {
     id.unwrap_or_default().to_owned()
 }
 
-/// The port of a service with several named ports that is used if no port is specified.
+/// Returns the named port to use when a caller of a multi-port service does not specify a port.
 #[must_use]
 pub fn default_port(service: &v1::Service) -> Option<&v1::NamedPort> {
     let mut ports = service.ports.iter();
     ports.find(|port| port.default).or(service.ports.first())
 }
 
-/// Whether the instance is a transparent proxy, which captures its service's traffic.
+/// Returns `true` if the instance is a transparent proxy, which intercepts its service's traffic.
 #[must_use]
 pub fn is_transparent(service: &v1::Service) -> bool {
     service.kind == CONNECT_PROXY
@@ -72,13 +74,13 @@ pub fn is_transparent(service: &v1::Service) -> bool {
             .is_some_and(|mode| mode.as_str() == Some("transparent"))
 }
 
-/// Whether the instance supports the mesh's TLS by itself (native integration).
+/// Returns `true` if the instance is natively integrated, meaning that it handles mesh TLS without a proxy.
 #[must_use]
 pub fn is_native(service: &v1::Service) -> bool {
     member(&parsed(&service.connect_json), "Native") == Some(&Value::Bool(true))
 }
 
-/// Folded name of the service that an instance offers to the mesh.
+/// Returns the case-folded name of the service that an instance exposes to the mesh.
 pub(crate) fn offered_service(service: &v1::Service) -> Option<FoldedName> {
     if service.kind == CONNECT_PROXY {
         return destination(service).map(|name| keys::name(&name));
@@ -86,27 +88,32 @@ pub(crate) fn offered_service(service: &v1::Service) -> Option<FoldedName> {
     is_native(service).then(|| keys::name(&service.name))
 }
 
-/// Whether a name in a config entry stands for all services of a namespace: `*` for those of `default`, or `shop/*`.
+/// Returns `true` if a name in a config entry is a namespace wildcard, such as `shop/*`, or `*` for the `default`
+/// namespace.
 #[must_use]
 pub fn is_wildcard(key: &str) -> bool {
     ServiceName::parse(key).name() == WILDCARD
 }
 
-/// Whether a name in a config entry is that of this service, or a wildcard for it. Both are keys.
+/// Returns `true` if `written`, a name or wildcard from a config entry, matches `service`. Both arguments are service
+/// keys.
 #[must_use]
 pub fn stands_for(written: &str, service: &str) -> bool {
     ServiceName::parse(written).covers(ServiceName::parse(service))
 }
 
-/// Whether `caller` reaches hosts outside the mesh through `destination`, which stands for them. Both are keys. A
-/// `Destination` applies in its own namespace, and one in `default` in all.
+/// Returns `true` if `caller` can use `destination`, a service that represents hosts outside the mesh. Both arguments
+/// are service keys.
+///
+/// A `Destination` in `default` applies to all namespaces. Any other `Destination` applies only to its own namespace.
 #[must_use]
 pub fn is_destination_for(destination: &str, caller: &str) -> bool {
     let destination = ServiceName::parse(destination);
     destination.is_in_default() || destination.is_in(ServiceName::parse(caller).namespace())
 }
 
-/// Folded names of the services in a gateway's config entry, including wildcards. Empty for other kinds.
+/// Returns the case-folded service names in a gateway's config entry, including wildcards. Returns an empty set for
+/// other entry kinds.
 pub(crate) fn linked_services(entry: &ParsedConfigEntry) -> BTreeSet<FoldedName> {
     let names: Vec<&str> = match &entry.body {
         ConfigEntryBody::TerminatingGateway(gateway) => gateway
@@ -141,7 +148,7 @@ pub struct GatewayService<'a> {
     pub hosts: &'a [String],
     /// CA file, certificate file, key file and SNI of a terminating gateway.
     pub tls: [&'a str; 4],
-    /// Whether the config entry has the wildcard instead of this service.
+    /// True if the service is matched by a wildcard instead of being listed in the config entry.
     pub from_wildcard: bool,
     /// Create index of the config entry, not of the service.
     pub create_index: u64,
@@ -149,9 +156,11 @@ pub struct GatewayService<'a> {
     pub modify_index: u64,
 }
 
-/// Whether a registration needs `mesh:write` besides the right on its name: every proxy of this and other clusters uses
-/// any instance of the kind `mesh-gateway`. A token for the usual name is meant for that, and so was that of `stored`,
-/// the instance that it replaces.
+/// Returns `true` if a registration requires `mesh:write` in addition to write permission on the service name.
+///
+/// Any instance of kind `mesh-gateway` receives traffic from proxies in this and other clusters, so registering one is
+/// privileged. The extra permission is not required if the service has the conventional name `mesh-gateway`, or if
+/// `stored`, the instance being replaced, is already a mesh gateway.
 #[must_use]
 pub fn needs_mesh_write(service: &v1::Service, stored: Option<&v1::Service>) -> bool {
     const MESH_GATEWAY: &str = "mesh-gateway";
@@ -160,14 +169,15 @@ pub fn needs_mesh_write(service: &v1::Service, stored: Option<&v1::Service>) -> 
         && stored.is_none_or(|stored| stored.kind != MESH_GATEWAY)
 }
 
-/// Whether Nomad has registered the service with this id. Its proxy is a task of the job, usually in a network of its own.
+/// Returns `true` if the service ID was registered by Nomad. The proxy of such a service runs as a task of the Nomad
+/// job, usually in a separate network.
 #[must_use]
 pub fn is_of_nomad(id: &str) -> bool {
     ServiceName::parse(id).name().starts_with("_nomad-task-")
 }
 
-/// Whether a proxy or gateway runs in the network of its Nomad job, and never in the agent's. Only the job itself can give
-/// that up, not a default for all proxies.
+/// Returns `true` if a proxy or gateway runs in its Nomad job's network instead of the agent's network. A job can opt
+/// out by setting `builtin_proxy` in its registration; global proxy defaults are ignored.
 #[must_use]
 pub fn runs_in_nomad_job(proxy: &v1::Service) -> bool {
     let is_builtin = |settings: serde_json::Value| settings["Config"]["builtin_proxy"] == true;
@@ -179,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_offers_its_destination_or_itself() {
+    fn only_proxies_and_native_instances_expose_mesh_service() {
         let service = |kind: &str, proxy: &str, connect: &str| v1::Service {
             name: "Web-Proxy".to_owned(),
             kind: kind.to_owned(),

@@ -1,9 +1,10 @@
-//! What this cluster exports to its peers, and has imported from them.
+//! Services that this cluster exports to its peers or imports from them.
 //!
-//! Owns: the form in which a service crosses clusters. It has no secrets and no proxies: callers reach an instance
-//! through mesh gateways, by its label ([`instance_label`]).
-//! Never: sends anything, or changes the state; `apply` imports.
-//! Source: Consul docs, "Cluster peering", "Exported services".
+//! Defines the representation in which a service is sent between clusters. That representation contains no secrets and
+//! no proxies: callers reach an instance through mesh gateways, using its [`instance_label`]. This module performs no
+//! I/O and does not modify the state. Imports are applied in `apply`.
+//!
+//! See the Consul docs, "Cluster peering" and "Exported services".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,7 +25,7 @@ use crate::mesh::{self, CONNECT_PROXY};
 use crate::state::{CatalogState, InstanceGroup, InstanceRow};
 use crate::topics::ReadTrace;
 
-/// Lowest cluster version in which an import can change single instances.
+/// Minimum cluster version that supports importing changes to individual instances.
 pub const INSTANCE_CHANGES_MIN_VERSION: u32 = 6;
 /// Kinds of config entries that are exported with a service.
 pub(crate) const EXPORTED_KINDS: [Kind; 4] = [
@@ -33,14 +34,14 @@ pub(crate) const EXPORTED_KINDS: [Kind; 4] = [
     Kind::ServiceSplitter,
     Kind::ServiceRouter,
 ];
-/// The service of the servers, which is never exported.
+/// Service name under which the servers are registered. This service is never exported.
 const SERVERS: &str = "consul";
-/// Length of an instance's label in bytes of its hash.
+/// Number of hash bytes in an instance label.
 const LABEL_BYTES: usize = 8;
-/// Tagged addresses that only mean something in their own cluster.
+/// Address tags for virtual IPs, which are only valid within the cluster that assigned them.
 const VIRTUAL_ADDRESSES: [&str; 2] = ["virtual", "consul-virtual"];
 
-/// Identifies an exported or imported instance: its node and its id, both folded.
+/// Identifies an exported or imported instance by its case-folded node name and service ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InstanceKey(NamePair);
 
@@ -67,7 +68,7 @@ impl From<&InstanceKey> for v1::PeerInstanceKey {
     }
 }
 
-/// The parts of the state from which [`exported_service`] makes a service. Comparing them visits no instance.
+/// The inputs to [`exported_service`], used to detect changes without iterating over instances.
 pub struct ExportSources {
     /// The instances and their proxies.
     groups: [Option<InstanceGroup>; 2],
@@ -76,7 +77,7 @@ pub struct ExportSources {
 }
 
 impl ExportSources {
-    /// The sources of the service with this folded name.
+    /// Captures the export inputs for a service. `name` must be case-folded.
     #[must_use]
     pub fn of(state: &CatalogState, name: &str) -> Self {
         let tables = [
@@ -90,7 +91,8 @@ impl ExportSources {
         }
     }
 
-    /// Whether both give the same service. `false` does not mean that it differs.
+    /// Returns `true` if both sets of inputs are known to produce the same exported service. May return `false` even if
+    /// the service is unchanged.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let mut groups = self.groups.iter().zip(&other.groups);
@@ -103,8 +105,8 @@ impl ExportSources {
     }
 }
 
-/// Name of an instance in TLS handshakes, by which callers in other clusters choose it: 16 hex digits. `service_id` is that
-/// of the application, not of its proxy.
+/// Returns the label (16 hex digits) that callers in other clusters use to select an instance in the TLS handshake.
+/// `service_id` is the ID of the application, not of its proxy.
 #[must_use]
 pub fn instance_label(node: &str, service_id: &str) -> String {
     let mut hasher = Sha256::new();
@@ -114,7 +116,10 @@ pub fn instance_label(node: &str, service_id: &str) -> String {
     hex::encode(&hasher.finalize()[..LABEL_BYTES])
 }
 
-/// The name behind the key of an exported or imported service. Only its instances show that `team/api` is in `default`.
+/// Resolves the key of an exported or imported service to a namespace and name.
+///
+/// A key such as `team/api` can also be a service in `default` with a slash in its name, so the instances are checked
+/// to disambiguate.
 #[must_use]
 pub fn name_of_key<'k>(state: &CatalogState, key: &'k str) -> ServiceName<'k> {
     let group = state.instances_by_service.get(&*keys::fold(key));
@@ -124,8 +129,10 @@ pub fn name_of_key<'k>(state: &CatalogState, key: &'k str) -> ServiceName<'k> {
     }
 }
 
-/// Folded keys of the services that are exported to a peer. A wildcard stands for all that are registered in its namespace;
-/// services with a name of their own in the config entry need not be. The servers, proxies and gateways are never exported.
+/// Returns the case-folded keys of the services exported to a peer.
+///
+/// A wildcard expands to all services registered in its namespace. Explicitly listed services are exported even if they
+/// are not registered. Servers, proxies and gateways are never exported.
 #[must_use]
 pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>> {
     let trace = ReadTrace::off();
@@ -156,8 +163,10 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
     names
 }
 
-/// A service as its peers get it. Each instance has one check, with the worst status of its own checks, those of its node
-/// and those of its sidecar proxy. Addresses are those of this cluster. `exported`: see [`exported_services`].
+/// Builds the representation of a service that is sent to peers. `exported` is the result of [`exported_services`].
+///
+/// Each instance has a single health check, which reports the worst status among the instance, its node and its sidecar
+/// proxy. Addresses are local to this cluster.
 #[must_use]
 pub fn exported_service(
     state: &CatalogState,
@@ -182,8 +191,8 @@ pub fn exported_service(
     }
 }
 
-/// The sidecar proxies of a service's instances, by node and id of the instance. The id is empty if the registration of the
-/// proxy does not name one.
+/// Returns a service's sidecar proxies, keyed by node and by the ID of the proxied instance. The ID is empty if the
+/// proxy's registration does not specify it.
 fn sidecars<'a>(state: &'a CatalogState, name: &FoldedName) -> BTreeMap<NamePair, &'a InstanceRow> {
     let group = state.instances_by_mesh_service.get(name);
     let rows = group.into_iter().flat_map(|group| group.iter());
@@ -207,7 +216,7 @@ fn exported_instance(
     };
     let is_in_mesh = proxy.is_some() || row.offers.is_some() || is_behind_gateway;
     let mut service = v1::Service {
-        // Callers may use the mesh for instances that offer their service to it.
+        // Mark mesh-enabled instances as native, so that callers can reach them through the mesh.
         connect_json: if is_in_mesh {
             r#"{"Native":true}"#.to_owned()
         } else {
@@ -254,8 +263,10 @@ fn worst_status<'a>(checks: impl Iterator<Item = &'a Arc<v1::Check>>) -> &'stati
     worst
 }
 
-/// The entries for a caller's discovery chain. Of `service-defaults` callers only need the protocol; an import always has
-/// this entry, so that services without instances are known, too.
+/// Returns the config entries that callers need to build the service's discovery chain.
+///
+/// The `service-defaults` entry contains only the protocol. It is always included, so that the peer also learns about
+/// services that have no instances.
 fn exported_entries(
     state: &CatalogState,
     name: &FoldedName,
@@ -298,8 +309,8 @@ pub(crate) fn row_without_indexes(entry: &ParsedConfigEntry) -> v1::ConfigEntry 
     }
 }
 
-/// What is imported from a peer: the folded name of each service and its [`service_hash`], for a comparison with what the
-/// peer exports now.
+/// Returns the case-folded name and [`service_hash`] of each service imported from a peer, for comparison with the
+/// peer's current exports.
 #[must_use]
 pub fn imported_services(state: &CatalogState, peer: &str) -> BTreeMap<String, u64> {
     let import = state.imported(peer);
@@ -315,7 +326,7 @@ pub fn imported_services(state: &CatalogState, peer: &str) -> BTreeMap<String, u
     hashed.collect()
 }
 
-/// Size of the rows that are imported from a peer, as they are encoded. Visits all of them.
+/// Returns the encoded size of all rows imported from a peer. Iterates over every imported row.
 #[must_use]
 pub fn imported_bytes(state: &CatalogState, peer: &str) -> usize {
     let import = state.imported(peer);
@@ -326,7 +337,8 @@ pub fn imported_bytes(state: &CatalogState, peer: &str) -> usize {
     nodes.chain(instances).chain(checks).chain(entries).sum()
 }
 
-/// An imported service as the peer has sent it. `import`: see [`CatalogState::imported`]; `name` is folded.
+/// Returns an imported service in the form in which the peer sent it. `import` is the result of
+/// [`CatalogState::imported`], and `name` must be case-folded.
 #[must_use]
 pub fn imported_service(import: &CatalogState, name: &str) -> v1::PeerService {
     let group = import.instances_by_service.get(name);
@@ -338,7 +350,7 @@ pub fn imported_service(import: &CatalogState, name: &str) -> v1::PeerService {
     }
 }
 
-/// One instance of [`imported_service`].
+/// Returns a single instance of an imported service. See [`imported_service`].
 #[must_use]
 pub fn imported_instance(
     import: &CatalogState,
@@ -349,7 +361,7 @@ pub fn imported_instance(
     Some(instance_without_indexes(row))
 }
 
-/// The config entries of [`imported_service`].
+/// Returns the config entries of an imported service. See [`imported_service`].
 #[must_use]
 pub fn imported_entries(import: &CatalogState, name: &str) -> Vec<v1::ConfigEntry> {
     let entries = stored_entries(import, name);
@@ -377,13 +389,13 @@ fn instance_without_indexes(row: &InstanceRow) -> v1::PeerInstance {
     }
 }
 
-/// Hash of an exported service. Two clusters compare it to find out what must be sent again.
+/// Hashes an exported service. Peered clusters compare these hashes to determine which services must be resent.
 #[must_use]
 pub fn service_hash(service: &v1::PeerService) -> u64 {
     message_hash(service)
 }
 
-/// Hash of a part of an exported service, such as an instance.
+/// Hashes a part of an exported service, such as an instance.
 #[must_use]
 pub fn message_hash(message: &impl prost::Message) -> u64 {
     let mut fold = WordHasher::new();
@@ -391,8 +403,8 @@ pub fn message_hash(message: &impl prost::Message) -> u64 {
     fold.finish()
 }
 
-/// Addresses (`host:port`) at which other clusters reach this cluster's mesh gateways, without those that are critical:
-/// the tagged address `wan`, else the gateway's address.
+/// Returns the addresses (`host:port`) at which other clusters can reach this cluster's mesh gateways, excluding
+/// gateways in critical health. Prefers the `wan` tagged address and falls back to the gateway's regular address.
 #[must_use]
 pub fn mesh_gateways(state: &CatalogState) -> Vec<String> {
     let groups = state.instances_by_service.values();

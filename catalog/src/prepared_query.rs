@@ -1,8 +1,9 @@
-//! Prepared queries: validation, templates, and selecting the instances of a query.
+//! Validation and instance selection for prepared queries.
 //!
-//! Owns: validation with Consul's error texts, and the rules of selection; templates are in `template`.
-//! Never: shuffles, limits or authorizes results, or looks at other datacenters.
-//! Source: Consul HTTP API, "Prepared queries".
+//! Validation errors use Consul's messages. Templates are implemented in `template`. The caller is responsible for
+//! shuffling, limiting and authorizing results, and for querying other datacenters.
+//!
+//! See the Consul HTTP API, "Prepared queries".
 
 mod template;
 
@@ -19,17 +20,17 @@ pub use template::{TemplateRegexCache, render};
 pub const QUERIES_MAX: usize = 16_384;
 /// Maximum size of a prepared query in bytes.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
-/// Reason id of a refused change: the query was renamed since the permission was checked. The permission must be
-/// checked again.
+/// Reason ID for a write that was rejected because the query was renamed after the permission check. The caller must
+/// repeat the permission check.
 pub const QUERY_RENAMED_REASON: &str = "query.renamed";
 
-/// Why a query is invalid, or cannot be rendered. Nothing changed.
+/// Error returned when a prepared query is invalid or cannot be rendered. The state is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct PreparedQueryError {
     /// Stable reason id.
     pub reason: &'static str,
-    /// The message for users; Consul's text where it has one.
+    /// User-facing error message. Matches Consul's message where an equivalent exists.
     pub text: String,
 }
 
@@ -38,9 +39,9 @@ fn error(reason: &'static str, text: impl Into<String>) -> PreparedQueryError {
     PreparedQueryError { reason, text }
 }
 
-/// Validates a query by itself, without the state.
+/// Validates a query without consulting the catalog state.
 ///
-/// Errors: [`PreparedQueryError`], the first one found.
+/// Returns the first [`PreparedQueryError`] found.
 pub fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
     let invalid = |reason, text: String| error(reason, format!("Invalid prepared query: {text}"));
     if query.name.len() > NAME_BYTES_MAX {
@@ -70,10 +71,10 @@ pub fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
     template::check(query)
 }
 
-/// Shown instead of a token that the reader may not see.
+/// Placeholder for a token that the reader is not authorized to see.
 pub const REDACTED: &str = "<hidden>";
 
-/// The key of the service that a rendered query selects.
+/// Returns the key of the service that a rendered query selects.
 #[must_use]
 pub fn service_key(query: &PreparedQuery) -> &str {
     let name = ServiceName::parse(&query.service);
@@ -84,15 +85,16 @@ pub fn service_key(query: &PreparedQuery) -> &str {
     }
 }
 
-/// The instances of `reader` that a rendered query selects, in the catalog's order. With `Connect`, these are the instances
-/// through which the mesh reaches the service.
+/// Returns the instances that match a rendered query, in catalog order. If the query sets `Connect`, returns the
+/// instances that expose the service to the mesh.
 #[must_use]
 pub fn select<'a>(reader: &StateReader<'a>, query: &PreparedQuery) -> Vec<InstanceHealth<'a>> {
     let key = service_key(query);
-    // `default/shop/db` has the same key as `db` in the namespace `shop`, which it must not select.
+    // A service named `shop/db` in `default` has the same key as `db` in the namespace `shop`. A query for the former
+    // must not select the latter.
     let is_only_in_default = key.contains('/') && key != query.service;
     let mut rows = match query.connect {
-        // In the mesh, a slash always follows a namespace.
+        // Mesh service names cannot contain a slash, because the mesh treats it as the namespace separator.
         true if is_only_in_default => Vec::new(),
         true => reader.connect_instances(key).rows,
         false => reader.health_service(key).rows,
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_query_gets_its_error() {
+    fn invalid_query_returns_specific_error() {
         let check = |change: &dyn Fn(&mut PreparedQuery), reason: &str, text: &str| {
             let mut query = template("q", "web", "");
             change(&mut query);

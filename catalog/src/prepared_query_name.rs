@@ -1,7 +1,6 @@
-//! Names of prepared queries.
+//! Prepared query names: the length limit, template detection, and the lookup key.
 //!
-//! Owns: the limit on their length, whether a name is a template's prefix, and the key under which a query is found.
-//! Never: finds a query; [`crate::read`] does.
+//! Query lookup is implemented in [`crate::read`].
 
 use weft_proto::v1::PreparedQuery;
 
@@ -10,7 +9,7 @@ use crate::keys::{self, FoldedName};
 /// Maximum length of a query's name in bytes. Longer names never match a template either.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
-/// Whether the query also matches names that begin with its name.
+/// Returns `true` if the query is a template, which matches every name that starts with the query's name.
 #[must_use]
 pub fn is_template(query: &PreparedQuery) -> bool {
     query
@@ -19,7 +18,7 @@ pub fn is_template(query: &PreparedQuery) -> bool {
         .is_some_and(|template| !template.r#type.is_empty())
 }
 
-/// The key of a query's name; `None` for queries without a name, which are only found by id.
+/// Returns the key for looking up a query by name, or `None` for an unnamed query, which can only be looked up by ID.
 pub(crate) fn name_key(query: &PreparedQuery) -> Option<FoldedName> {
     (!query.name.is_empty() || is_template(query)).then(|| keys::name(&query.name))
 }

@@ -1,7 +1,7 @@
-//! The token of a prepared query, as views have it.
+//! Hashes the tokens of prepared queries for use in views.
 //!
-//! Owns: the hash that replaces the secret, so that a client agent can execute the query and never knows its token.
-//! Never: looks up a token.
+//! Views contain the hash in place of the secret, so a client agent can execute a query without learning the query's
+//! token.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use weft_proto::v1::PreparedQuery;
 
 use crate::acl::secret_hash;
 
-/// Precedes the hash. It is in the field of the secret, because agents of earlier versions drop fields that they do not
-/// know, and their views would then differ from the server's.
+/// Prefix that marks a hashed token. The hash reuses the secret's field, because older agents drop unknown fields,
+/// which would make their views diverge from the server's.
 const HASH_PREFIX: &str = "sha256:";
 
-/// The query with the hash of its token. One without a token is unchanged.
+/// Returns the query with its token replaced by the token's hash. A query without a token is returned unchanged.
 pub(crate) fn with_hashed_token(query: &Arc<PreparedQuery>) -> Arc<PreparedQuery> {
     if query.token.is_empty() {
         return query.clone();
@@ -25,7 +25,8 @@ pub(crate) fn with_hashed_token(query: &Arc<PreparedQuery>) -> Arc<PreparedQuery
     })
 }
 
-/// The hash of the token that a view has. A view of an earlier version has the secret itself.
+/// Returns the hash for a token stored in a view. Views from older versions store the plain secret, which is hashed
+/// here.
 pub(crate) fn hash_in_view(token: &str) -> [u8; 32] {
     let mut hash = [0; 32];
     let digits = token.strip_prefix(HASH_PREFIX);

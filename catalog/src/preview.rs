@@ -1,7 +1,7 @@
-//! The state as it would be after a command.
+//! Dry runs of commands.
 //!
-//! Owns: applying a command to a copy, with the code that applies it to the state.
-//! Never: changes the state itself, or wakes a watcher.
+//! A command is applied to a copy of the state, using the same code as a real write. The original state is not modified
+//! and no watchers are woken.
 
 use weft_proto::ids::LogIndex;
 use weft_proto::v1::{self, stamped::Command};
@@ -14,8 +14,8 @@ use crate::state::CatalogState;
 use crate::topics::TouchedTopics;
 
 impl CatalogState {
-    /// The outcome of a command that would be refused or change nothing if it was applied next; `None`: it has to be
-    /// applied.
+    /// Dry-runs a command and returns its outcome if it would be rejected or would be a no-op. Returns `None` if the
+    /// command must actually be applied.
     #[must_use]
     pub fn outcome_without_change(&self, stamped: &v1::Stamped) -> Option<v1::Outcome> {
         if self.is_expected_to_change(stamped.command.as_ref()?) {
@@ -33,8 +33,8 @@ impl CatalogState {
         })
     }
 
-    /// Whether a command is too frequent or too large to be applied twice, and there is a cheaper sign that it changes the
-    /// state.
+    /// Returns `true` if the dry run should be skipped. Frequent or large commands are too expensive to apply twice, so
+    /// a cheap check predicts whether they change the state.
     fn is_expected_to_change(&self, command: &Command) -> bool {
         match command {
             Command::Kv(v1::KvCommand {
@@ -65,10 +65,11 @@ impl CatalogState {
         }
     }
 
-    /// The state as it would be if `command` was applied next. Only changes of config entries can be previewed.
+    /// Returns the state that would result from applying `command` next. Only config entry changes can be previewed.
     ///
     /// # Errors
-    /// The refusal that the command would get, or `preview.unsupported`.
+    ///
+    /// Returns the error that the command would be rejected with, or `preview.unsupported` for other command types.
     pub fn preview(&self, command: Command) -> Result<Self, v1::Refusal> {
         let mut state = self.clone();
         state.scalars.index += 1;
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
     use crate::Catalog;
 
-    /// Changes that depend on each other: routers need HTTP, and redirects may form a loop.
+    /// Generates interdependent config entry changes: routers require an HTTP protocol, and redirects may form a loop.
     fn change() -> impl Strategy<Value = v1::ConfigEntryCommand> {
         let entry = |kind: &'static str, json: &'static str| (Just(kind), Just(json));
         let entry = prop_oneof![
@@ -133,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_preview_is_what_then_happens(changes in proptest::collection::vec(change(), 1..24)) {
+        fn preview_matches_result_of_applying_command(changes in proptest::collection::vec(change(), 1..24)) {
             let mut catalog = Catalog::new();
             catalog.apply_next(1_000, Command::LeaderStart(v1::LeaderStart::default()));
             for change in changes {
@@ -192,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_registration_that_is_certain_to_change_the_state_does(all in prop::collection::vec(registration(), 1..24)) {
+        fn is_certain_to_change_has_no_false_positives(all in prop::collection::vec(registration(), 1..24)) {
             let mut catalog = Catalog::new();
             catalog.apply_next(1_000, Command::LeaderStart(v1::LeaderStart::default()));
             for command in all {
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn other_commands_are_refused() {
+    fn preview_rejects_unsupported_commands() {
         let start = Command::LeaderStart(v1::LeaderStart::default());
         let refusal = Catalog::new().state().preview(start).unwrap_err();
         assert_eq!(refusal.reason, "preview.unsupported");
@@ -215,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_is_applied_whole_and_in_any_order(changes in prop::collection::vec(change(), 1..6)) {
+        fn config_entry_batch_is_atomic_and_order_independent(changes in prop::collection::vec(change(), 1..6)) {
             let key = |change: &v1::ConfigEntryCommand| change.entry.as_ref().map(|entry| (entry.kind.clone(), entry.name.to_lowercase()));
             let changes: std::collections::BTreeMap<_, _> = changes.into_iter().map(|change| (key(&change), change)).collect();
             let mut changes: Vec<_> = changes.into_values().collect();

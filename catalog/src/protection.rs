@@ -1,8 +1,7 @@
-//! Settings of config entries that protect a service, and that proxies of earlier versions would ignore.
+//! Detects security settings in config entries that older proxies would silently ignore.
 //!
-//! Owns: which settings these are, which proxies they are for, and the version that first enforced each. Every new setting
-//! that refuses requests belongs here.
-//! Never: knows which version a machine runs.
+//! This module lists each such setting, the proxies that it applies to, and the first version that enforces it. Every
+//! new setting that rejects requests must be added here. The caller supplies the version that an agent runs.
 
 use weft_proto::service_name::{ServiceName, WILDCARD};
 use weft_proto::v1;
@@ -13,7 +12,7 @@ use crate::config_entry::service::EnvoyExtension;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{CatalogState, ReadTrace, mesh};
 
-/// Agents that support this cluster version enforce all protections.
+/// First cluster version in which agents enforce every security setting listed in this module.
 pub const ENFORCES_ALL_VERSION: u32 = 6;
 const KINDS: [Kind; 7] = [
     Kind::IngressGateway,
@@ -25,17 +24,19 @@ const KINDS: [Kind; 7] = [
     Kind::ApiGateway,
 ];
 
-/// A setting, and the cluster version of the first agents that enforce it.
+/// The name of a security setting, and the first cluster version that enforces it.
 type Protection = (&'static str, u32);
 
 const CLIENT_NETWORKS: Protection = ("AllowedClientNetworks", 6);
-/// An older gateway would send the requests for another namespace to a service of `default` with a wider host or path.
+/// Namespaces count as a security setting because an older gateway would route requests for another namespace to a
+/// service in `default` with a broader host or path match.
 const OTHER_NAMESPACE: Protection = ("a Namespace", 6);
-/// The name of all services of all namespaces in intentions.
+/// Intention wildcard that matches all services in all namespaces.
 const ALL_NAMESPACES: &str = "*/*";
 
 impl CatalogState {
-    /// A protection in `entry` that `proxy` would ignore on an agent of `version`, as "SETTING of KIND NAME".
+    /// Returns the first security setting in `entry` that `proxy` would ignore on an agent running `version`, formatted
+    /// as "SETTING of KIND NAME".
     #[must_use]
     pub fn ignored_protection(
         &self,
@@ -48,7 +49,7 @@ impl CatalogState {
         Some(format!("{setting} of {} {}", entry.kind, entry.name))
     }
 
-    /// As [`Self::ignored_protection`], for all stored entries.
+    /// Runs [`Self::ignored_protection`] on all stored entries and collects the results.
     #[must_use]
     pub fn ignored_protections(&self, proxy: &v1::Service, version: u32) -> Vec<String> {
         if version >= ENFORCES_ALL_VERSION {
@@ -122,7 +123,8 @@ impl CatalogState {
         }
     }
 
-    /// Whether the proxy or gateway takes the requests of this service, with its certificate.
+    /// Returns `true` if the proxy or gateway accepts requests on behalf of `service`, using that service's
+    /// certificate.
     #[must_use]
     pub fn represents(&self, proxy: &v1::Service, service: &str) -> bool {
         if proxy.kind != Kind::TerminatingGateway.as_str() {
@@ -144,8 +146,8 @@ impl CatalogState {
     }
 }
 
-/// Whether intentions restrict calls within `default` by a wildcard for all namespaces. An older version takes that for the
-/// name of a service, and would allow these calls.
+/// Returns `true` if the entry uses the all-namespaces wildcard to restrict calls within `default`. Older versions
+/// treat that wildcard as a literal service name, and would allow those calls.
 #[must_use]
 pub fn restricts_all_namespaces(entry: &ParsedConfigEntry) -> bool {
     let ConfigEntryBody::Intentions(body) = &entry.body else {
@@ -164,7 +166,7 @@ pub fn restricts_all_namespaces(entry: &ParsedConfigEntry) -> bool {
 }
 
 fn of_extensions(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Protection> {
-    // A terminating gateway takes the place of its services' sidecars.
+    // A terminating gateway acts as the sidecar for its linked services.
     let is_terminating = proxy.kind == Kind::TerminatingGateway.as_str();
     let kind = if is_terminating {
         SIDECARS
@@ -185,7 +187,7 @@ fn of_filters(filters: &HttpFilters) -> impl Iterator<Item = Protection> {
         filters.authorizer.is_some().then_some(("ExtAuthz", 5)),
         filters.client_networks.is_some().then_some(CLIENT_NETWORKS),
         (!filters.rate_limits.is_empty()).then_some(("RateLimits", 5)),
-        // Usually the one that keeps clients off plain HTTP.
+        // A redirect counts as a security setting because it usually forces clients from HTTP to HTTPS.
         filters.redirect.is_some().then_some(("RequestRedirect", 5)),
     ]
     .into_iter()
@@ -199,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_protection_concerns_the_proxies_that_it_is_for_and_only_older_ones() {
+    fn ignored_protection_is_reported_only_for_affected_older_proxies() {
         let proxy = |kind: &str, name: &str| v1::Service {
             kind: kind.into(),
             name: name.into(),

@@ -1,24 +1,27 @@
-//! Regular expressions in the syntax of RE2, which Consul and Envoy use.
+//! Translates regular expressions from RE2 syntax, which Consul and Envoy use, to the syntax of the `regex` crate.
 //!
-//! Owns: the translation to the syntax of the `regex` crate. There, `\w`, `\d`, `\s` and `\b` cover all of Unicode, which
-//! makes `\w{32}` larger than a mebibyte, and several characters are operators that RE2 takes literally.
-//! Never: checks a pattern. What RE2 does not know is left as it is, for the crate to accept or refuse.
-//! Source: RE2's page "Syntax".
+//! In the `regex` crate, `\w`, `\d`, `\s` and `\b` are Unicode-aware, so `\w{32}` compiles to more than 1 MiB. The
+//! crate also treats several characters as operators that are literals in RE2.
+//!
+//! Patterns are not validated here. Syntax that RE2 does not support is passed through unchanged for the `regex` crate
+//! to accept or reject.
+//!
+//! See the RE2 wiki page "Syntax".
 
 use regex::RegexBuilder;
 
-/// A builder for a pattern that may match any part of a text.
+/// Returns a builder for an unanchored pattern, which may match any substring.
 #[must_use]
 pub fn builder(pattern: &str) -> RegexBuilder {
     RegexBuilder::new(&translate(pattern))
 }
 
-/// A builder for a pattern that must match the whole text.
+/// Returns a builder for an anchored pattern, which must match the whole input.
 pub(crate) fn full_match_builder(pattern: &str) -> RegexBuilder {
     RegexBuilder::new(&format!("^(?:{})$", translate(pattern)))
 }
 
-/// The pattern in the syntax of the `regex` crate.
+/// Translates an RE2 pattern to the syntax of the `regex` crate.
 pub(crate) fn translate(pattern: &str) -> String {
     let mut translation = PatternTranslation {
         rest: pattern,
@@ -36,7 +39,7 @@ struct PatternTranslation<'a> {
 }
 
 impl PatternTranslation<'_> {
-    /// Translates the next part outside a character class.
+    /// Translates the next token outside a character class.
     fn item(&mut self) {
         if let Some(quoted) = self.rest.strip_prefix(r"\Q") {
             let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
@@ -57,7 +60,7 @@ impl PatternTranslation<'_> {
     fn class(&mut self) {
         self.replace("^", "^");
         let mut is_first = true;
-        // A closing bracket at the beginning is a member.
+        // A `]` at the start of the class is a literal character.
         while !self.rest.is_empty() && (is_first || !self.replace("]", "]")) {
             is_first = false;
             if let Some(length) = posix_class_length(self.rest) {
@@ -78,7 +81,8 @@ impl PatternTranslation<'_> {
         self.character();
     }
 
-    /// Translates a class such as `\d` or `\p{Greek}`, if one follows.
+    /// Translates a class such as `\d` or `\p{Greek}`. Returns `false` if the remaining input does not start with such
+    /// a class.
     fn named_class(&mut self) -> bool {
         const PERL_CLASSES: [(&str, &str); 6] = [
             (r"\d", "[0-9]"),
@@ -112,7 +116,8 @@ impl PatternTranslation<'_> {
         self.copy_characters(1);
     }
 
-    /// Translates an escape such as `\012`, if one follows. A single digit other than 0 would be a backreference.
+    /// Translates an octal escape such as `\012`. Returns `false` if the remaining input does not start with an octal
+    /// escape. A single non-zero digit is a backreference, not an octal escape.
     fn octal(&mut self) -> bool {
         let Some(after) = self.rest.strip_prefix('\\') else {
             return false;
@@ -128,7 +133,7 @@ impl PatternTranslation<'_> {
         true
     }
 
-    /// Copies the argument of an escape: a text in braces, or `count` characters.
+    /// Copies the argument of an escape sequence: either a string in braces, or `count` characters.
     fn escape_argument(&mut self, count: usize) {
         if self.rest.starts_with('{') {
             self.copy_through('}');
@@ -137,7 +142,7 @@ impl PatternTranslation<'_> {
         }
     }
 
-    /// Writes `to` for `from`, if that follows.
+    /// If the remaining input starts with `from`, consumes it, writes `to` and returns `true`.
     fn replace(&mut self, from: &str, to: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(from) else {
             return false;
@@ -162,7 +167,7 @@ impl PatternTranslation<'_> {
     }
 }
 
-/// Whether `text` begins with `{n}`, `{n,}` or `{n,m}`.
+/// Returns `true` if `text` starts with `{n}`, `{n,}` or `{n,m}`.
 fn begins_with_repetition(text: &str) -> bool {
     let is_digit = |character: char| character.is_ascii_digit();
     let Some(min) = text.strip_prefix('{').filter(|it| it.starts_with(is_digit)) else {
@@ -173,7 +178,7 @@ fn begins_with_repetition(text: &str) -> bool {
     max.trim_start_matches(is_digit).starts_with('}')
 }
 
-/// Length of a class such as `[:alpha:]` or `[:^space:]` at the beginning of `text`.
+/// Returns the length of a POSIX class such as `[:alpha:]` or `[:^space:]` at the start of `text`.
 fn posix_class_length(text: &str) -> Option<usize> {
     let name = text.strip_prefix("[:")?;
     let name = name.strip_prefix('^').unwrap_or(name);
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_re2() {
+    fn translated_patterns_follow_re2_semantics() {
         let word = "a".repeat(64);
         for (pattern, matching, other) in [
             (r"\w{1,64}", word.as_str(), "é"),
@@ -218,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_patterns_stay_invalid() {
+    fn invalid_patterns_are_rejected_after_translation() {
         for pattern in [
             r"\", "[", "[]", "[a-", "[z-a]", r"[+-\d]", r"(a)\1", r"\p{^", r"\x{", r"\é", "(",
             "a{2,1}",

@@ -1,16 +1,16 @@
-//! The records of a snapshot: one for each row.
+//! Protobuf definitions of snapshot records, with one record per row.
 //!
-//! Owns: the protobuf form of everything in a snapshot. [`crate::snapshot`] converts a state to records and back.
-//! Never: contains data that can be derived from the rows.
+//! [`crate::snapshot`] converts between a state and these records. Data that can be derived from the rows is not
+//! stored.
 
 use bytes::Bytes;
 use weft_proto::v1;
 
-/// Version of the row digests behind [`SnapshotEnd::hash`]: raised when the digest of an existing row changes. A new
-/// protobuf field does not change the digests of rows without it.
+/// Version of the row digest format used by [`SnapshotEnd::hash`]. Increment this when the digest of an existing row
+/// changes. Adding a protobuf field does not change the digest of rows that leave the field unset.
 pub const HASH_FORM: u32 = 8;
 
-/// One record of a snapshot. Changes are additive only. Tag 10 was never written and stays unused.
+/// A snapshot record. Only additive changes are allowed. Tag 10 was never used and is reserved.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum SnapshotRecord {
     /// Always the first record.
@@ -32,13 +32,13 @@ pub enum SnapshotRecord {
     ServerKey(v1::ServerKey),
     #[prost(message, tag = "8")]
     Autopilot(v1::AutopilotConfig),
-    /// An index or time by key: a scope, a tombstone, a lock-delay.
+    /// An index or timestamp for a key, such as a scope index, a tombstone or a lock-delay.
     #[prost(message, tag = "9")]
     Index(IndexRow),
     /// A restore in progress.
     #[prost(message, tag = "11")]
     RestoreBegin(v1::RestoreBegin),
-    /// The next staged bytes of the restore in progress.
+    /// The next chunk of staged data for the restore in progress.
     #[prost(message, tag = "12")]
     RestoreChunk(v1::RestoreChunk),
     /// Always the last record.
@@ -64,12 +64,13 @@ pub enum SnapshotRecord {
     AclAuthMethod(v1::AclAuthMethod),
     #[prost(message, tag = "27")]
     AclBindingRule(v1::AclBindingRule),
-    /// After all other ACL records. Like these, it is only written if there is ACL data.
+    /// Written after all other ACL records, and only if the state contains ACL data.
     #[prost(message, tag = "28")]
     AclIndexes(AclIndexes),
     #[prost(message, tag = "29")]
     Peering(v1::Peering),
-    /// A record of what is imported from a peer. These records form a snapshot of their own, with first and last record.
+    /// A record of data imported from a peer. Each peer's records form a nested snapshot with its own `Meta` and `End`
+    /// records.
     #[prost(message, tag = "30")]
     Import(ImportedRecord),
     #[prost(message, tag = "31")]
@@ -86,26 +87,26 @@ pub enum SnapshotRecord {
     GrantIssuer(v1::GrantIssuer),
     #[prost(message, tag = "37")]
     LeafHolder(v1::LeafHolder),
-    /// Present if other records may have fields of this cluster version. Earlier versions would silently drop those fields,
-    /// but they refuse a snapshot with an unknown record.
+    /// Marks a snapshot that may contain fields added in this cluster version. Older versions would silently drop those
+    /// fields, so this record, which they do not recognize, makes them reject the snapshot instead.
     #[prost(message, tag = "38")]
     RequiredVersion(v1::ClusterVersion),
 }
 
-/// A record of what is imported from a peer.
+/// A snapshot record of data imported from a peer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ImportedRecord {
-    /// Name of the peering, folded.
+    /// Case-folded name of the peering.
     #[prost(string, tag = "1")]
     pub peer: String,
     #[prost(message, optional, boxed, tag = "2")]
     pub record: Option<Box<RecordMessage>>,
 }
 
-/// A record as a protobuf message.
+/// Protobuf message that wraps a single record.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RecordMessage {
-    /// `None` for a record type of a newer version.
+    /// The record, or `None` if its type was added in a newer version.
     #[prost(
         oneof = "SnapshotRecord",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
@@ -113,38 +114,38 @@ pub struct RecordMessage {
     pub record: Option<SnapshotRecord>,
 }
 
-/// Numbers about the state as a whole.
+/// Global counters and indexes of the state.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct StateMetadata {
     /// Catalog index of the last applied command.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// Added to a log index to get the catalog index.
+    /// Offset added to a Raft log index to obtain the catalog index.
     #[prost(uint64, tag = "2")]
     pub base: u64,
-    /// Number of restores by users; a recovery raises it, too.
+    /// Number of user-initiated restores. Forced recoveries also increment this counter.
     #[prost(uint64, tag = "3")]
     pub restore_epoch: u64,
-    /// Milliseconds since the Unix epoch.
+    /// Cluster time in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub cluster_time: u64,
     /// Cluster version that all members support.
     #[prost(uint32, tag = "5")]
     pub cluster_version: u32,
-    /// Term of the last leader whose start was applied.
+    /// Term of the last applied `LeaderStart` command.
     #[prost(uint64, tag = "6")]
     pub leader_term: u64,
-    /// Lowest index of any response.
+    /// Lower bound for the index of every query result.
     #[prost(uint64, tag = "7")]
     pub floor: u64,
-    /// Tombstones up to this index were removed.
+    /// Index up to which tombstones have been garbage-collected.
     #[prost(uint64, tag = "8")]
     pub reaped: u64,
-    /// Index of the last change of nodes, services, checks, kv, sessions, operator, coordinates (missing in older
-    /// snapshots).
+    /// Last-modified index of each table, in this order: nodes, services, checks, kv, sessions, operator, coordinates.
+    /// Older snapshots omit coordinates.
     #[prost(uint64, repeated, tag = "9")]
     pub tables: Vec<u64>,
-    /// Id of the cluster; empty before the first leader.
+    /// Cluster ID. Empty until the first leader is elected.
     #[prost(string, tag = "10")]
     pub cluster_id: String,
     /// Number of forced recoveries (`weft recover`).
@@ -152,7 +153,7 @@ pub struct StateMetadata {
     pub recoveries: u64,
 }
 
-/// Index of the last change of each ACL table, and what was done once in the cluster.
+/// Last-modified index of each ACL table, and the state of one-time ACL initialization.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct AclIndexes {
     #[prost(uint64, tag = "1")]
@@ -165,13 +166,15 @@ pub struct AclIndexes {
     pub auth_methods: u64,
     #[prost(uint64, tag = "5")]
     pub binding_rules: u64,
-    /// Index at which the first management token was created; 0: there was none yet. Allows a reset.
+    /// Index at which the first management token was created, or 0 if ACLs have not been bootstrapped. Needed to reset
+    /// the bootstrap.
     #[prost(uint64, tag = "6")]
     pub bootstrap: u64,
-    /// The built-in policies and the anonymous token were created.
+    /// True once the built-in policies and the anonymous token have been created.
     #[prost(bool, tag = "7")]
     pub initialized: bool,
-    /// The key for the secrets of tokens, sealed for the servers; empty: only hashes are stored.
+    /// Encryption key for token secrets, sealed so that only servers can read it. If empty, only hashes of the secrets
+    /// are stored.
     #[prost(string, tag = "8")]
     pub secrets_key: String,
 }
@@ -180,11 +183,11 @@ pub struct AclIndexes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum IndexTable {
-    /// Not set: the record is damaged, or from a newer version.
+    /// The table is not set, because the record is corrupt or was written by a newer version.
     Unspecified = 0,
-    /// Index of the deletion of a key.
+    /// Index at which a key was deleted.
     KeyTombstone = 1,
-    /// Index of the deletion of all keys with a prefix.
+    /// Index at which all keys under a prefix were deleted.
     TreeTombstone = 2,
     /// Index at which a node was removed.
     ExtinctNode = 3,
@@ -192,32 +195,33 @@ pub enum IndexTable {
     ExtinctService = 4,
     /// Cluster time until which a key cannot be locked.
     LockDelay = 5,
-    /// Index of the last change of a node's scope.
+    /// Index of the last change to a node, its services or its checks.
     NodeScope = 6,
-    /// Index of the last change of a service's scope.
+    /// Index of the last change to a service's instances, their nodes or their checks.
     ServiceScope = 7,
-    /// Index of the last change of a kind of config entry.
+    /// Index of the last change to any config entry of a kind.
     ConfigKind = 10,
-    /// Index of the last change of how a service is reached through the mesh. The key is the scope and the service,
-    /// separated by a NUL.
+    /// Index of the last change to a service's mesh instances or gateway links. The key is the scope name and the
+    /// service name, separated by a NUL byte.
     MeshScope = 11,
-    /// Number of a service's virtual address. The empty name has the number that was assigned last.
+    /// Offset of a service's virtual IP. The row with an empty name holds the most recently assigned offset.
     VirtualNumber = 12,
-    /// Index of the last change of a peering's record. The key is empty.
+    /// Index of the last change to any peering. The key is empty.
     Peerings = 13,
-    /// The virtual address that a service without instances gets back. Since cluster version 6.
+    /// Previous virtual IP of a service without instances, which is reassigned if the service returns. Added in cluster
+    /// version 6.
     FormerVirtualNumber = 14,
 }
 
-/// An index or time, by key.
+/// An index or timestamp stored under a key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct IndexRow {
     #[prost(enumeration = "IndexTable", tag = "1")]
     pub table: i32,
-    /// Folded name, or the bytes of a key.
+    /// A case-folded name, or the raw bytes of a KV key.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
-    /// An index, time or number, depending on the table.
+    /// An index, timestamp or virtual IP offset, depending on the table.
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
@@ -225,18 +229,18 @@ pub struct IndexRow {
 /// The last record, which proves that the snapshot is complete.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SnapshotEnd {
-    /// Number of records before this one.
+    /// Number of preceding records.
     #[prost(uint64, tag = "1")]
     pub records: u64,
     /// [`CatalogState::hash`](crate::CatalogState::hash) of the written state.
     #[prost(fixed64, tag = "2")]
     pub hash: u64,
-    /// [`HASH_FORM`] of the writer. The hash is only compared if the reader has the same form.
+    /// The writer's [`HASH_FORM`]. The hash is only verified if the reader uses the same version.
     #[prost(uint32, tag = "3")]
     pub hash_form: u32,
 }
 
-/// Why records do not form a state. No state was created.
+/// Error returned when snapshot records do not form a valid state.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The first record is not [`SnapshotRecord::Meta`].
@@ -248,7 +252,7 @@ pub enum RestoreError {
         /// Number of records read.
         record: u64,
     },
-    /// The number of records differs from the one in the last record.
+    /// The number of records read differs from the count stored in the `End` record.
     #[error("the snapshot has {found} records, its last one says {expected}")]
     Count {
         /// Number of records read.
@@ -259,19 +263,20 @@ pub enum RestoreError {
     /// An invalid record.
     #[error("record {record} is not valid: {what}")]
     Record {
-        /// Number of records before it.
+        /// Number of records that precede the invalid record.
         record: u64,
         what: &'static str,
     },
-    /// The rebuilt state differs from the written one.
+    /// The hash of the rebuilt state differs from the hash stored in the snapshot.
     #[error("the restored state's hash is {found:#018x}, but expected {expected:#018x}")]
     Hash {
         /// Hash of the rebuilt state.
         found: u64,
-        /// Hash in the last record.
+        /// Hash stored in the `End` record.
         expected: u64,
     },
-    /// The state could be rebuilt, but a snapshot of it could not.
+    /// The records contradict each other. The state was rebuilt, but a new snapshot of that state could not be
+    /// restored.
     #[error("its records contradict each other: use a snapshot as weft has written it")]
     Inconsistent,
 }

@@ -1,7 +1,7 @@
-//! Refusals: kind, stable reason id, and the text that users see.
+//! Constructors for command results and rejections.
 //!
-//! Owns: the constructors of refusals and results.
-//! Never: changes the state; a refusal means that nothing was changed.
+//! A rejection (`Refusal`) has a kind, a stable reason ID and a user-facing message. A rejected command leaves the
+//! state unchanged.
 
 use weft_proto::v1::{self, RefusalKind, outcome};
 
@@ -32,7 +32,7 @@ pub(crate) fn conflict(reason: &'static str, message: impl Into<String>) -> v1::
     refusal(RefusalKind::Conflict, reason, message)
 }
 
-/// A refusal for which Consul responds with status 500 and this text.
+/// Builds a rejection for cases in which Consul responds with status 500 and this message.
 pub(crate) fn internal(reason: &'static str, message: impl Into<String>) -> v1::Refusal {
     refusal(RefusalKind::Internal, reason, message)
 }

@@ -1,8 +1,9 @@
-//! Conditions of config entries on HTTP requests: paths, methods, headers and query parameters.
+//! Matches HTTP requests against the path, method, header and query parameter conditions of config entries.
 //!
-//! Owns: evaluating these conditions, for intentions ([`crate::intention::requests`]) and for routes ([`RouteMatcher`]).
-//! Never: normalizes a path (the caller has done that already), or decides what follows from a match.
-//! Source: Consul docs, "Service router", "Service intentions".
+//! Used by intentions ([`crate::intention::requests`]) and routes ([`RouteMatcher`]). The caller must normalize the
+//! path first, and decides how to act on a match.
+//!
+//! See the Consul docs, "Service router" and "Service intentions".
 
 use regex::Regex;
 
@@ -11,13 +12,13 @@ use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
 /// The parts of a request that conditions can test.
 pub struct RequestAttributes<'a> {
-    /// Usually in upper case; compared without regard to case.
+    /// HTTP method, usually uppercase. Compared case-insensitively.
     pub method: &'a str,
     /// Normalized path, without the query.
     pub path: &'a str,
     /// The raw query string after `?`; may be empty.
     pub query: &'a str,
-    /// Returns the values of a header, one for each line with this name. Ignores the case of the name.
+    /// Returns all values of a header, one per header line. The name is matched case-insensitively.
     pub field: &'a dyn Fn(&str) -> Vec<&'a [u8]>,
 }
 
@@ -31,7 +32,7 @@ pub struct RouteMatcher {
 }
 
 impl RouteMatcher {
-    /// Compiles the conditions of a config entry. Without any condition, all requests match.
+    /// Compiles the conditions of a config entry. If there are no conditions, every request matches.
     #[must_use]
     pub fn new(http: &HttpMatch) -> Self {
         Self {
@@ -45,7 +46,7 @@ impl RouteMatcher {
         }
     }
 
-    /// Whether the request matches. Conditions that cannot be evaluated do not match.
+    /// Returns `true` if the request matches. A condition that cannot be evaluated counts as a mismatch.
     #[must_use]
     pub fn matches(&self, request: &RequestAttributes<'_>) -> bool {
         self.path.matches(request.path).unwrap_or_default()
@@ -55,7 +56,7 @@ impl RouteMatcher {
     }
 }
 
-/// Whether `method` is in the list; an empty list allows all methods.
+/// Returns `true` if `methods` contains `method` or is empty.
 pub(crate) fn allows_method(methods: &[String], method: &str) -> bool {
     methods.is_empty() || methods.iter().any(|m| m.eq_ignore_ascii_case(method))
 }
@@ -73,12 +74,12 @@ enum PathCondition {
     Any,
     Exact(String),
     Prefix(String),
-    /// `None`: the pattern could not be compiled, so the condition cannot be evaluated.
+    /// Holds `None` if the pattern failed to compile, in which case the condition cannot be evaluated.
     Regex(Option<Regex>),
 }
 
 impl PathMatcher {
-    /// Compiles exact path, prefix and pattern, of which at most one is not empty.
+    /// Compiles a condition from an exact path, a prefix or a regex. At most one of the three may be non-empty.
     pub(crate) fn new((exact, prefix, pattern): (&str, &str, &str), ignore_case: bool) -> Self {
         let wanted = if !exact.is_empty() {
             PathCondition::Exact(exact.to_owned())
@@ -95,7 +96,7 @@ impl PathMatcher {
         }
     }
 
-    /// Whether the path matches; `None` if the condition cannot be evaluated.
+    /// Returns whether the path matches, or `None` if the condition cannot be evaluated.
     pub(crate) fn matches(&self, path: &str) -> Option<bool> {
         let same = |a: &[u8], b: &[u8]| {
             if self.ignore_case {
@@ -159,17 +160,19 @@ impl HeaderMatcher {
         }
     }
 
-    /// A header can occur several times. Some applications use the first value, some the last, and some join them with
-    /// commas. Therefore an allowing permission must match in all of these readings, and a denying one matches in any
-    /// of them.
+    /// Returns `true` if the request's header satisfies the condition.
+    ///
+    /// Applications handle repeated headers differently: they may use the first value, the last value, or all values
+    /// joined with commas. An allow permission (`allows`) therefore matches only if every interpretation matches, and a
+    /// deny permission matches if any interpretation matches.
     pub(crate) fn matches(&self, request: &RequestAttributes<'_>, allows: bool) -> bool {
         let values = (request.field)(&self.name);
         if let HeaderCondition::Present = self.wanted {
             return values.is_empty() == self.invert;
         }
         if values.is_empty() {
-            // A missing header does not have the value. An inverted condition then matches for denying, but not for
-            // allowing.
+            // The header is missing. Fail closed: an inverted condition matches for a deny permission, but not for an
+            // allow permission.
             return self.invert && !allows;
         }
         let joined = values.join(&b", "[..]);
@@ -185,7 +188,7 @@ impl HeaderMatcher {
         }
     }
 
-    /// Whether a value matches; `None` if the condition cannot be evaluated.
+    /// Returns whether a header value matches, or `None` if the condition cannot be evaluated.
     fn value_matches(&self, value: &[u8]) -> Option<bool> {
         let same = |a: &[u8], b: &[u8]| {
             if self.ignore_case {
@@ -258,7 +261,8 @@ impl ParameterMatcher {
     }
 }
 
-/// The first value of a query parameter, as sent; empty if it has no value.
+/// Returns the first value of a query parameter, without percent-decoding. A parameter without a value yields an empty
+/// string.
 #[must_use]
 pub fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     let mut pairs = query.split('&').map(|pair| match pair.split_once('=') {
@@ -273,7 +277,7 @@ fn full_match_regex(pattern: &str) -> Option<Regex> {
     crate::re2::full_match_builder(pattern).build().ok()
 }
 
-/// Compiled conditions on the name of a header, of which one must match.
+/// Compiled conditions on header names. A name matches if it satisfies any of the conditions.
 #[derive(Clone, Debug, Default)]
 pub struct HeaderNameMatcher(Vec<(HeaderNameMatch, Option<Regex>)>);
 
@@ -299,7 +303,7 @@ impl HeaderNameMatcher {
         Self(compiled.collect())
     }
 
-    /// Whether a name in lower case matches.
+    /// Returns `true` if `name`, which must be lowercase, matches any condition.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         self.0.iter().any(|(one, regex)| {
@@ -335,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_takes_what_fits_all_of_its_conditions() {
+    fn route_matches_only_when_all_conditions_match() {
         let cases = [
             ("{}", "GET /", true),
             (r#"{"PathExact":"/a"}"#, "GET /a?b", true),

@@ -1,7 +1,8 @@
-//! Checks the credentials of a machine against the record of its revocation (ADR 70).
+//! Checks a machine's credentials against its revocation record (ADR 70).
 //!
-//! A machine has three kinds of credentials: its certificate, its ACL tokens, and the leaf certificates of its services.
-//! One record per node name decides about all three. This module only reads that record; `apply::revoke` changes it.
+//! A machine has three kinds of credentials: its certificate, its ACL tokens, and the leaf certificates of its
+//! services. A single record per node name covers all three. This module only reads the record; `apply::revoke`
+//! modifies it.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +15,24 @@ use crate::keys;
 use crate::leaf_holders::written_service;
 use crate::state::CatalogState;
 
-/// Lowest cluster version in which a revocation records the machine's tokens and leaf certificates, and in which a
-/// machine's certificate is bound to its node name.
+/// Minimum cluster version in which revocations include a machine's tokens and leaf certificates, and machine
+/// certificates are bound to the node name.
 pub const CREDENTIALS_MIN_VERSION: u32 = 7;
 
-/// What a verified certificate from a join token states about its machine.
+/// The machine identity from a verified certificate that was issued through a join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineCertificate {
     pub node: String,
     pub datacenter: String,
     /// SHA-256 of the public key.
     pub key_hash: Vec<u8>,
-    /// Cluster time at which the machine joined; 0: unknown.
+    /// Cluster time at which the machine joined, or 0 if unknown.
     pub joined_millis: u64,
 }
 
 impl MachineCertificate {
-    /// `grant`: the encoded [`v1::MachineGrant`] in the certificate, or empty.
+    /// Builds the identity from certificate fields. `grant` is the encoded [`v1::MachineGrant`] from the certificate,
+    /// or empty if there is no grant.
     #[must_use]
     pub fn new(node: &str, datacenter: &str, key_hash: &[u8], grant: &[u8]) -> Self {
         let grant = v1::MachineGrant::decode(grant).unwrap_or_default();
@@ -43,7 +45,7 @@ impl MachineCertificate {
     }
 }
 
-/// Why the certificate of a machine is refused.
+/// Reason for rejecting a machine's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateRefusal {
     Revoked,
@@ -52,20 +54,22 @@ pub enum CertificateRefusal {
 }
 
 impl CatalogState {
-    /// The record of the revoked machines with this node name.
+    /// Returns the revocation record for a node name.
     #[must_use]
     pub fn revocation(&self, node: &str) -> Option<&v1::RevokedNode> {
         self.revoked_nodes.get(&*keys::fold(node)).map(|row| &**row)
     }
 
-    /// Changes whenever the record of a revoked machine does.
+    /// Returns a digest that changes whenever a revocation record changes.
     #[must_use]
     pub fn revocations_digest(&self) -> u64 {
         self.revoked_nodes.sum()
     }
 
-    /// Whether the machine with this name is locked out. `key_hash`: SHA-256 of the public key in its certificate; `None`
-    /// checks the name, which is free again once another machine has joined with it.
+    /// Returns `true` if the machine with this node name is revoked.
+    ///
+    /// `key_hash` is the SHA-256 hash of the public key in the machine's certificate. If it is `None`, only the name is
+    /// checked. A name stops being revoked once another machine has joined with that name.
     #[must_use]
     pub fn is_revoked(&self, node: &str, key_hash: Option<&[u8]>) -> bool {
         self.revocation(node).is_some_and(|row| {
@@ -73,7 +77,8 @@ impl CatalogState {
         })
     }
 
-    /// Checks a certificate that this datacenter has issued for `node`. `joined_millis`: as in [`MachineCertificate`].
+    /// Returns the reason to reject a certificate that this datacenter issued for `node`, or `None` if it is
+    /// acceptable. See [`MachineCertificate`] for `joined_millis`.
     #[must_use]
     pub fn certificate_refusal(
         &self,
@@ -91,21 +96,24 @@ impl CatalogState {
         }
     }
 
-    /// Whether a machine joined under a revoked name after the restored archive was saved. Its next renewal records it.
+    /// Returns `true` if a machine joined under a revoked name, but the join is missing from the state because an older
+    /// archive was restored. The machine is recorded again at its next certificate renewal.
     pub(crate) fn is_unrecorded_successor(&self, node: &str, joined_millis: u64) -> bool {
         self.revocation(node).is_some_and(|row| {
             row.from_archive && row.successor_key.is_empty() && joined_millis > row.revoked_millis
         })
     }
 
-    /// The revocation that deleted the token whose secret has this hash.
+    /// Looks up a revocation by the secret hash of a token that it deleted.
     #[must_use]
     pub fn revocation_of_secret(&self, secret_hash: &[u8]) -> Option<&v1::RevokedNode> {
         self.revoked_nodes.with_secret_hash(secret_hash)
     }
 
-    /// Whether a token belongs to a revoked machine of `datacenter`. A restore or the primary datacenter may bring back
-    /// tokens that had already been deleted at the time of the revocation, so their age counts as well.
+    /// Returns `true` if a token belongs to a revoked machine in `datacenter`.
+    ///
+    /// A restore or replication from the primary datacenter can reintroduce tokens that were deleted before the
+    /// revocation. Tokens for the node that were created before the revocation are therefore also treated as revoked.
     #[must_use]
     pub fn is_revoked_token(&self, token: &v1::AclToken, datacenter: &str) -> bool {
         let revocation = identity_node(token, datacenter).and_then(|node| self.revocation(node));
@@ -113,8 +121,9 @@ impl CatalogState {
             || revocation.is_some_and(|row| token.created_millis < row.revoked_millis)
     }
 
-    /// The tokens that are evidently meant for the agent of `node`: they may write this node and no other, and they
-    /// cannot administer the cluster. Besides node identities, this finds Consul's usual policy for an agent.
+    /// Returns the tokens that appear to be agent tokens for `node`: they have write access to this node only, and no
+    /// ACL or operator write access. This matches tokens with a node identity, and tokens with the conventional Consul
+    /// agent policy.
     #[must_use]
     pub fn agent_tokens(&self, node: &str, datacenter: &str) -> Vec<&v1::AclToken> {
         let is_for_node = |token: &v1::AclToken| {
@@ -141,7 +150,8 @@ impl CatalogState {
             .collect()
     }
 
-    /// Whether a token may request leaf certificates for services that its rules do not name one by one.
+    /// Returns `true` if a token can request leaf certificates through a prefix rule, rather than only for explicitly
+    /// named services.
     #[must_use]
     pub fn writes_unnamed_services(&self, token: &v1::AclToken, datacenter: &str) -> bool {
         self.token_rules(token, datacenter).iter().any(|rule| {
@@ -154,8 +164,8 @@ impl CatalogState {
         })
     }
 
-    /// The cut-offs that the revocations of `datacenter` require at the wall-clock time `now`: for each datacenter and
-    /// service, the time up to which its leaf certificates are refused.
+    /// Returns the certificate cut-off times for the revocations in `datacenter` that are active at wall-clock time
+    /// `now`. The map is keyed by datacenter and service. Leaf certificates issued up to the cut-off time are rejected.
     #[must_use]
     pub fn revocation_cut_offs<'a>(
         &'a self,
@@ -176,7 +186,7 @@ impl CatalogState {
     }
 }
 
-/// The datacenter and the service of each identity whose leaf certificates a revoked machine of `datacenter` may have.
+/// Returns the (datacenter, service) pairs for which a revoked machine in `datacenter` may hold leaf certificates.
 pub fn cut_off_identities<'a>(
     row: &'a v1::RevokedNode,
     datacenter: &'a str,
@@ -187,8 +197,10 @@ pub fn cut_off_identities<'a>(
         .chain(remote.map(|remote| (remote.datacenter.as_str(), remote.service.as_str())))
 }
 
-/// Only a machine with an ACL token notices that the servers have forgotten it, and renews its certificate at once. The
-/// time at which any other machine joined is therefore not used.
+/// Returns the join time from a grant, or 0 if the machine has no ACL token.
+///
+/// The join time is only used for machines with an ACL token, because only they detect that the servers have lost their
+/// record and renew their certificate immediately.
 pub(crate) fn joined_millis(grant: &v1::MachineGrant) -> u64 {
     if grant.accessor_id.is_empty() {
         0
@@ -197,7 +209,7 @@ pub(crate) fn joined_millis(grant: &v1::MachineGrant) -> u64 {
     }
 }
 
-/// The node of `datacenter` that all node identities of a token name.
+/// Returns the token's node name if all of its node identities refer to the same node in `datacenter`.
 #[must_use]
 pub fn identity_node<'a>(token: &'a v1::AclToken, datacenter: &str) -> Option<&'a str> {
     let node = &token.node_identities.first()?.node_name;

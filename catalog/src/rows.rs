@@ -1,8 +1,8 @@
-//! The only functions that change rows. Each of them updates a row together with its secondary indexes, the indexes of
-//! its scopes, and the set of touched topics.
+//! Low-level row mutations. All row changes go through this module.
 //!
-//! Owns: [`StateChange`], the access of one command to the working state.
-//! Never: decides whether a change is allowed; the modules of [`crate::apply`] do.
+//! Each function updates a row together with its secondary indexes, the blocking query indexes, and the set of touched
+//! topics. [`StateChange`] gives a single command access to the working state. Validation is done by the modules in
+//! [`crate::apply`].
 
 mod acl;
 pub(crate) mod destination;
@@ -28,16 +28,17 @@ use crate::prepared_query_name;
 use crate::state::{CatalogState, MESH_CA_KEY};
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
 
-/// A command that is being applied: the working state, the topics it touches, and its index.
+/// Context for applying one command: the working state, the topics touched so far, and the command's index.
 pub(crate) struct StateChange<'a> {
     pub(crate) state: &'a mut CatalogState,
     pub(crate) touched: &'a mut TouchedTopics,
-    /// List of replaced nodes, services and checks. `None`: not needed.
+    /// Collects the changed nodes, services and checks. `None` if the caller does not need them.
     pub(crate) rows: Option<&'a mut ChangedRows>,
     pub(crate) index: u64,
-    /// Within [`Self::in_batch`]: nodes whose instances have outdated cached rows.
+    /// Nodes with stale cached instance rows, to be refreshed at the end of [`Self::in_batch`]. `None` outside a batch.
     pub(crate) stale_nodes: Option<BTreeSet<FoldedName>>,
-    /// The rows come from a snapshot, which has the indexes of their nodes and services too.
+    /// True when rebuilding from a snapshot. Node and service indexes are then restored from the snapshot instead of
+    /// being bumped.
     pub(crate) is_rebuild: bool,
 }
 
@@ -55,9 +56,9 @@ impl StateChange<'_> {
             TableTopic::Operator => &mut tables.operator,
             TableTopic::ConfigEntries => &mut tables.config_entries,
             TableTopic::Coordinates => &mut tables.coordinates,
-            // Queries about prepared queries return the index of the whole state.
+            // Prepared queries have no table index, because reads return the index of the whole state.
             TableTopic::PreparedQueries => return self.touched.table(table),
-            // The CA's row contains its own indexes, and the other tables have one each.
+            // These tables store their indexes separately. The CA's indexes are in the CA record.
             TableTopic::MeshCa | TableTopic::Acl | TableTopic::Peerings => {
                 return self.touched.table(table);
             }
@@ -130,7 +131,7 @@ impl StateChange<'_> {
         }
     }
 
-    /// Removes a node's row. Its services, checks and sessions must have been removed before.
+    /// Removes a node's row. The caller must remove the node's services, checks and sessions first.
     pub(crate) fn drop_node(&mut self, key: &FoldedName) {
         let Some(before) = self.state.nodes.remove(key) else {
             return;
@@ -146,7 +147,7 @@ impl StateChange<'_> {
         }
     }
 
-    /// Stores a node's coordinate. This is not a change of the node.
+    /// Stores a node's coordinate, without marking the node as changed.
     pub(crate) fn put_coordinate(&mut self, node: &FoldedName, coordinate: v1::Coordinate) {
         let known = self.state.coordinates.get(node);
         if known.is_some_and(|known| **known == coordinate) {
@@ -157,7 +158,7 @@ impl StateChange<'_> {
         self.bump_table(TableTopic::Coordinates);
     }
 
-    /// Replaces the row of the mesh's CA.
+    /// Replaces the mesh CA record.
     pub(crate) fn put_mesh_ca(&mut self, row: v1::MeshCa) {
         self.state.mesh_ca.insert(MESH_CA_KEY.into(), Arc::new(row));
         self.bump_table(TableTopic::MeshCa);
@@ -214,7 +215,7 @@ impl StateChange<'_> {
         self.bump_node(node);
     }
 
-    /// Removes a service's row. Its checks must have been removed before.
+    /// Removes a service's row. The caller must remove the service's checks first.
     pub(crate) fn drop_service(&mut self, node: &FoldedName, id: &FoldedName) {
         let Some(before) = self.state.services.remove(&NamePairRef(node, id)) else {
             return;
@@ -279,7 +280,7 @@ impl StateChange<'_> {
         self.bump_node(node);
     }
 
-    /// Updates those secondary indexes of a check whose keys have changed.
+    /// Updates the secondary indexes for a check, skipping indexes in which the key is unchanged.
     fn index_check(
         &mut self,
         node: &FoldedName,
@@ -308,9 +309,9 @@ impl StateChange<'_> {
         self.refresh_instance(node, &keys::name(&check.service_id));
     }
 
-    // ---- the rows of a node ---------------------------------------------------------------
+    // ---- per-node lookups -----------------------------------------------------------------
 
-    /// Folded ids of the services on a node.
+    /// Returns the case-folded IDs of the services on a node.
     pub(crate) fn service_ids(&self, node: &FoldedName) -> Vec<FoldedName> {
         let from = NamePairRef(node, "");
         self.state
@@ -321,13 +322,14 @@ impl StateChange<'_> {
             .collect()
     }
 
-    /// Whether a node has an instance. Unlike [`Self::service_ids`], this does not visit all of them.
+    /// Returns `true` if the node has any service instance. Cheaper than [`Self::service_ids`], which visits every
+    /// instance.
     pub(crate) fn has_services(&self, node: &FoldedName) -> bool {
         let first = self.state.services.range(NamePairRef(node, "")..).next();
         first.is_some_and(|(key, _)| key.0 == *node)
     }
 
-    /// Folded ids of the checks on a node.
+    /// Returns the case-folded IDs of the checks on a node.
     pub(crate) fn check_ids(&self, node: &FoldedName) -> Vec<FoldedName> {
         let from = NamePairRef(node, "");
         self.state
@@ -338,7 +340,7 @@ impl StateChange<'_> {
             .collect()
     }
 
-    /// Folded ids of the checks of one instance.
+    /// Returns the case-folded IDs of an instance's checks.
     pub(crate) fn instance_check_ids(
         &self,
         node: &FoldedName,
@@ -366,7 +368,7 @@ impl StateChange<'_> {
         self.touched.row(WatchTopic::Key(key));
     }
 
-    /// Removes a key. The caller adds the tombstone, of the key or of the deleted prefix.
+    /// Removes a key. The caller must add a tombstone for the key or for the deleted prefix.
     pub(crate) fn drop_kv(&mut self, key: &Bytes) -> bool {
         let Some(before) = self.state.kv.remove(&key[..]) else {
             return false;
@@ -392,7 +394,8 @@ impl StateChange<'_> {
 
     // ---- sessions -----------------------------------------------------------------------
 
-    /// Inserts or replaces a session. `visible`: the change is visible to users; a renewal is not.
+    /// Inserts or replaces a session. If `visible` is false, as for renewals, the table index is not bumped and
+    /// watchers are not woken.
     pub(crate) fn put_session(&mut self, session: v1::Session, visible: bool) {
         let key = keys::name(&session.id);
         let session = Arc::new(session);
@@ -445,7 +448,7 @@ impl StateChange<'_> {
         self.bump_table(TableTopic::PreparedQueries);
     }
 
-    /// Removes a query. Returns whether it existed.
+    /// Removes a prepared query. Returns `true` if it existed.
     pub(crate) fn drop_query(&mut self, id: &FoldedName) -> bool {
         let Some(before) = self.state.queries.remove(id) else {
             return false;
@@ -485,7 +488,7 @@ impl StateChange<'_> {
         self.bump_config(kind, name);
     }
 
-    /// Removes an entry. Returns whether it existed.
+    /// Removes a config entry. Returns `true` if it existed.
     pub(crate) fn drop_config(&mut self, kind: Kind, name: &FoldedName) -> bool {
         let Some(before) = self.state.config.remove(&NamePairRef(kind.as_str(), name)) else {
             return false;
@@ -508,7 +511,7 @@ impl StateChange<'_> {
         }
     }
 
-    /// Removes gateway links that the entry no longer has, and marks all changed links.
+    /// Removes the gateway links that are no longer in the entry, and bumps the index of every added or removed link.
     fn update_gateway_links(
         &mut self,
         before: Option<&ParsedConfigEntry>,
@@ -555,8 +558,10 @@ impl StateChange<'_> {
     }
 }
 
-/// Updates a secondary index after the indexed value of a row has changed from `was` to `is`. Most changes of a row keep
-/// that value, and must not touch the index: that copies the tree nodes on the way to the key, which readers share.
+/// Updates a secondary index when a row's indexed value changes from `was` to `is`.
+///
+/// Does nothing if the value is unchanged, which is the common case. Modifying the index is expensive because it copies
+/// the tree nodes that are shared with readers.
 fn replace_key<V: PartialEq, K: Ord + Clone>(
     index: &mut OrdSet<K>,
     [was, is]: [Option<V>; 2],
@@ -573,7 +578,7 @@ fn replace_key<V: PartialEq, K: Ord + Clone>(
     }
 }
 
-/// Records the index of a scope in `to`, and removes the scope from `from`.
+/// Stores the last-modified index for `scope` in the `to` table, and removes `scope` from the `from` table.
 fn move_index(
     scope: &FoldedName,
     index: u64,
@@ -581,13 +586,14 @@ fn move_index(
     to: &mut HashedTable<FoldedName, u64>,
 ) {
     to.insert(scope.clone(), index);
-    // Removing a missing key copies tree nodes too.
+    // Check first, because `remove` copies shared tree nodes even if the key is missing.
     if from.contains_key(scope) {
         from.remove(scope);
     }
 }
 
-/// When a session expires: twice its TTL after the last renewal, as in Consul.
+/// Returns a session's expiry time, or `None` if it has no TTL. As in Consul, a session expires twice its TTL after the
+/// last renewal.
 pub(crate) fn deadline(session: &v1::Session) -> Option<u64> {
     (session.ttl_millis > 0).then(|| {
         session

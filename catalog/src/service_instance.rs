@@ -1,7 +1,6 @@
-//! Service instances as queries return them: with their node, and with the checks that decide their health.
+//! Query result types for service instances, which borrow an instance's node and health checks from the state.
 //!
-//! Owns: these rows, which borrow from the state.
-//! Never: finds or filters instances; [`crate::read`] and [`crate::filter`] do.
+//! Instances are looked up in [`crate::read`] and filtered in [`crate::filter`].
 
 use std::sync::Arc;
 
@@ -14,17 +13,17 @@ pub struct ServiceInstance<'a> {
     pub service: &'a Arc<Service>,
 }
 
-/// A service instance with the checks that decide its health.
+/// A service instance with the checks that determine its health.
 #[derive(Clone, Debug, PartialEq)]
 pub struct InstanceHealth<'a> {
     pub node: &'a Arc<Node>,
     pub service: &'a Arc<Service>,
-    /// The node's checks, then the instance's own, each sorted by check id.
+    /// Node checks followed by service checks, each group sorted by check ID.
     pub checks: Vec<&'a Arc<Check>>,
 }
 
 impl<'a> InstanceHealth<'a> {
-    /// The instance without its checks.
+    /// Returns the instance without its checks.
     #[must_use]
     pub const fn instance(&self) -> ServiceInstance<'a> {
         ServiceInstance {
@@ -34,11 +33,11 @@ impl<'a> InstanceHealth<'a> {
     }
 }
 
-/// As [`InstanceHealth`], but borrowed from the state without a copy, for readers that run many times per second.
+/// Like [`InstanceHealth`], but borrows the list of checks instead of allocating. Intended for hot paths.
 #[derive(Clone, Copy, Debug)]
 pub struct InstanceHealthRef<'a> {
     pub node: &'a Arc<Node>,
     pub service: &'a Arc<Service>,
-    /// The node's checks, then the instance's own, each sorted by check id.
+    /// Node checks followed by service checks, each group sorted by check ID.
     pub checks: &'a [Arc<Check>],
 }

@@ -1,8 +1,7 @@
-//! The binary form of snapshots: a header, then frames of records, each with its length and CRC32C.
+//! The binary snapshot format: a header followed by frames of records, each frame with a length and a CRC32C checksum.
 //!
-//! Owns: the format of `state.bin` on disk, on the network and in a user's archive, and the conversion of a state to
-//! records and back.
-//! Never: opens a file; it works with a reader or writer.
+//! `state.bin` uses this format on disk, on the network and in user archives. This module converts between a state and
+//! its records using any reader or writer, and does not open files.
 
 mod record_ref;
 mod state_rebuild;
@@ -19,14 +18,14 @@ pub(crate) use state_rebuild::rebuild;
 
 /// The first bytes of every snapshot.
 pub const MAGIC: [u8; 8] = *b"WEFTSNAP";
-/// Version of the format of header and frames.
+/// Version of the header and frame format.
 pub const VERSION: u32 = 1;
-/// Size in bytes at which a frame is completed and a new one started.
+/// Target frame size in bytes. A new frame is started when the next record would exceed this size.
 const FRAME_BYTES: usize = 64 << 10;
-/// Frames above this size are damaged: the largest possible record has a value of 8 MiB.
+/// Maximum frame size. Larger frames are treated as corrupt, since the largest valid record has an 8 MiB value.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// Why a snapshot could not be written or read. No catalog was created.
+/// Error returned when writing or reading a snapshot fails.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The reader or writer failed.
@@ -37,10 +36,10 @@ pub enum SnapshotError {
         #[source]
         cause: io::Error,
     },
-    /// Not a snapshot.
+    /// The input does not start with the snapshot magic bytes.
     #[error("not a weft snapshot: it does not begin with WEFTSNAP")]
     Magic,
-    /// Written by a newer version of weft.
+    /// The snapshot was written by a newer version of weft.
     #[error(
         "snapshot has format {found}, but this version reads format {VERSION}: restore it with a newer weft"
     )]
@@ -48,27 +47,27 @@ pub enum SnapshotError {
         /// Version in the header.
         found: u32,
     },
-    /// A frame is damaged.
+    /// A frame is corrupt.
     #[error(
         "frame {frame} at offset {offset} (from record {record} on) is damaged: {what}; take another snapshot"
     )]
     Damaged {
-        /// Number of frames before it.
+        /// Number of frames that precede the corrupt frame.
         frame: u64,
-        /// Position of the frame in bytes.
+        /// Byte offset of the frame.
         offset: u64,
         /// Number of records before the frame.
         record: u64,
         what: String,
     },
-    /// The frames are undamaged, but do not form a valid state.
+    /// The frames are intact, but their records do not form a valid state.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }
 
-/// Writes a snapshot. Returns its size in bytes.
+/// Writes a snapshot and returns its size in bytes.
 ///
-/// Errors: [`SnapshotError::Io`] if the writer fails.
+/// Returns [`SnapshotError::Io`] if the writer fails.
 pub fn write(state: &CatalogState, to: &mut impl Write) -> Result<u64, SnapshotError> {
     let mut writer = SnapshotFrameWriter {
         to,
@@ -132,15 +131,15 @@ impl<W: Write> SnapshotFrameWriter<'_, W> {
 
 /// Reads a snapshot into a new state. Other crates use [`Catalog::read_snapshot`](crate::Catalog::read_snapshot).
 ///
-/// Errors: [`SnapshotError`] with frame, offset and record; no state is created.
+/// On failure, the [`SnapshotError`] identifies the frame, offset and record.
 pub(crate) fn read_state(from: &mut impl Read) -> Result<CatalogState, SnapshotError> {
     rebuild(records(from)?)
 }
 
-/// Checks that a snapshot of `state` could be restored. Call it for a snapshot from a user: if its records contradict
-/// each other, it can be read, but the servers could not restart from their next one.
+/// Checks that a snapshot of `state` could be restored, and returns [`RestoreError::Inconsistent`] if not.
 ///
-/// Errors: [`RestoreError::Inconsistent`].
+/// Call this for user-supplied snapshots. A snapshot with contradictory records may load successfully, but servers
+/// would then fail to restart from the next snapshot that they write.
 pub fn check_consistent(state: &CatalogState) -> Result<(), SnapshotError> {
     match rebuild(state.records().map(Ok)) {
         Ok(_) => Ok(()),
@@ -148,9 +147,10 @@ pub fn check_consistent(state: &CatalogState) -> Result<(), SnapshotError> {
     }
 }
 
-/// Reads the records of a snapshot, with one frame in memory at a time. Stops at the first error.
+/// Returns an iterator over a snapshot's records, which holds one frame in memory at a time and stops at the first
+/// error.
 ///
-/// Errors: [`SnapshotError`] if the header is invalid.
+/// Returns a [`SnapshotError`] if the header is invalid.
 pub fn records(
     from: &mut impl Read,
 ) -> Result<impl Iterator<Item = Result<SnapshotRecord, SnapshotError>>, SnapshotError> {
@@ -182,7 +182,7 @@ pub fn records(
 
 struct SnapshotFrameReader<'a, R> {
     from: &'a mut R,
-    /// Position of the current frame in bytes; `next` is that of the following one.
+    /// Byte offset of the current frame. `next` is the byte offset of the following frame.
     offset: u64,
     next: u64,
     frame: u64,
@@ -205,8 +205,8 @@ impl<R: Read> SnapshotFrameReader<'_, R> {
         if self.body.is_empty() && !self.next_frame()? {
             return Ok(None);
         }
-        // From a slice, so that each field is a copy. One that pointed into the frame would keep all of it in memory, such
-        // as a key after its value was replaced.
+        // Decode from a slice so that every field is copied. A field that borrowed from the frame, such as a long-lived
+        // KV key, would keep the whole frame in memory.
         let mut rest = &self.body[..];
         let frame = RecordMessage::decode_length_delimited(&mut rest)
             .map_err(|cause| self.damaged(cause.to_string()))?;
@@ -261,7 +261,7 @@ impl<R: Read> SnapshotFrameReader<'_, R> {
     }
 }
 
-/// Reads until the buffer is full or the input ends.
+/// Reads until the buffer is full or the input reaches EOF. Returns the number of bytes read.
 fn fill(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {

@@ -1,7 +1,7 @@
-//! A user's restore in progress: the bytes that were staged so far.
+//! Staging area for the data of a user-initiated restore.
 //!
-//! Owns: the staged chunks and their digest in the state hash.
-//! Never: interprets the bytes; [`crate::apply`] verifies them when the restore is committed.
+//! Stores the uploaded chunks and includes their digest in the state hash. The data is not parsed here:
+//! [`crate::apply`] verifies it when the restore is committed.
 
 use std::io::{self, Read};
 
@@ -10,7 +10,7 @@ use imbl::Vector;
 
 use crate::digest::WordHasher;
 
-/// A restore in progress. It is replicated, so that it can continue after a change of the leader.
+/// A restore in progress. This is part of the replicated state, so a restore can continue after a leader change.
 #[derive(Clone, Debug)]
 pub(crate) struct StagedRestore {
     pub(crate) id: String,
@@ -51,7 +51,7 @@ impl StagedRestore {
         fold.word(self.sum);
     }
 
-    /// Reads the staged bytes from the beginning.
+    /// Returns a reader over the staged bytes.
     pub(crate) fn reader(&self) -> impl Read {
         ChunkReader {
             chunks: self.chunks.iter(),

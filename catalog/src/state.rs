@@ -1,7 +1,7 @@
-//! The replicated state: tables, their secondary indexes, and the indexes of every scope.
+//! The replicated state: tables, their secondary indexes, and the last-modified indexes for blocking queries.
 //!
-//! Owns: the tables, and simple accessors. Cloning is O(1): a clone is a snapshot.
-//! Never: changes by itself; [`crate::apply`] does that, through [`crate::rows`].
+//! Cloning the state is O(1) and yields a snapshot. This module only defines the tables and simple accessors.
+//! [`crate::apply`] modifies the state through [`crate::rows`].
 
 mod acl;
 mod join_token;
@@ -27,31 +27,31 @@ pub(crate) use join_token::JoinTokenTable;
 pub(crate) use peering::PeeringTables;
 pub(crate) use revocation::RevocationTable;
 
-/// A service instance with everything that health queries return, prepared in advance.
+/// A service instance with all data for health queries precomputed.
 #[derive(Clone, Debug)]
 pub(crate) struct InstanceRow {
     pub(crate) node: Arc<v1::Node>,
     pub(crate) service: Arc<v1::Service>,
-    /// The node's checks, then the instance's own, each sorted by id.
+    /// Node checks followed by service checks, each group sorted by ID.
     pub(crate) checks: Vec<Arc<v1::Check>>,
-    /// Folded name of the service that the instance offers to the mesh.
+    /// Case-folded name of the service that the instance exposes to the mesh.
     pub(crate) offers: Option<FoldedName>,
 }
 
-/// By identity, because every change of an instance replaces its row.
+/// Compares by pointer identity, which is sufficient because every change to an instance replaces its row.
 impl PartialEq for InstanceRow {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
     }
 }
 
-/// The instances of one service, by (node, service id).
+/// The instances of one service, keyed by (node, service ID).
 pub(crate) type InstanceGroup = OrdMap<NamePair, Arc<InstanceRow>>;
 
 /// Key of the only row in [`CatalogState::mesh_ca`].
 pub(crate) const MESH_CA_KEY: &str = "ca";
 
-/// Index of the last change of each table.
+/// Last-modified index of each table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TableIndexes {
     pub(crate) nodes: u64,
@@ -60,13 +60,13 @@ pub(crate) struct TableIndexes {
     pub(crate) kv: u64,
     pub(crate) sessions: u64,
     pub(crate) operator: u64,
-    /// Not in a snapshot: it is the highest index in [`CatalogState::config_kinds`].
+    /// Not stored in snapshots, because it is derived as the highest index in [`CatalogState::config_kinds`].
     pub(crate) config_entries: u64,
     pub(crate) coordinates: u64,
 }
 
 impl TableIndexes {
-    /// All tables changed at this index.
+    /// Returns indexes that mark every table as modified at `index`.
     pub(crate) const fn all_at(index: u64) -> Self {
         Self {
             nodes: index,
@@ -81,23 +81,23 @@ impl TableIndexes {
     }
 }
 
-/// Numbers about the state as a whole.
+/// Global counters and indexes of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateScalars {
     /// Catalog index of the last applied command.
     pub(crate) index: u64,
-    /// Added to a log index to get the catalog index (ADR 7).
+    /// Offset added to a Raft log index to obtain the catalog index (ADR 7).
     pub(crate) base: u64,
     pub(crate) restore_epoch: u64,
     /// Number of forced recoveries (`weft recover`).
     pub(crate) recoveries: u64,
     pub(crate) cluster_time: u64,
     pub(crate) cluster_version: u32,
-    /// Term of the last leader whose start was applied.
+    /// Term of the last applied `LeaderStart` command.
     pub(crate) leader_term: u64,
-    /// Lowest index of any response; raised by a restore.
+    /// Lower bound for the index of every query result. Raised by a restore.
     pub(crate) floor: u64,
-    /// Tombstones up to this index were removed. Queries about missing rows return at least this index.
+    /// Index up to which tombstones have been garbage-collected. Queries for missing rows return at least this index.
     pub(crate) reaped: u64,
     pub(crate) tables: TableIndexes,
 }
@@ -106,9 +106,9 @@ pub(crate) struct StateScalars {
 #[derive(Clone, Default)]
 pub struct CatalogState {
     pub(crate) scalars: StateScalars,
-    /// Set by the first leader's first entry, and never changed.
+    /// Cluster ID. Set by the first log entry of the first leader, and never changed.
     pub(crate) cluster_id: Option<Arc<str>>,
-    // Rows.
+    // Primary tables.
     pub(crate) nodes: HashedTable<FoldedName, Arc<v1::Node>>,
     pub(crate) services: HashedTable<NamePair, Arc<v1::Service>>,
     pub(crate) checks: HashedTable<NamePair, Arc<v1::Check>>,
@@ -116,33 +116,36 @@ pub struct CatalogState {
     pub(crate) sessions: HashedTable<FoldedName, Arc<v1::Session>>,
     pub(crate) server_keys: HashedTable<FoldedName, Arc<v1::ServerKey>>,
     pub(crate) autopilot: Option<Arc<v1::AutopilotConfig>>,
-    /// A user's restore only adds it if there is none.
+    /// The CA for servers and agents. A user-initiated restore does not overwrite an existing value.
     pub(crate) cluster_ca: Option<Arc<v1::ClusterCa>>,
-    /// A user's restore only adds it if there is none.
+    /// State of the migration from Consul. A user-initiated restore does not overwrite an existing value.
     pub(crate) migration: Option<Arc<v1::Migration>>,
-    /// By kind and folded name.
+    /// Config entries, keyed by kind and case-folded name.
     pub(crate) config: HashedTable<NamePair, Arc<ParsedConfigEntry>>,
-    /// By folded id.
+    /// Prepared queries, keyed by case-folded ID.
     pub(crate) queries: HashedTable<FoldedName, Arc<v1::PreparedQuery>>,
-    /// By folded node name.
+    /// Network coordinates, keyed by case-folded node name.
     pub(crate) coordinates: HashedTable<FoldedName, Arc<v1::Coordinate>>,
-    /// By id. A user's restore keeps them, because tokens in an archive may have been used since.
+    /// Join tokens, keyed by ID. A user-initiated restore keeps the current tokens, because the archive's tokens may
+    /// have been used since it was saved.
     pub(crate) join_tokens: JoinTokenTable,
-    /// By node name.
+    /// Machine records, keyed by node name.
     pub(crate) machines: HashedTable<FoldedName, Arc<v1::MachineRecord>>,
     pub(crate) grant_issuer: Option<Arc<v1::GrantIssuer>>,
     pub(crate) revoked_nodes: RevocationTable,
-    /// By node name.
+    /// Leaf certificates that each machine may hold, keyed by node name.
     pub(crate) leaf_holders: HashedTable<FoldedName, Arc<v1::LeafHolder>>,
-    /// Without `default`.
+    /// All namespaces except `default`.
     pub(crate) namespaces: HashedTable<FoldedName, Arc<v1::Namespace>>,
-    /// At most one row, with the key [`MESH_CA_KEY`]. A user's restore only adds it if there is none.
+    /// The mesh CA, stored as at most one row under [`MESH_CA_KEY`]. A user-initiated restore does not overwrite an
+    /// existing row unless the restore sets `takes_ca`.
     pub(crate) mesh_ca: HashedTable<FoldedName, Arc<v1::MeshCa>>,
-    /// Behind one pointer, so that clusters without access control pay for one when the state is cloned.
+    /// ACL tables. Wrapped in a single `Arc`, so that they add only one pointer copy to cloning the state, even in
+    /// clusters without ACLs.
     pub(crate) acl: Arc<AclTables>,
-    /// Behind one pointer, too.
+    /// Peering tables. Wrapped in a single `Arc` to keep cloning the state cheap.
     pub(crate) peerings: Arc<PeeringTables>,
-    // Indexes of removed rows and scopes, and times.
+    // Tombstones, lock-delays and last-modified indexes.
     pub(crate) key_tombstones: HashedTable<Bytes, u64>,
     pub(crate) tree_tombstones: HashedTable<Bytes, u64>,
     pub(crate) removed_nodes: HashedTable<FoldedName, u64>,
@@ -150,29 +153,32 @@ pub struct CatalogState {
     pub(crate) lock_delays: HashedTable<Bytes, u64>,
     pub(crate) node_scopes: HashedTable<FoldedName, u64>,
     pub(crate) service_scopes: HashedTable<FoldedName, u64>,
-    /// Index of the last change of each kind of config entry, including deletions.
+    /// Last-modified index for each config entry kind, including deletions.
     pub(crate) config_kinds: HashedTable<FoldedName, u64>,
-    /// Number of each service's virtual address. The empty name has the number that was assigned last.
+    /// Offset of each service's virtual IP. The row with an empty name holds the most recently assigned offset.
     pub(crate) virtual_numbers: HashedTable<FoldedName, u64>,
-    /// The numbers that services without instances get back, with the order of their release.
+    /// Released virtual IP offsets, each packed with its release order. A service that is registered again receives its
+    /// previous address.
     pub(crate) former_virtual_numbers: HashedTable<FoldedName, u64>,
     pub(crate) staging: Option<StagedRestore>,
-    // Derived from the rows: never in a snapshot or in the hash.
+    // Secondary indexes. These are derived from the rows and are not included in snapshots or the state hash.
     pub(crate) node_ids: OrdMap<FoldedName, FoldedName>,
     pub(crate) node_addresses: OrdSet<(IpAddr, FoldedName)>,
     pub(crate) service_addresses: OrdSet<(IpAddr, FoldedName, FoldedName)>,
     pub(crate) instances_by_service: OrdMap<FoldedName, InstanceGroup>,
-    /// The instances that offer a service to the mesh, by the name of that service.
+    /// Instances that expose a service to the mesh, keyed by the name of the exposed service.
     pub(crate) instances_by_mesh_service: OrdMap<FoldedName, InstanceGroup>,
-    /// The service that has a virtual address, by the address's number.
+    /// Maps a virtual IP offset to the service that it is assigned to.
     pub(crate) virtual_services: OrdMap<u64, FoldedName>,
-    /// (kind of gateway, service or `*`, gateway) for each service in a gateway's config entry.
+    /// One (gateway kind, service or `*`, gateway name) tuple for each service listed in a gateway's config entry.
     pub(crate) gateway_links: OrdSet<NameTriple>,
-    /// (host, service) for each host outside the mesh that a service stands for.
+    /// One (host, service) pair for each external host in a service's `Destination`.
     pub(crate) destination_hosts: OrdSet<NamePair>,
-    /// Index of the last change of how a service is reached through the mesh, by (`connect` or kind of gateway,
-    /// service). It is in snapshots, but not in the hash: after restoring an older snapshot without these indexes,
-    /// replicas have different ones, all of them high enough.
+    /// Last-modified index of a service's mesh instances or gateway links, keyed by (`connect` or gateway kind,
+    /// service).
+    ///
+    /// Included in snapshots but not in the state hash. After restoring an older snapshot that lacks these indexes,
+    /// replicas may hold different values, which is safe because no value is too low.
     pub(crate) mesh_scopes: OrdMap<NamePair, u64>,
     pub(crate) checks_by_instance: OrdSet<NameTriple>,
     pub(crate) checks_by_status: OrdSet<NameTriple>,
@@ -180,24 +186,25 @@ pub struct CatalogState {
     pub(crate) sessions_by_check: OrdSet<NameTriple>,
     pub(crate) keys_by_session: OrdSet<(FoldedName, Bytes)>,
     pub(crate) deadlines: OrdSet<(u64, FoldedName)>,
-    /// Size of all config entries together, in bytes of canonical JSON.
+    /// Total size of all config entries, in bytes of canonical JSON.
     pub(crate) config_bytes: u64,
-    /// (service, kind, folded name) for each service that a config entry refers to.
+    /// One (service, entry kind, case-folded entry name) tuple for each service that a config entry references.
     pub(crate) config_references: OrdSet<NameTriple>,
-    /// Query id by folded name, for queries with a name and for templates. The template for all names has the empty
+    /// Maps the case-folded names of named queries and templates to query IDs. The catch-all template has an empty
     /// name.
     pub(crate) query_names: OrdMap<FoldedName, FoldedName>,
-    /// (session, query).
+    /// One (session ID, query ID) pair for each prepared query that is bound to a session.
     pub(crate) queries_by_session: OrdSet<NamePair>,
-    /// This is a view, and not the full state.
+    /// True if this state is an agent's partial view rather than the full state.
     pub(crate) is_view: bool,
-    /// This is what is imported from a peer. Its services have no virtual addresses, because these belong to the peer.
+    /// True if this state holds data imported from a peer. Imported services are not assigned virtual IPs here, because
+    /// they belong to the peer.
     pub(crate) is_import: bool,
-    /// Indexes received with a view; empty in the full state.
+    /// Indexes received from the server if this state is a view. Empty in the full state.
     pub(crate) view_indexes: Arc<[IndexRow]>,
 }
 
-/// Number of rows, for metrics.
+/// Row counts, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowCounts {
     pub nodes: usize,
@@ -208,10 +215,10 @@ pub struct RowCounts {
     pub checks: usize,
     pub kv_entries: usize,
     pub sessions: usize,
-    /// Config entries of all kinds.
+    /// Number of config entries of all kinds.
     pub config_entries: usize,
     pub prepared_queries: usize,
-    /// Without `default`.
+    /// Number of namespaces, excluding `default`.
     pub namespaces: usize,
     pub coordinates: usize,
     pub acl_tokens: usize,
@@ -219,82 +226,83 @@ pub struct RowCounts {
     pub acl_roles: usize,
     pub acl_auth_methods: usize,
     pub acl_binding_rules: usize,
-    /// Peered clusters.
+    /// Number of peered clusters.
     pub peerings: usize,
-    /// Service instances imported from all peers.
+    /// Number of service instances imported from all peers.
     pub imported_instances: usize,
-    /// Tombstones of keys and prefixes, and deletion indexes of nodes and services, that were not removed yet.
+    /// Number of key, prefix, node and service tombstones that have not been garbage-collected yet.
     pub tombstones: usize,
 }
 
-/// When a session with a TTL expires unless it is renewed.
+/// The time at which a session with a TTL expires unless it is renewed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionDeadline {
-    /// Cluster time: the last renewal plus twice the TTL.
+    /// Expiry in cluster time, which is the last renewal plus twice the TTL.
     pub deadline: UnixMillis,
-    /// Id of the session.
+    /// Session ID.
     pub id: String,
-    /// The epoch that a `SessionExpire` command must contain.
+    /// The renewal epoch that a `SessionExpire` command for this session must contain.
     pub renewal_epoch: u64,
 }
 
 impl CatalogState {
-    /// Catalog index of the last applied command. Never 0 once a command was applied.
+    /// Returns the catalog index of the last applied command. Non-zero once any command has been applied.
     #[must_use]
     pub const fn index(&self) -> CatalogIndex {
         CatalogIndex(self.scalars.index)
     }
 
-    /// Number that is added to a log index to get the catalog index.
+    /// Returns the offset that is added to a Raft log index to obtain the catalog index.
     #[must_use]
     pub const fn base(&self) -> u64 {
         self.scalars.base
     }
 
-    /// Id of the user's restore in progress, and the number of bytes staged so far.
+    /// Returns the ID of the restore in progress, if any, and the number of bytes staged.
     #[must_use]
     pub fn staged_restore(&self) -> Option<(&str, u64)> {
         let staging = self.staging.as_ref()?;
         Some((&staging.id, staging.received))
     }
 
-    /// Raised by every restore and recovery. Resume tokens of another epoch are invalid, and need a full reset.
+    /// Returns the restore epoch, which every restore and recovery increments. Resume tokens from a different epoch are
+    /// invalid and require a full resync.
     #[must_use]
     pub const fn restore_epoch(&self) -> u64 {
         self.scalars.restore_epoch
     }
 
-    /// Number of forced recoveries. A log with fewer recoveries belongs to an abandoned history.
+    /// Returns the number of forced recoveries. A log with a lower count predates a recovery and is obsolete.
     #[must_use]
     pub const fn recoveries(&self) -> u64 {
         self.scalars.recoveries
     }
 
-    /// Time of the last applied command, as set by the leader. Never decreases.
+    /// Returns the timestamp that the leader assigned to the last applied command. Never decreases.
     #[must_use]
     pub const fn cluster_time(&self) -> UnixMillis {
         UnixMillis(self.scalars.cluster_time)
     }
 
-    /// The cluster version that all members support.
+    /// Returns the cluster version that all members support.
     #[must_use]
     pub const fn cluster_version(&self) -> u32 {
         self.scalars.cluster_version
     }
 
-    /// The CA of servers and agents; `None`: their configuration files alone determine it.
+    /// Returns the CA for servers and agents, or `None` if the CA is defined only by their configuration files.
     #[must_use]
     pub fn cluster_ca(&self) -> Option<&v1::ClusterCa> {
         self.cluster_ca.as_deref()
     }
 
-    /// The migration from Consul; `None`: there has been none.
+    /// Returns the state of the migration from Consul, or `None` if no migration was started.
     #[must_use]
     pub fn migration(&self) -> Option<&v1::Migration> {
         self.migration.as_deref()
     }
 
-    /// How far the migration from Consul is.
+    /// Returns the current phase of the migration from Consul.
     #[must_use]
     pub fn migration_phase(&self) -> v1::MigrationPhase {
         self.migration()
@@ -302,19 +310,19 @@ impl CatalogState {
             .unwrap_or_default()
     }
 
-    /// Id of the cluster (UUID text); empty before the first leader.
+    /// Returns the cluster's UUID, or an empty string before the first leader is elected.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         self.cluster_id.as_deref().unwrap_or_default()
     }
 
-    /// Term of the last leader whose start was applied.
+    /// Returns the term of the last applied `LeaderStart` command.
     #[must_use]
     pub const fn leader_term(&self) -> Term {
         Term(self.scalars.leader_term)
     }
 
-    /// Hash of the replicated state. Equal states have equal hashes, independent of their history.
+    /// Returns a hash of the replicated state. Equal states have equal hashes, regardless of how they were reached.
     #[must_use]
     pub fn hash(&self) -> u64 {
         let mut fold = WordHasher::new();
@@ -343,7 +351,7 @@ impl CatalogState {
         ] {
             fold.word(word);
         }
-        // Only included if there were any, so that older states keep their hash.
+        // Skip the recovery count if it is zero, so that hashes remain compatible with older versions.
         if s.recoveries > 0 {
             fold.word(s.recoveries);
         }
@@ -354,7 +362,7 @@ impl CatalogState {
         if let Some(autopilot) = &self.autopilot {
             fold.bytes(&prost::Message::encode_to_vec(&**autopilot));
         }
-        // Only included if there is a CA, so that clusters without one have the same hash as in older versions.
+        // Skip an empty CA table, so that hashes remain compatible with older versions.
         if !self.mesh_ca.is_empty() {
             fold.word(self.mesh_ca.sum());
         }
@@ -416,7 +424,7 @@ impl CatalogState {
         ]
     }
 
-    /// All sessions with a TTL, earliest deadline first.
+    /// Returns the deadlines of all sessions with a TTL, earliest first.
     pub fn session_deadlines(&self) -> impl Iterator<Item = SessionDeadline> + '_ {
         self.deadlines.iter().filter_map(|(deadline, id)| {
             let session = self.sessions.get(&**id)?;
@@ -428,13 +436,13 @@ impl CatalogState {
         })
     }
 
-    /// The session that expires next. The leader proposes its expiry at `deadline`.
+    /// Returns the earliest session deadline. The leader proposes the session's expiry at `deadline`.
     #[must_use]
     pub fn next_session_deadline(&self) -> Option<SessionDeadline> {
         self.session_deadlines().next()
     }
 
-    /// Row counts, in a time that depends only on the number of peerings.
+    /// Returns the row counts. Runs in time proportional to the number of peerings.
     #[must_use]
     pub fn counts(&self) -> RowCounts {
         RowCounts {
@@ -465,7 +473,7 @@ impl CatalogState {
         }
     }
 
-    /// Whether a `TombstoneReap` command could remove anything.
+    /// Returns `true` if a `TombstoneReap` command could remove anything.
     #[must_use]
     pub fn has_tombstones(&self) -> bool {
         let mut imports = self.peerings.imports.values();
@@ -474,7 +482,7 @@ impl CatalogState {
             || imports.any(|import| import.has_tombstones())
     }
 
-    /// Assigns a virtual address to a service, and records its owner.
+    /// Assigns a virtual IP offset to a service, and updates the reverse mapping.
     pub(crate) fn put_virtual_number(&mut self, service: FoldedName, number: u64) {
         if !service.is_empty() {
             self.virtual_services.insert(number, service.clone());
@@ -482,12 +490,13 @@ impl CatalogState {
         self.virtual_numbers.insert(service, number);
     }
 
-    /// Index of queries about missing rows without a recorded deletion.
+    /// Returns the result index for a missing row that has no tombstone.
     pub(crate) fn missing_row_index(&self) -> u64 {
         self.scalars.reaped
     }
 
-    /// The node's own checks, then those of the instance, each sorted by id. Both names are folded.
+    /// Returns the node's checks followed by the instance's checks, each group sorted by ID. `node` and `service` must
+    /// be case-folded.
     pub(crate) fn instance_checks(&self, node: &str, service: &str) -> Vec<Arc<v1::Check>> {
         let keys_from = |service: &str| {
             let from = NameTripleRef(node, service, "");
@@ -498,7 +507,7 @@ impl CatalogState {
         let mut keys = keys_from("");
         let of_node = std::iter::from_fn(|| keys.next_if(|key| key.1.is_empty()));
         let mut checks: Vec<_> = of_node.filter_map(check).collect();
-        // A second search is needed only if the checks of other instances lie in between.
+        // Seek again only if other instances' checks sort between the node's checks and this instance's checks.
         if keys.peek().is_some_and(|key| *key.1 < *service) {
             keys = keys_from(service);
         }

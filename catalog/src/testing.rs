@@ -1,7 +1,6 @@
-//! Commands without a log, for the tests of all crates.
+//! Test helpers that apply commands without a Raft log, shared by all crates.
 //!
-//! Owns: the log index and the time that a server would give them.
-//! Never: takes part in a real server.
+//! The helpers assign the log index and timestamp that a server normally would. They are not used in production.
 
 use weft_proto::ids::LogIndex;
 use weft_proto::v1::{self, outcome, stamped::Command};
@@ -10,14 +9,15 @@ use crate::Catalog;
 use crate::config_entry::ParsedConfigEntry;
 
 impl Catalog {
-    /// Applies a command as the next log entry, at this cluster time.
+    /// Applies a command as the next log entry, at cluster time `at_millis`.
     ///
     /// # Panics
-    /// If a server would have to stop.
+    ///
+    /// Panics if applying the command fails with an error that would stop a server.
     pub fn apply_next(&mut self, at_millis: u64, command: Command) -> v1::Outcome {
         let index = self.state().index().get();
         let base = self.state().base();
-        // Nothing is applied yet: the index is 0, and the base is not.
+        // Use a saturating subtraction, because before the first command the index is 0 while the base is non-zero.
         let log_index = index.saturating_sub(base) + 1;
         let stamped = v1::Stamped {
             at_millis,
@@ -28,10 +28,11 @@ impl Catalog {
             .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Applies a command that the catalog must not refuse.
+    /// Applies a command that is expected to succeed.
     ///
     /// # Panics
-    /// If it does.
+    ///
+    /// Panics if the command is rejected.
     pub fn apply_accepted(&mut self, command: Command) -> v1::Outcome {
         let outcome = self.apply_next(0, command);
         let is_refused = matches!(outcome.result, Some(outcome::Result::Refusal(_)));
@@ -39,10 +40,11 @@ impl Catalog {
         outcome
     }
 
-    /// Writes a config entry, given in the form of the HTTP API.
+    /// Writes a config entry given as HTTP API JSON.
     ///
     /// # Panics
-    /// If it is refused.
+    ///
+    /// Panics if the entry is invalid or the write is rejected.
     pub fn write_config_entry(&mut self, entry: &serde_json::Value) {
         let entry = ParsedConfigEntry::parse(entry).unwrap_or_else(|error| panic!("{error:?}"));
         self.apply_accepted(Command::ConfigEntry(v1::ConfigEntryCommand {

@@ -1,7 +1,7 @@
-//! Topics: what a read depends on, and what a change invalidates.
+//! Watch topics, which identify the data that a read depends on or that a write changes.
 //!
-//! Owns: [`WatchTopic`], the bounded set [`TopicSet`] of a traced read, and the set [`TouchedTopics`] of a publish.
-//! Never: wakes watchers; [`crate::hub`] does.
+//! A traced read collects each [`WatchTopic`] in a bounded [`TopicSet`]. A publish reports the changed topics in
+//! [`TouchedTopics`]. [`crate::hub`] uses both to wake watchers.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,10 +10,11 @@ use bytes::Bytes;
 
 use crate::keys::FoldedName;
 
-/// Maximum number of rows that one blocking query can watch individually; above it, whole tables are watched.
+/// Maximum number of rows that one blocking query can watch individually. Beyond this limit, the query watches whole
+/// tables instead.
 pub const WATCHED_ROWS_MAX: usize = 8_192;
 
-/// Maximum number of individual rows in one publish; above it, every watcher is woken.
+/// Maximum number of changed rows that one publish tracks individually. Beyond this limit, every watcher is woken.
 pub const TOUCHED_ROWS_MAX: usize = 65_536;
 
 /// A table that can be watched as a whole.
@@ -31,11 +32,11 @@ pub enum TableTopic {
     /// Network coordinates of nodes.
     Coordinates,
     PreparedQueries,
-    /// The row of the mesh's CA.
+    /// The mesh CA record.
     MeshCa,
     /// Tokens, policies, roles, auth methods and binding rules.
     Acl,
-    /// Records of peered clusters. What is imported from them is in the topics of its rows.
+    /// Peering records. Changes to imported data are reported through the topics of the imported rows instead.
     Peerings,
 }
 
@@ -60,27 +61,27 @@ impl TableTopic {
     }
 }
 
-/// A part of the state that a read can depend on. Names are folded.
+/// A part of the state that a read can depend on. All names are case-folded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchTopic {
     /// Every row of a table.
     Table(TableTopic),
     /// A node, its services and its checks, whether they exist or not.
     Node(FoldedName),
-    /// Whether a node id exists, and to which node it belongs.
+    /// The mapping from a node ID to a node, whether or not the ID exists.
     NodeId(FoldedName),
     /// The instances of a service, their nodes and their checks, whether they exist or not.
     Service(FoldedName),
-    /// How a service is reached through the mesh: scope (`connect` or a kind of gateway) and service, whether it exists
-    /// or not. `*` stands for links to all services.
+    /// A service's mesh instances or gateway links, whether or not they exist. The fields are the scope (`connect` or a
+    /// gateway kind) and the service name, which is `*` for wildcard links.
     Mesh(FoldedName, FoldedName),
-    /// One session, whether it exists or not.
+    /// A single session, whether or not the session exists.
     Session(FoldedName),
     /// Every config entry of a kind.
     ConfigKind(FoldedName),
-    /// One config entry by kind and name, whether it exists or not.
+    /// A single config entry, identified by kind and name, whether or not the entry exists.
     ConfigEntry(FoldedName, FoldedName),
-    /// One key, whether it exists or not.
+    /// A single KV key, whether or not the key exists.
     Key(Bytes),
     /// Every key with this prefix.
     Prefix(Bytes),
@@ -120,7 +121,7 @@ pub struct TopicSet {
 }
 
 impl TopicSet {
-    /// Adds a topic; above the limit, its tables instead.
+    /// Adds a topic. Once the size limit has been exceeded, adds the tables that contain the topic instead.
     pub fn add(&mut self, topic: WatchTopic) {
         if self.collapsed {
             self.topics
@@ -143,7 +144,7 @@ impl TopicSet {
         }
     }
 
-    /// The topics in order.
+    /// Iterates over the topics in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = &WatchTopic> {
         self.topics.iter()
     }
@@ -153,7 +154,7 @@ impl TopicSet {
         self.topics.len()
     }
 
-    /// Whether the read depended on nothing.
+    /// Returns `true` if the set contains no topics.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
@@ -169,7 +170,7 @@ pub struct TouchedTopics {
 }
 
 impl TouchedTopics {
-    /// Represents a change of everything, which wakes every watcher.
+    /// Returns a set that contains all topics, and therefore wakes every watcher.
     #[must_use]
     pub fn all_topics() -> Self {
         Self {
@@ -207,31 +208,32 @@ impl TouchedTopics {
         }
     }
 
-    /// Whether every watcher must be woken: after a restore, or if too many rows changed.
+    /// Returns `true` if every watcher must be woken, which happens after a restore or when too many rows have changed.
     #[must_use]
     pub const fn is_everything(&self) -> bool {
         self.all
     }
 
-    /// Whether nothing visible changed.
+    /// Returns `true` if no change is visible to readers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.all && self.tables == 0 && self.rows.is_empty()
     }
 
-    /// The tables that changed.
+    /// Returns the tables that changed.
     pub fn tables(&self) -> impl Iterator<Item = TableTopic> + '_ {
         TableTopic::ALL
             .into_iter()
             .filter(|table| self.tables & table.bit() != 0)
     }
 
-    /// The individual rows that changed, in order. A key also represents all prefixes that contain it.
+    /// Returns the individual rows that changed, in sorted order. A changed key implies that all of its prefixes
+    /// changed.
     pub fn rows(&self) -> impl Iterator<Item = &WatchTopic> {
         self.rows.iter()
     }
 
-    /// Whether a watcher of `topic` must be woken.
+    /// Returns `true` if watchers of `topic` must be woken.
     #[must_use]
     pub fn touches(&self, topic: &WatchTopic) -> bool {
         self.all
@@ -249,24 +251,24 @@ impl TouchedTopics {
     }
 }
 
-/// Records what reads depend on, if enabled.
+/// Optionally records the topics that reads depend on.
 #[derive(Debug, Default)]
 pub struct ReadTrace(Option<Mutex<TopicSet>>);
 
 impl ReadTrace {
-    /// Disabled, for reads that nothing waits for; costs nothing.
+    /// Returns a disabled trace, which has no overhead. Use this for non-blocking reads.
     #[must_use]
     pub const fn off() -> Self {
         Self(None)
     }
 
-    /// Records the topics of every read that uses this trace.
+    /// Returns an enabled trace, which records the topics of every read that uses it.
     #[must_use]
     pub fn on() -> Self {
         Self(Some(Mutex::default()))
     }
 
-    /// The recorded topics; empty if tracing was disabled.
+    /// Returns the recorded topics, or an empty set if tracing was disabled.
     #[must_use]
     pub fn into_topics(self) -> TopicSet {
         self.0.map_or_else(TopicSet::default, |topics| {

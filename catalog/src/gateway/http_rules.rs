@@ -1,8 +1,9 @@
-//! The rules of an `http-route` as a gateway applies them.
+//! Translates the rules of an `http-route` into the form that a gateway applies.
 //!
-//! Owns: the translation of matches, filters and weights, and the order of rules.
-//! Never: knows listeners or host names.
-//! Source: Consul docs, "HTTP route"; Kubernetes Gateway API, `HTTPRouteRule`.
+//! Converts matches, filters and weights, and defines the order in which rules are evaluated. Listeners and host names
+//! are handled elsewhere.
+//!
+//! See the Consul docs, "HTTP route", and `HTTPRouteRule` in the Kubernetes Gateway API.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -18,25 +19,26 @@ use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::quantity::GoDuration;
 use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
-/// The match for a prefix of whole segments: `/a` stands for `/a` and `/a/b`, but not for `/ab`.
+/// Path match type that compares whole path segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
 const SEGMENTS: &str = "segments";
-/// Time until the next byte of a response, unless the route sets one, or a longer timeout for its requests.
+/// Default timeout for receiving the next byte of a response. If the route has a longer request or per-try timeout,
+/// that value is used as the default instead.
 const IDLE_TIMEOUT: GoDuration = GoDuration {
     nanos: 300_000_000_000,
 };
 
-/// What the gateway adds to the rules of its routes.
+/// Gateway-level settings that apply to every rule of the gateway's routes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RuleSettings<'a> {
     pub(super) defaults: ServiceLimits,
-    /// The listener's `Default` and `Override`.
+    /// JWT requirements from the listener's `Default` and `Override` policies.
     pub(super) default_jwt: Option<&'a JwtRequirement>,
     pub(super) override_jwt: Option<&'a JwtRequirement>,
-    /// `AllowedClientNetworks` of each merged listener that has them.
+    /// The `AllowedClientNetworks` list of each merged listener that sets this field.
     pub(super) client_networks: Vec<Vec<String>>,
 }
 
-/// A rule with its place among the rules for the same host.
+/// A rule and the sort key that determines its priority among the rules for the same host.
 #[derive(Clone, Debug)]
 pub(super) struct OrderedRule {
     pub(super) order: RuleOrder,
@@ -44,7 +46,7 @@ pub(super) struct OrderedRule {
 }
 
 impl OrderedRule {
-    /// A rule that competes with no other.
+    /// Wraps a rule that is the only rule for its host, so the sort key is irrelevant.
     pub(super) fn only(rule: BoundRule) -> Self {
         Self {
             order: RuleOrder::default(),
@@ -52,7 +54,7 @@ impl OrderedRule {
         }
     }
 
-    /// Makes it a rule that matches the same requests, and answers them with an error.
+    /// Replaces the rule with a rule that matches the same requests but always responds with an error.
     pub(super) fn refuse(&mut self) {
         self.order.serves_nothing = true;
         self.rule = BoundRule {
@@ -63,17 +65,19 @@ impl OrderedRule {
     }
 }
 
-/// The most specific rule comes first; of equal ones, that of the route whose name is first. The fields are compared in
-/// this order.
+/// Sort key for rules. More specific rules sort first, and ties are broken by route name. Fields are compared in
+/// declaration order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RuleOrder {
     path_length: Reverse<usize>,
     path_kind: PathKind,
-    /// Consul does not rank by the method, so this counts only with `segments`, the match of the Gateway API.
+    /// Whether the rule matches on the HTTP method. Consul does not rank rules by method, so this is only set for the
+    /// `segments` match type, which comes from the Gateway API.
     has_method: Reverse<bool>,
     headers: Reverse<usize>,
     parameters: Reverse<usize>,
-    /// Such a rule keeps its requests from wider rules, but takes none from an equal one.
+    /// True if the rule has neither a service nor a redirect. The rule still takes priority over less specific rules,
+    /// but sorts after working rules that are equally specific.
     serves_nothing: bool,
     route: Arc<str>,
     rule: usize,
@@ -88,7 +92,7 @@ enum PathKind {
     Regex,
 }
 
-/// All rules of a route, each with one match.
+/// Expands the rules of a route into one rule per match, each with its sort key.
 pub(super) fn ordered_rules(
     name: &str,
     route: &HttpRoute,
@@ -142,8 +146,10 @@ pub(super) fn ordered_rules(
     out
 }
 
-/// If `/orders` is replaced by `/`, `/orders/7` must become `/7` and not `//7`: a rule for the prefix `/orders/`, which
-/// comes before the other one.
+/// Returns an extra rule if needed to avoid a double slash after a prefix rewrite.
+///
+/// When `/orders` is rewritten to `/`, `/orders/7` must become `/7` and not `//7`. The extra rule matches the prefix
+/// `/orders/` and is evaluated before the original rule.
 fn rule_for_whole_segments(rule: &BoundRule) -> Option<BoundRule> {
     let prefix = &rule.matching.path_prefix;
     let is_needed =
@@ -155,7 +161,7 @@ fn rule_for_whole_segments(rule: &BoundRule) -> Option<BoundRule> {
     })
 }
 
-/// A rule for the path itself, and one for all below it.
+/// Converts a `segments` match into an exact-match rule for the path and a prefix rule for its subpaths.
 fn rules_for_segments(mut below: BoundRule) -> Vec<BoundRule> {
     let path = below.matching.path_prefix.trim_end_matches('/').to_owned();
     let mut itself = below.clone();
@@ -171,7 +177,8 @@ fn rules_for_segments(mut below: BoundRule) -> Vec<BoundRule> {
     vec![itself, below]
 }
 
-/// The rule without its source and match. Filters of a single service replace those of the rule.
+/// Converts a rule, leaving `source` and `matching` for the caller to set. If the rule has exactly one service, the
+/// service's filters override the rule's filters.
 fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
     let general = &rule.filters;
     let own = match &rule.services[..] {
@@ -189,7 +196,7 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
     let try_timeout = timeout(|filter| filter.per_try, GoDuration::default());
     let rewrite = rewrite.cloned().unwrap_or_default();
     let redirect = own.redirect.clone().or_else(|| general.redirect.clone());
-    // Restrictions of the rule and of its service add up.
+    // Restrictions are cumulative: those set on the rule and those set on its service both apply.
     let both = || std::iter::once(general).chain((rule.services.len() == 1).then_some(own));
     let compression = rule
         .services
@@ -224,7 +231,8 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
         try_timeout,
         request_headers: general.headers.clone(),
         response_headers: rule.response_filters.headers.clone(),
-        // Without one, only the called service's proxy limits the time until the response begins, so that streams last.
+        // There is no default request timeout, so that long-lived streams stay open. The upstream service's proxy still
+        // limits the time until the response starts.
         request_timeout,
         idle_timeout: timeout(
             |filter| filter.idle,
@@ -244,8 +252,11 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
     }
 }
 
-/// What a service needs: `Override` of the listener, else its own `Filters`, else those of the rule, else `Default` of the
-/// listener. Requests are distributed after the check, so they need what any service of the rule needs.
+/// Returns the JWT requirements that requests matching the rule must satisfy.
+///
+/// Each service uses the first of these that is set: the listener's `Override`, the service's `Filters`, the rule's
+/// `Filters`, the listener's `Default`. Tokens are checked before a service is selected, so a request must satisfy the
+/// requirements of every service in the rule.
 fn required_tokens(rule: &HttpRule, settings: &RuleSettings<'_>) -> Vec<JwtRequirement> {
     let general = rule.filters.jwt.as_ref();
     let mut needed: Vec<JwtRequirement> = Vec::new();
@@ -306,7 +317,7 @@ fn path_kind(path: &PathMatch) -> PathKind {
     }
 }
 
-/// A match without a path accepts all of them.
+/// Returns the path to match. An empty path becomes `/`, which matches every request as a prefix.
 fn path_text(path: &PathMatch) -> &str {
     match path.value.as_str() {
         "" => "/",
@@ -327,7 +338,7 @@ fn header_match(header: &HttpHeaderMatch) -> HeaderMatch {
     match header.matching.as_str() {
         "exact" => out.exact = value,
         "regex" => out.regex = value,
-        // Every value begins and ends with the empty text.
+        // An empty prefix or suffix matches any value, so it falls through to a presence check.
         "prefix" if !value.is_empty() => out.prefix = value,
         "suffix" if !value.is_empty() => out.suffix = value,
         _ => out.present = true,
@@ -348,7 +359,7 @@ fn query_match(query: &HttpQueryMatch) -> QueryMatch {
     out
 }
 
-/// Parts of a valid route that no gateway applies, as texts for people.
+/// Returns human-readable warnings for the parts of a valid route that gateways ignore.
 pub(super) fn ignored_parts(route: &HttpRoute) -> Vec<String> {
     let has_own = |filters: &HttpFilters| {
         filters.url_rewrite.is_some() || filters.timeout.is_some() || filters.retry.is_some()

@@ -1,8 +1,9 @@
 //! Binds the services of an `ingress-gateway` to its listeners.
 //!
-//! Owns: default host names, and the services that wildcards stand for.
-//! Never: needs routes; those of the services themselves apply.
-//! Source: Consul docs, "Ingress gateway".
+//! Assigns default host names and expands wildcards to services. Ingress gateways have no route entries: each service's
+//! own routing configuration applies.
+//!
+//! See the Consul docs, "Ingress gateway".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +89,7 @@ struct IngressBinder<'a> {
 }
 
 impl IngressBinder<'_> {
-    /// The hosts of a listener, and what is wrong with services that it cannot serve.
+    /// Returns the listener's hosts, and an error message for each service that the listener cannot serve.
     fn hosts(&self, listener: &IngressListener) -> (Vec<BoundHost>, Vec<String>) {
         let mut hosts = BTreeMap::new();
         let mut problems = Vec::new();
@@ -121,7 +122,7 @@ impl IngressBinder<'_> {
         (hosts.collect(), problems)
     }
 
-    /// The services that only this wildcard of a listener stands for.
+    /// Returns the services that match `wildcard` and are not explicitly listed on the listener.
     fn services_without_entry(&self, listener: &IngressListener, wildcard: &str) -> Vec<String> {
         let is_listed = |name: &String| {
             let mut listed = listener.services.iter();
@@ -133,7 +134,8 @@ impl IngressBinder<'_> {
         names
     }
 
-    /// `service`: its settings, those of the wildcard if it has none of its own.
+    /// Adds a rule for the service `name` to `hosts`. `service` provides the settings, and is the wildcard entry if the
+    /// service is not explicitly listed.
     fn add_service(
         &self,
         hosts: &mut BTreeMap<HostOrder, Vec<BoundRule>>,
@@ -167,7 +169,7 @@ impl IngressBinder<'_> {
         }
     }
 
-    /// Whether the listener needs certificates of a secret discovery service.
+    /// Returns `true` if the listener needs certificates from a secret discovery service (SDS).
     fn has_sds(&self, listener: &IngressListener) -> bool {
         let own = listener.tls.as_ref().and_then(|tls| tls.sds.as_ref());
         let mut services = listener.services.iter();
@@ -176,7 +178,7 @@ impl IngressBinder<'_> {
             || services.any(|service| service.tls.as_ref().is_some_and(|tls| tls.sds.is_some()))
     }
 
-    /// The settings of the listener, else those of the gateway.
+    /// Returns the listener's TLS settings, falling back to the gateway's TLS settings for unset fields.
     fn tls(&self, listener: &IngressListener) -> Option<BoundTls> {
         let general = &self.gateway.tls;
         let own = listener.tls.as_ref().unwrap_or(general);
@@ -189,7 +191,7 @@ impl IngressBinder<'_> {
         (is_enabled || has_sds).then(|| BoundTls {
             certificates: Vec::new(),
             client_authority: None,
-            // Clients expect the other certificate.
+            // If SDS is configured, clients expect the SDS certificate, so do not serve the mesh certificate.
             uses_mesh_certificate: is_enabled && !has_sds,
             min_version: text(&own.min_version, &general.min_version),
             max_version: text(&own.max_version, &general.max_version),
@@ -201,7 +203,7 @@ impl IngressBinder<'_> {
     }
 }
 
-/// The host of a service without `Hosts`.
+/// Returns the default host name for a service that does not set `Hosts`.
 fn default_host(service: ServiceName<'_>) -> String {
     let host = if service.is_in_default() {
         format!("{}.ingress.*", service.name())
@@ -211,8 +213,10 @@ fn default_host(service: ServiceName<'_>) -> String {
     host.to_ascii_lowercase()
 }
 
-/// Adds a host without rules for each service that is missing in a namespace of the listener, but exists in `default`.
-/// Otherwise `web.ingress.*` would take the requests to `web.ingress.shop.ns.consul` while `shop/web` is not served.
+/// Prevents the wildcard host of a service in `default` from matching requests for other namespaces.
+///
+/// For example, if `shop/web` is not served, `web.ingress.*` would match `web.ingress.shop.ns.consul`. This function
+/// adds a host with no rules for each such missing service in the listener's namespaces.
 fn close_other_namespaces(
     hosts: &mut BTreeMap<HostOrder, Vec<BoundRule>>,
     listener: &IngressListener,

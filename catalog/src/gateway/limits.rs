@@ -1,7 +1,7 @@
 //! Limits and outlier detection for the services behind a gateway.
 //!
-//! Owns: how the settings of a service are combined with the gateway's `Defaults`: field by field, the service's first.
-//! Never: knows the proxy's own defaults.
+//! A service's settings are merged with the gateway's `Defaults` field by field, and the service's values take
+//! precedence. The proxy's built-in defaults are not applied here.
 
 use super::BoundLimits;
 use crate::config_entry::api_gateway::GatewayLimits;
@@ -9,7 +9,7 @@ use crate::config_entry::gateway::{IngressDefaults, IngressService};
 use crate::config_entry::quantity::GoDuration;
 use crate::config_entry::service::PassiveHealthCheck;
 
-/// The settings of one service, or of `Defaults`.
+/// Limits and outlier detection settings of one service, or of the gateway's `Defaults`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServiceLimits {
     pub(super) limits: BoundLimits,
@@ -55,7 +55,7 @@ impl From<&IngressService> for ServiceLimits {
     }
 }
 
-/// A limit of an ingress gateway, where zero means that it is not set.
+/// Converts an ingress gateway limit to an `Option`, treating zero as unset.
 const fn set(limit: u32) -> Option<u32> {
     match limit {
         0 => None,
@@ -64,7 +64,7 @@ const fn set(limit: u32) -> Option<u32> {
 }
 
 impl ServiceLimits {
-    /// Fills what is not set from the gateway's `Defaults`.
+    /// Fills in unset fields from the gateway's `Defaults`.
     pub(super) fn or(self, defaults: &Self) -> Self {
         let own = self.limits;
         let general = defaults.limits;

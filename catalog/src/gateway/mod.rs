@@ -1,9 +1,10 @@
-//! What a gateway has to serve: its listeners with the routes that are bound to them.
+//! Binds routes to gateway listeners, to determine what each gateway serves.
 //!
-//! Owns: the result of binding, [`BoundGateway`], which is a pure function of config entries, and the conditions that
-//! Consul shows as `Status`. Both are computed when they are read and never stored. [`bind::bind`] is the entry point.
-//! Never: knows instances, certificates' contents or sockets.
-//! Source: Consul docs, "API gateway", "Ingress gateway".
+//! The entry point is [`bind::bind`]. The resulting [`BoundGateway`] is a pure function of the config entries, and
+//! includes the conditions that Consul reports as `Status`. Results are computed on each read and never stored. Binding
+//! does not depend on service instances, certificate contents or sockets.
+//!
+//! See the Consul docs, "API gateway" and "Ingress gateway".
 
 mod acme;
 mod api_listeners;
@@ -31,107 +32,109 @@ use crate::config_entry::routing::{HeaderModifiers, HttpMatch};
 use crate::config_entry::service::PassiveHealthCheck;
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
-/// The listeners of a gateway with everything that is bound to them.
+/// A gateway's listeners, together with the routes and certificates bound to them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundGateway {
     pub listeners: Vec<BoundListener>,
-    /// The state of the gateway and of its listeners, as in Consul's `Status`.
+    /// Status conditions of the gateway and its listeners, as reported in Consul's `Status`.
     pub conditions: Vec<GatewayCondition>,
-    /// Why routes that name the gateway as a parent serve nothing there, one sentence for each.
+    /// One explanatory message for each route that references this gateway as a parent but is not served by it.
     pub unserved_routes: Vec<String>,
 }
 
 /// A listener with its routes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundListener {
-    /// Name in the config entry; for ingress gateways the port.
+    /// Listener name from the config entry. Ingress gateways use the port number as the name.
     pub name: String,
     pub port: u16,
     /// `tcp`, `tls`, `http`, `http2` or `grpc`.
     pub protocol: String,
     /// `*`, `*.example.com` or `api.example.com`.
     pub hostname: String,
-    /// `None`: no TLS.
+    /// TLS settings, or `None` for a plaintext listener.
     pub tls: Option<BoundTls>,
-    /// `weft-https-redirect` in the entry's `Meta`, for listeners without TLS: requests are redirected to HTTPS if a
-    /// listener with TLS serves their host.
+    /// Whether this plaintext listener redirects requests to HTTPS when a TLS listener serves the same host. Enabled by
+    /// `weft-https-redirect` in the entry's `Meta`.
     pub redirects_to_https: bool,
-    /// From the most specific host name to the least specific one. A TCP listener has one host `*` with one rule.
+    /// Virtual hosts, ordered from most to least specific host name. A TCP listener has a single host `*` with a single
+    /// rule.
     pub hosts: Vec<BoundHost>,
-    /// `MaxRequestHeadersKB`; zero: the default.
+    /// The `MaxRequestHeadersKB` setting. Zero selects the default limit.
     pub max_request_headers_kb: u32,
 }
 
 /// TLS settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BoundTls {
-    /// Kind and name of the certificates' config entries, without those that cannot be used. If there is none, and no
-    /// mesh certificate either, no client can connect.
+    /// Kind and name of each usable certificate config entry. If the list is empty and `uses_mesh_certificate` is
+    /// false, clients cannot connect.
     pub certificates: Vec<(Kind, String)>,
-    /// The config entry with the authorities of client certificates (`FrontendTLS`): clients without a certificate of them
-    /// are refused. `None`: clients need no certificate.
+    /// The config entry containing the CAs that client certificates must chain to (`FrontendTLS`). Clients without such
+    /// a certificate are rejected. If `None`, client certificates are not required.
     pub client_authority: Option<(Kind, String)>,
-    /// Serve the gateway's own mesh certificate (`TLS.Enabled` of an ingress gateway).
+    /// Whether to serve the gateway's mesh certificate (`TLS.Enabled` on an ingress gateway).
     pub uses_mesh_certificate: bool,
-    /// `TLSv1_2`, `TLSv1_3` or empty.
+    /// Minimum TLS version: `TLSv1_2`, `TLSv1_3`, or empty if unset.
     pub min_version: String,
-    /// `TLSv1_2`, `TLSv1_3` or empty.
+    /// Maximum TLS version: `TLSv1_2`, `TLSv1_3`, or empty if unset.
     pub max_version: String,
     pub cipher_suites: Vec<String>,
 }
 
-/// The rules for the requests to a host name.
+/// A virtual host: a host name and the routing rules for its requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundHost {
-    /// `*`, `*.example.com` or `api.example.com`, without a port; for ingress gateways also `web.ingress.*`, and
-    /// `web.ingress.shop.*` for a service in a namespace.
+    /// Host name pattern without a port, such as `*`, `*.example.com` or `api.example.com`. Ingress gateways also use
+    /// patterns like `web.ingress.*`, or `web.ingress.shop.*` for a service in the namespace `shop`.
     pub hostname: String,
-    /// The first rule that matches a request applies; without a match, the answer is 404.
+    /// Routing rules in priority order. The first matching rule applies. If no rule matches, the gateway responds
+    /// with 404.
     pub rules: Vec<BoundRule>,
 }
 
-/// Conditions for requests, and the services that answer them.
+/// A routing rule: request match conditions and the services that handle matching requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundRule {
-    /// Where the rule is written, for messages: `rule[0] of http-route orders`.
+    /// Human-readable origin of the rule, such as `rule[0] of http-route orders`.
     pub source: String,
     pub matching: HttpMatch,
-    /// Replaces the matched path or prefix; empty: the path is unchanged.
+    /// Replacement for the matched path or prefix. If empty, the path is not rewritten.
     pub prefix_rewrite: String,
     pub request_headers: Vec<HeaderModifiers>,
     pub response_headers: Vec<HeaderModifiers>,
-    /// Zero or negative: none.
+    /// Request timeout. Disabled if zero or negative.
     pub request_timeout: GoDuration,
-    /// Zero or negative: none.
+    /// Idle timeout. Disabled if zero or negative.
     pub idle_timeout: GoDuration,
-    /// Zero: none.
+    /// Per-try timeout. Disabled if zero.
     pub try_timeout: GoDuration,
     pub retries: Option<RetryFilter>,
     pub filters: RouteFilters,
-    /// Answers in place of a service. Its `path` is in `prefix_rewrite`.
+    /// Redirect to return instead of forwarding the request. The redirect's `path` is stored in `prefix_rewrite`.
     pub redirect: Option<RedirectFilter>,
     pub mirrors: Vec<RouteMirror>,
-    /// A request must satisfy all of them; empty: it needs no token.
+    /// JWT requirements that a request must all satisfy. If empty, no token is required.
     pub tokens: Vec<JwtRequirement>,
-    /// Without a service or a redirect, requests get an error.
+    /// Backend services. If this is empty and there is no redirect, matching requests receive an error response.
     pub services: Vec<BoundService>,
 }
 
-/// A service that answers a share of a rule's requests.
+/// A backend service that receives a weighted share of a rule's requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundService {
     pub name: String,
-    /// Relative to the weights of the rule's other services; zero: none.
+    /// Traffic weight relative to the rule's other services. A service with weight zero receives no requests.
     pub weight: u32,
     pub request_headers: Vec<HeaderModifiers>,
     pub response_headers: Vec<HeaderModifiers>,
-    /// The service's own limits, else those of the gateway's `Defaults`.
+    /// The service's limits, with unset fields taken from the gateway's `Defaults`.
     pub limits: BoundLimits,
-    /// When an instance is ejected; from the service or from `Defaults`, as for the limits.
+    /// Outlier detection settings, with unset fields taken from the gateway's `Defaults`.
     pub passive_health_check: Option<PassiveHealthCheck>,
 }
 
-/// Limits for the connections of a gateway to a service; `None`: the proxy's default.
+/// Limits on a gateway's connections to a service. Fields that are `None` use the proxy's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BoundLimits {
     pub max_connections: Option<u32>,
@@ -142,19 +145,19 @@ pub struct BoundLimits {
 /// An element of `Status.Conditions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GatewayCondition {
-    /// `Accepted`, `ResolvedRefs`, `Conflicted`, `Bound`.
+    /// Condition type: `Accepted`, `ResolvedRefs`, `Conflicted` or `Bound`.
     pub kind: &'static str,
     /// `True` or `False`.
     pub status: &'static str,
-    /// Such as `InvalidCertificates`.
+    /// Machine-readable reason, such as `InvalidCertificates`.
     pub reason: &'static str,
     pub message: String,
-    /// The listener, parent or certificate that it is about: kind, name and section.
+    /// Kind, name and section of the listener, parent or certificate that the condition refers to.
     pub resource: (String, String, String),
 }
 
 impl GatewayCondition {
-    /// A condition about `resource`: kind, name and section.
+    /// Creates a condition for `resource`, which is a tuple of kind, name and section.
     fn new(
         (kind, status, reason): (&'static str, bool, &'static str),
         message: impl Into<String>,
@@ -178,7 +181,7 @@ impl GatewayCondition {
             json.key("Reason").string(self.reason);
             json.key("Message").string(&self.message);
             write_reference(json.key("Resource"), kind, name, section);
-            // Conditions are computed when they are read, so it is not known since when they hold.
+            // Conditions are computed on each read, so the time of the last transition is unknown.
             json.key("LastTransitionTime").null();
         });
     }
@@ -192,7 +195,7 @@ fn write_reference(json: &mut JsonWriter, kind: &str, name: &str, section: &str)
     });
 }
 
-/// Writes the members `Name` and, outside `default`, `Namespace`.
+/// Writes the `Name` field, and the `Namespace` field unless the namespace is `default`.
 fn write_name(json: &mut JsonWriter, key: &str) {
     let name = ServiceName::parse(key);
     json.key("Name").string(name.name());
@@ -201,7 +204,7 @@ fn write_name(json: &mut JsonWriter, key: &str) {
     }
 }
 
-/// Whether entries of a kind have a `Status`.
+/// Returns `true` if entries of this kind have a `Status` field.
 #[must_use]
 pub const fn has_status(kind: Kind) -> bool {
     matches!(
@@ -210,7 +213,7 @@ pub const fn has_status(kind: Kind) -> bool {
     )
 }
 
-/// Writes a config entry as in Consul's responses, with its `Status` if it has one.
+/// Writes a config entry in Consul's response format, including `Status` if `status` is given.
 pub fn write_entry(
     json: &mut JsonWriter,
     entry: &ParsedConfigEntry,

@@ -1,8 +1,8 @@
-//! A route of an API gateway: whether it can be served, and which listeners accept it.
+//! Determines whether an API gateway route can be served, and which listeners accept it.
 //!
-//! Owns: [`GatewayRoute`], either kind of route.
-//! Never: looks at other routes.
-//! Source: Consul docs, "HTTP route", "TCP route".
+//! [`GatewayRoute`] wraps both HTTP and TCP routes. Each route is checked independently of other routes.
+//!
+//! See the Consul docs, "HTTP route" and "TCP route".
 
 use super::bind::GatewayFacts;
 use super::hostname::{intersect, normalise};
@@ -24,7 +24,7 @@ pub(super) enum RouteBody<'a> {
     Tcp(&'a TcpRoute),
 }
 
-/// Why no gateway serves a route: a reason of the condition `Accepted`, and a text for people.
+/// Describes why a route cannot be served: the reason code for the `Accepted` condition, and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RouteRefusal {
     pub(super) reason: &'static str,
@@ -32,7 +32,7 @@ pub(super) struct RouteRefusal {
 }
 
 impl<'a> GatewayRoute<'a> {
-    /// `None` for entries of other kinds.
+    /// Wraps a route entry. Returns `None` if the entry is not an `http-route` or `tcp-route`.
     pub(super) fn new(entry: &'a ParsedConfigEntry) -> Option<Self> {
         let body = match &entry.body {
             ConfigEntryBody::HttpRoute(route) => RouteBody::Http(route),
@@ -49,7 +49,7 @@ impl<'a> GatewayRoute<'a> {
         }
     }
 
-    /// The parents that name a gateway.
+    /// Returns the route's parent references that point to `gateway`.
     pub(super) fn parents_of(
         self,
         gateway: &'a str,
@@ -59,7 +59,7 @@ impl<'a> GatewayRoute<'a> {
             .filter(move |parent| is_gateway(parent) && parent.name.eq_ignore_ascii_case(gateway))
     }
 
-    /// Names of the services that answer requests.
+    /// Returns the names of the route's backend services.
     pub(super) fn services(self) -> Vec<&'a str> {
         match self.body {
             RouteBody::Http(route) => {
@@ -73,8 +73,10 @@ impl<'a> GatewayRoute<'a> {
         }
     }
 
-    /// Why no gateway can serve the route. One unsuitable service is enough: its share of the requests must not go
-    /// elsewhere.
+    /// Returns the reason why the route cannot be served by any gateway, or `None` if the route is valid.
+    ///
+    /// A single incompatible service invalidates the whole route, because that service's share of the traffic must not
+    /// be sent to other services.
     pub(super) fn refusal(self, facts: &dyn GatewayFacts) -> Option<RouteRefusal> {
         let services = self.services();
         let has_redirect = matches!(self.body, RouteBody::Http(route) if route.rules.iter().any(|rule| rule.filters.redirect.is_some()));
@@ -84,7 +86,7 @@ impl<'a> GatewayRoute<'a> {
                 message: "no rule names a service".to_owned(),
             });
         }
-        // Entries of older versions were not checked for this when they were written.
+        // Check the size here too, because older versions did not check it when writing entries.
         if let RouteBody::Http(route) = self.body
             && let Err(error) = route.check_size()
         {
@@ -118,7 +120,7 @@ impl<'a> GatewayRoute<'a> {
         }
     }
 
-    /// The host names for which a listener with this normalised name passes requests to the route.
+    /// Returns the host names that the route serves on a listener. `listener` is the listener's normalised host name.
     pub(super) fn hosts_on(self, listener: &str) -> Vec<String> {
         let own = match self.body {
             RouteBody::Http(route) => &route.hostnames,
@@ -132,10 +134,11 @@ impl<'a> GatewayRoute<'a> {
             .collect()
     }
 
-    /// Why a listener does not accept the route; `None`: it does. `hostname` is the listener's, normalised.
+    /// Returns the reason why `listener` rejects the route, or `None` if the route is accepted. `hostname` is the
+    /// listener's normalised host name.
     pub(super) fn mismatch(self, listener: &ApiListener, hostname: &str) -> Option<String> {
         let fits = match self.body {
-            // Only a listener that reads server names can tell hosts apart.
+            // A TCP route with host names needs a TLS passthrough listener, which can route by SNI.
             RouteBody::Tcp(route) => {
                 listener.protocol == PASSTHROUGH
                     || listener.protocol == "tcp" && route.hostnames.is_empty()
@@ -158,7 +161,7 @@ impl<'a> GatewayRoute<'a> {
     }
 }
 
-/// Whether a reference names an API gateway.
+/// Returns `true` if the reference points to an API gateway.
 pub(super) fn is_gateway(parent: &ConfigEntryReference) -> bool {
     parent.kind.is_empty() || parent.kind == Kind::ApiGateway.as_str()
 }

@@ -1,8 +1,9 @@
-//! Queries of what is bound to the API gateways.
+//! Queries for API gateway bindings and status.
 //!
-//! Owns: the index of these answers: the last change of any entry that they depend on.
-//! Never: stores a result.
-//! Source: Consul HTTP API, "Config".
+//! Results are computed on each read and never stored. The index of a result is the index of the last change to any
+//! entry that the result depends on.
+//!
+//! See the Consul HTTP API, "Config".
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +21,13 @@ use crate::read::{IndexedResult, StateReader};
 /// Kind and name of a config entry.
 type EntryName = (Kind, String);
 
-/// The entry `bound-api-gateway` of an API gateway, which Consul's servers write.
+/// The `bound-api-gateway` entry of an API gateway. In Consul, the servers generate this entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BoundApiGateway {
     pub name: String,
     /// Name, routes and certificates of each listener.
     pub listeners: Vec<(String, Vec<EntryName>, Vec<EntryName>)>,
-    /// The services that are called, each with the routes that lead to it.
+    /// Maps each backend service to the routes that reference it.
     pub services: BTreeMap<String, Vec<EntryName>>,
     /// Indexes of the `api-gateway` entry.
     pub create_index: u64,
@@ -34,10 +35,13 @@ pub struct BoundApiGateway {
 }
 
 impl<'a> StateReader<'a> {
-    /// The conditions in the `Status` of an `api-gateway`, `http-route` or `tcp-route`; `None` for other kinds. Scope:
-    /// the entries that decide about them: for a gateway all routes, for a route its gateways, and the certificates,
-    /// protocols and intentions that they need. `default` decides calls without an intention; `None`: the conditions say
-    /// nothing about intentions.
+    /// Returns the `Status` conditions of an `api-gateway`, `http-route`, `tcp-route` or `acme-certificate`, or `None`
+    /// for other kinds.
+    ///
+    /// `default` is the policy for calls that match no intention. If it is `None`, intentions are not checked.
+    ///
+    /// Blocking queries watch all routes (for a gateway) or the parent gateways (for a route), plus the certificates,
+    /// protocols and intentions that the conditions depend on.
     #[must_use]
     pub fn gateway_status(
         &self,
@@ -71,8 +75,8 @@ impl<'a> StateReader<'a> {
         self.answer(facts.index.get(), status)
     }
 
-    /// The hosts for which a gateway serves its own mesh certificate, as in [`BoundHost`](super::BoundHost). Scope: as for
-    /// [`StateReader::gateway_status`].
+    /// Returns the hosts for which a gateway serves its mesh certificate, in the format used by
+    /// [`BoundHost`](super::BoundHost). Blocking queries watch the same data as for [`StateReader::gateway_status`].
     #[must_use]
     pub fn mesh_certificate_hosts(&self, gateway: &str) -> IndexedResult<BTreeSet<String>> {
         let facts = StateFacts::new(*self, None);
@@ -91,7 +95,8 @@ impl<'a> StateReader<'a> {
         self.answer(facts.index.get(), hosts)
     }
 
-    /// Names of the `inline-certificate` entries that an API gateway serves. Scope: the gateway's entry.
+    /// Returns the names of the `inline-certificate` entries that an API gateway serves. Blocking queries watch the
+    /// gateway's config entry.
     #[must_use]
     pub fn inline_certificates_of(&self, gateway: &str) -> IndexedResult<BTreeSet<String>> {
         let facts = StateFacts::new(*self, None);
@@ -107,8 +112,8 @@ impl<'a> StateReader<'a> {
         self.answer(facts.index.get(), names)
     }
 
-    /// What is bound to the listeners of an API gateway; `None` if it does not exist. Scope: as for
-    /// [`StateReader::gateway_status`].
+    /// Returns the routes and certificates bound to an API gateway's listeners, or `None` if the gateway does not
+    /// exist. Blocking queries watch the same data as for [`StateReader::gateway_status`].
     #[must_use]
     pub fn bound_api_gateway(&self, name: &str) -> IndexedResult<Option<BoundApiGateway>> {
         let facts = StateFacts::new(*self, None);
@@ -156,7 +161,7 @@ impl BoundApiGateway {
         }
     }
 
-    /// Writes the entry as in Consul's responses.
+    /// Writes the entry in Consul's response format.
     pub fn write(&self, json: &mut JsonWriter) {
         json.object(|json| {
             json.key("Kind").string(BOUND_API_GATEWAY);
@@ -189,10 +194,10 @@ fn write_references(json: &mut JsonWriter, entries: &[EntryName]) {
     });
 }
 
-/// Facts from one snapshot of the state, and the highest index among them.
+/// Implements `GatewayFacts` on a state snapshot, and tracks the highest index of the data read.
 struct StateFacts<'a> {
     reader: StateReader<'a>,
-    /// Decides calls to which no intention applies. `None`: intentions are not read.
+    /// Policy for calls that match no intention. If `None`, intentions are not checked.
     default: Option<DefaultPolicy>,
     index: Cell<u64>,
 }
@@ -211,7 +216,8 @@ impl<'a> StateFacts<'a> {
         answer.rows
     }
 
-    /// The state of a certificate changes without its entry.
+    /// Includes the ACME state in the result index, because that state can change while the config entry remains
+    /// unmodified.
     fn note_acme(&self, entry: &ParsedConfigEntry) {
         let changed = entry.acme.as_ref().map_or(0, |state| state.modify_index);
         self.index.set(self.index.get().max(changed));
@@ -273,7 +279,7 @@ impl GatewayFacts for StateFacts<'_> {
         let caller = CallingService::local(gateway);
         let decision = self.reader.intention_decision(caller, service, default);
         let decision = self.note(decision);
-        // With permissions or tokens, the decision depends on the request.
+        // If the intention has L7 permissions or requires a JWT, individual requests may still be allowed.
         !decision.allowed && !matches!(decision.reason, "intention.l7" | "intention.jwt")
     }
 }

@@ -1,4 +1,4 @@
-//! Entries and the binding that follows from them, and that nothing broken changes what others get.
+//! Tests for gateway binding, including that invalid routes and listeners do not affect valid routes.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::bind::{CertificateState, GatewayFacts, bind, route_status};
 use super::{BoundGateway, BoundRule, BoundTls};
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
-/// Services are `http`, except for those that begin with `db`.
+/// Test fixture in which services named `db*` use `tcp` and all other services use `http`.
 struct TestFacts;
 
 impl GatewayFacts for TestFacts {
@@ -46,7 +46,8 @@ fn entries(values: &[Value]) -> Vec<Arc<ParsedConfigEntry>> {
     values.iter().map(entry).collect()
 }
 
-/// `name:port protocol hostname tls …`, below it the hosts, and below each its rules.
+/// Renders a gateway as indented lines: each listener (`name:port protocol hostname tls …`), then its hosts, then each
+/// host's rules.
 fn shown(bound: &BoundGateway) -> Vec<String> {
     let mut out = Vec::new();
     for listener in &bound.listeners {
@@ -105,7 +106,7 @@ fn gateway(listeners: &Value) -> Value {
     json!({"Kind": "api-gateway", "Name": "edge", "Listeners": listeners})
 }
 
-/// A route for all requests of a listener to one service; `section` may be empty.
+/// Builds a route that sends all requests on a listener to one service. `section` may be empty.
 fn route(kind: &str, name: &str, section: &str, service: &str) -> Value {
     let services = json!([{"Name": service}]);
     let mut route =
@@ -118,7 +119,7 @@ fn route(kind: &str, name: &str, section: &str, service: &str) -> Value {
 }
 
 #[test]
-fn a_route_is_bound_to_the_listener_that_it_names() {
+fn route_is_bound_to_referenced_listener() {
     let listeners = json!([
         {"Name": "web", "Port": 80, "Protocol": "http"},
         {"Name": "tls", "Port": 443, "Protocol": "http", "Hostname": "*.shop.example",
@@ -146,7 +147,7 @@ fn a_route_is_bound_to_the_listener_that_it_names() {
 }
 
 #[test]
-fn the_most_specific_rule_of_all_routes_is_first() {
+fn rules_are_sorted_by_specificity_across_routes() {
     let path = |kind: &str, value: &str| json!({"Match": kind, "Value": value});
     let condition = json!([{"Match": "present", "Name": "x"}]);
     let route = |name: &str, matches: Value| {
@@ -181,7 +182,7 @@ fn the_most_specific_rule_of_all_routes_is_first() {
 }
 
 #[test]
-fn a_tcp_listener_takes_one_route() {
+fn tcp_listener_reports_conflict_for_multiple_routes() {
     let gateway = gateway(&json!([
         {"Name": "db", "Port": 5432, "Protocol": "tcp"}, {"Name": "idle", "Port": 5433, "Protocol": "tcp"}]));
     let first = route("tcp-route", "first", "db", "db");
@@ -202,13 +203,13 @@ fn a_tcp_listener_takes_one_route() {
 }
 
 #[test]
-fn equal_listeners_are_merged() {
+fn listeners_with_same_port_and_protocol_are_merged() {
     let listeners = json!([
         {"Name": "a", "Port": 80, "Protocol": "http"}, {"Name": "b", "Port": 80, "Protocol": "http"}]);
     let routes = [
         route("http-route", "one", "a", "web"),
         route("http-route", "two", "b", "api"),
-        // It names both, and is there once.
+        // This route attaches to both listeners, but must appear only once after merging.
         route("http-route", "zero", "", "all"),
     ];
     let expected = [
@@ -222,7 +223,7 @@ fn equal_listeners_are_merged() {
 }
 
 #[test]
-fn only_usable_certificates_are_served() {
+fn listener_serves_only_usable_certificates() {
     let listener = |port: u32, names: &[&str]| {
         let names: Vec<Value> = names.iter().map(|name| json!({"Name": name})).collect();
         json!({"Name": format!("l{port}"), "Port": port, "Protocol": "http", "TLS": {"Certificates": names}})
@@ -242,7 +243,7 @@ fn only_usable_certificates_are_served() {
         (accepted.status, accepted.reason),
         ("False", "InvalidCertificates")
     );
-    // Never another certificate in place of a broken one.
+    // The mesh certificate must not be used as a fallback for an invalid certificate.
     gateway["TLS"] = json!({"Enabled": true});
     let expected = [
         "l1:1 http * tls[shop]",
@@ -253,7 +254,7 @@ fn only_usable_certificates_are_served() {
 }
 
 #[test]
-fn clients_need_a_certificate_of_the_authority_of_their_port() {
+fn frontend_tls_selects_client_ca_per_port() {
     let clients = |mode: &str, kind: &str, name: &str| json!({"Mode": mode, "CACertificateRefs": [{"Kind": kind, "Name": name}]});
     let files = "file-system-certificate";
     for (default, expected, why) in [
@@ -272,7 +273,7 @@ fn clients_need_a_certificate_of_the_authority_of_their_port() {
             "tls[shop]",
             "",
         ),
-        // Without a usable authority the listener refuses all connections, and never skips the check.
+        // Without a usable CA, the listener rejects all connections instead of skipping client verification.
         (clients("", "", "missing"), "tls[]", "does not exist"),
         (clients("", "", "invalid"), "tls[]", "no valid certificate"),
         (
@@ -305,7 +306,7 @@ fn clients_need_a_certificate_of_the_authority_of_their_port() {
 }
 
 #[test]
-fn an_ingress_gateway_serves_its_services_by_name() {
+fn ingress_gateway_routes_to_services_by_host_name() {
     let gateway = json!({"Kind": "ingress-gateway", "Name": "in", "Meta": {"weft-https-redirect": "true"},
         "Defaults": {"MaxConnections": 7, "MaxPendingRequests": 8, "PassiveHealthCheck": {"MaxFailures": 3, "Interval": "9s"}},
         "Listeners": [
@@ -340,14 +341,14 @@ fn an_ingress_gateway_serves_its_services_by_name() {
 }
 
 #[test]
-fn a_routes_token_requirement_comes_from_override_route_or_default() {
+fn jwt_precedence_is_override_service_rule_then_default() {
     let jwt = |name: &str| json!({"Providers": [{"Name": name}]});
     for (default, own, of_service, over, expected) in [
         ("", "", "", "", &[][..]),
         ("d", "", "", "", &["d"]),
         ("d", "r", "", "", &["r"]),
         ("d", "r", "r", "", &["r"]),
-        // The other service of the rule needs the token of the rule, or of the listener.
+        // The second service has no JWT filter, so it inherits the requirement of the rule or the listener.
         ("", "", "s", "", &["s"]),
         ("d", "", "s", "", &["s", "d"]),
         ("d", "r", "s", "", &["s", "r"]),
@@ -371,7 +372,7 @@ fn a_routes_token_requirement_comes_from_override_route_or_default() {
 }
 
 #[test]
-fn the_status_of_an_unserved_route_has_the_reason() {
+fn route_status_reports_why_route_is_not_served() {
     let gateways = entries(&[gateway(&json!([
         {"Name": "web", "Port": 80, "Protocol": "http"},
         {"Name": "shop", "Port": 81, "Protocol": "http", "Hostname": "*.shop.example"},
@@ -423,7 +424,7 @@ fn the_status_of_an_unserved_route_has_the_reason() {
     }
 }
 
-/// Listeners of the gateway in the property test. Only `web` and `db` have routes that can be served.
+/// Builds the gateway for the property test. Only the `web` and `db` listeners have valid routes.
 fn busy_gateway(with_broken_listener: bool) -> Value {
     let mut listeners = vec![
         json!({"Name": "web", "Port": 80, "Protocol": "http", "Hostname": "*.example"}),
@@ -451,7 +452,7 @@ fn http_route(name: String) -> impl Strategy<Value = Value> {
     })
 }
 
-/// A route that no listener can serve, because of itself.
+/// Generates a misconfigured route that no listener can serve.
 fn broken_route(name: String) -> impl Strategy<Value = Value> {
     (0..6_u8).prop_map(move |kind| {
         let mut broken = route("http-route", &name, "web", "web");
@@ -469,7 +470,7 @@ fn broken_route(name: String) -> impl Strategy<Value = Value> {
 
 fn good_and_broken_routes() -> impl Strategy<Value = (Vec<Value>, Vec<Value>)> {
     let good: Vec<_> = (0..4).map(|at| http_route(format!("m{at}"))).collect();
-    // Their names sort before, between and after the others.
+    // The invalid routes' names sort before, between and after the valid routes' names.
     let broken = ["a", "m1x", "z"].map(|name| broken_route(name.to_owned()));
     (good, Vec::from(broken)).prop_flat_map(|(mut good, broken)| {
         good.push(route("tcp-route", "tcp", "db", "db"));
@@ -480,11 +481,11 @@ fn good_and_broken_routes() -> impl Strategy<Value = (Vec<Value>, Vec<Value>)> {
 
 proptest! {
     #[test]
-    fn nothing_broken_changes_what_others_get((good, all) in good_and_broken_routes()) {
+    fn invalid_routes_and_listeners_do_not_affect_valid_routes((good, all) in good_and_broken_routes()) {
         let expected = bind(&entry(&busy_gateway(false)), &entries(&good), &TestFacts);
         let mut bound = bind(&entry(&busy_gateway(true)), &entries(&all), &TestFacts);
         bound.listeners.retain(|listener| listener.name != "broken");
-        // Broken rules match any request, so they come last.
+        // The rules of invalid routes match every request, so they sort last.
         for listener in &mut bound.listeners {
             for host in &mut listener.hosts {
                 while host.rules.pop_if(|rule| rule.services.is_empty()).is_some() {}

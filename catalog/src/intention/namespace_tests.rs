@@ -1,4 +1,4 @@
-//! Intentions between namespaces.
+//! Tests for intentions across namespaces.
 
 use proptest::prelude::*;
 
@@ -8,7 +8,8 @@ use crate::config_entry::ConfigEntryError;
 use crate::config_entry::intentions::{HttpPermission, JwtProviderReference};
 use crate::request_conditions::RequestAttributes;
 
-/// Source, destination, and `allow`, `deny`, `get` (a permission) or `token` (allows, and the entry requires a token).
+/// A (source, destination, action) tuple. The action is `allow`, `deny`, `get` (an L7 permission for GET) or `token`
+/// (allow with a required JWT).
 type Intention<'a> = (&'a str, &'a str, &'a str);
 
 fn entry(name: &str, all: &[Intention<'_>]) -> Result<ParsedConfigEntry, ConfigEntryError> {
@@ -48,7 +49,7 @@ fn entry(name: &str, all: &[Intention<'_>]) -> Result<ParsedConfigEntry, ConfigE
     )
 }
 
-/// The decisions about a connection and about a request.
+/// Returns the connection-level and request-level decisions for `caller`.
 fn decisions(
     entries: IntentionEntries<'_>,
     caller: &str,
@@ -78,7 +79,7 @@ fn call(
 }
 
 #[test]
-fn the_precedence_is_that_of_consul() {
+fn precedence_matches_consul() {
     let pairs = entry_names("shop/db").into_iter().flat_map(|destination| {
         entry_names("mail/web").map(|source| (source, destination.clone()))
     });
@@ -95,7 +96,7 @@ fn the_precedence_is_that_of_consul() {
 }
 
 #[test]
-fn a_wildcard_allows_its_own_namespace_and_denies_all() {
+fn wildcard_deny_covers_other_namespaces_but_wildcard_allow_does_not() {
     let closed = ("*", "db", "deny");
     let cases: &[(&[Intention<'_>], &str, &str, &str)] = &[
         (&[("web", "db", "allow")], "shop/web", "db", "default_allow"),
@@ -149,7 +150,7 @@ fn a_wildcard_allows_its_own_namespace_and_denies_all() {
 }
 
 #[test]
-fn a_wildcard_is_a_whole_name_and_no_name_follows_one() {
+fn partial_or_misplaced_wildcards_are_rejected() {
     for name in ["*/web", "sh*/web", "shop/w*", "shop/*/*"] {
         assert!(entry("db", &[(name, "db", "allow")]).is_err(), "{name}");
         assert!(entry(name, &[("web", name, "allow")]).is_err(), "{name}");
@@ -177,13 +178,13 @@ fn some_policy() -> impl Strategy<Value = DefaultPolicy> {
 
 proptest! {
     #[test]
-    fn intentions_of_a_namespace_change_no_decision_outside_it(
+    fn intentions_in_one_namespace_do_not_affect_other_namespaces(
         all in some_intentions(),
         namespace in prop::sample::select(&["default", "shop"][..]),
         default in some_policy(),
     ) {
         let is_inside = |name: &str| ServiceName::parse(name).namespace() == namespace;
-        // A token is required by the whole entry of the destination, whatever the source is.
+        // A JWT requirement applies to the destination's whole entry, regardless of the source.
         let is_about = |(from, to, action): &Intention<'_>| is_inside(to) || (is_inside(from) && *action != "token");
         let others: Vec<_> = all.iter().copied().filter(|one| !is_about(one)).collect();
         let outside = NAMES.into_iter().filter(|name| !is_inside(name) && !is_wildcard(name));
@@ -193,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn an_entry_without_namespaces_decides_the_same_about_default(all in some_intentions(), default in some_policy()) {
+    fn stripping_namespaces_preserves_decisions_for_default_namespace(all in some_intentions(), default in some_policy()) {
         let whole = ["db", "*", ""].map(|name| entry(name, &all).ok().map(Arc::new));
         let rest = whole.each_ref().map(|entry| without_namespaces(entry.as_ref()?));
         for entry in rest.iter().flatten() {

@@ -1,9 +1,9 @@
-//! Intentions with permissions: decides about single requests instead of whole connections.
+//! Evaluates intentions with L7 permissions, which authorize individual requests instead of whole connections.
 //!
-//! Owns: the compiled rules of one destination, which are evaluated for every request ([`RequestRules`]).
-//! Never: normalizes a path (the caller has done that already), or verifies a token ([`RequestVerdict`] names those that
-//! a request needs).
-//! Source: Consul docs, "Service intentions", `Permissions`.
+//! [`RequestRules`] holds the compiled rules for one destination and is evaluated for every request. The caller must
+//! normalize the path first, and must verify the tokens listed in the resulting [`RequestVerdict`].
+//!
+//! See `Permissions` in the Consul docs, "Service intentions".
 
 use super::token::{EntryToken, RequestVerdict, token_of_unmatched};
 use super::{
@@ -17,7 +17,7 @@ use crate::request_conditions::{HeaderMatcher, PathMatcher, RequestAttributes, a
 #[derive(Clone, Debug, Default)]
 pub struct RequestRules {
     rules: Vec<CompiledIntention>,
-    /// Needed by callers to which none of the rules applies.
+    /// JWT requirement for callers that match no rule.
     unmatched: Option<EntryToken>,
 }
 
@@ -27,7 +27,7 @@ struct CompiledIntention {
     peer: String,
     matched: MatchedIntention,
     index: u64,
-    /// `JWT` of the entry.
+    /// The entry-level `JWT` requirement.
     token: Option<JwtRequirement>,
     verdict: CompiledAction,
 }
@@ -59,7 +59,7 @@ impl RequestRules {
         }
     }
 
-    /// Whether at least some requests of `caller` could be allowed, perhaps only with a token.
+    /// Returns `true` if at least some requests from `caller` could be allowed, possibly only with a JWT.
     #[must_use]
     pub fn may_allow(&self, caller: CallingService<'_>, default: DefaultPolicy) -> bool {
         let by_default = default == DefaultPolicy::Allow;
@@ -76,7 +76,8 @@ impl RequestRules {
         }
     }
 
-    /// Decides about a request of `caller` that has no token: if it needs one, it is denied (`intention.jwt`).
+    /// Authorizes a request from `caller` that carries no JWT. If a JWT is required, the request is denied with reason
+    /// `intention.jwt`.
     #[must_use]
     pub fn decide(
         &self,
@@ -89,8 +90,10 @@ impl RequestRules {
             .without_token()
     }
 
-    /// Decides about a request of `caller`, and which tokens it needs. As for connections, only the matching source with
-    /// the highest precedence counts. Its first matching permission decides, or `default` if none matches.
+    /// Authorizes a request from `caller` and determines which JWTs it requires.
+    ///
+    /// As with connections, only the matching source with the highest precedence is used. That source's first matching
+    /// permission applies, or `default` if no permission matches.
     #[must_use]
     pub fn evaluate(
         &self,
@@ -164,7 +167,8 @@ impl PermissionMatcher {
         }
     }
 
-    /// Conditions that cannot be evaluated match for a denying permission, and do not match for an allowing one.
+    /// Returns `true` if the request matches this permission. Fails closed: a condition that cannot be evaluated
+    /// matches a deny permission, but not an allow permission.
     fn matches(&self, request: &RequestAttributes<'_>) -> bool {
         self.path.matches(request.path).unwrap_or(!self.allows)
             && allows_method(&self.methods, request.method)
@@ -186,7 +190,7 @@ mod tests {
         RequestRules::new([Some(&entry.at(7, 7)), None, None])
     }
 
-    /// `fields` is a list of `name=value`, separated by `|`.
+    /// Evaluates a request against `rules`. `fields` holds the request headers as `name=value` pairs separated by `|`.
     fn ask(rules: &RequestRules, caller: &str, line: &str, fields: &str) -> (bool, &'static str) {
         let (method, path) = line.split_once(' ').unwrap();
         let fields: Vec<(&str, &str)> = fields
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_permission_that_fits_decides() {
+    fn first_matching_permission_wins() {
         let rules = rules(
             r#"[{"Name":"web","Permissions":[
                 {"Action":"deny","HTTP":{"PathPrefix":"/admin"}},
@@ -255,8 +259,9 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_judged_however_they_may_be_read() {
-        // Header condition, sent headers, result with an allowing permission, result with a denying permission.
+    fn header_matching_fails_closed_on_ambiguous_headers() {
+        // Each case is (header condition, request headers, result for an allow permission, result for a deny
+        // permission).
         type Decision = (bool, &'static str);
         let cases: &[(&str, &str, Decision, Decision)] = &[
             (r#""Present":true"#, "x=1", ALLOWED, DENIED),
@@ -271,13 +276,13 @@ mod tests {
             (r#""Contains":"b""#, "x=abc", ALLOWED, DENIED),
             (r#""Regex":"[ab]+""#, "x=abba", ALLOWED, DENIED),
             (r#""Regex":"[ab]+""#, "x=abbac", DEFAULT, DEFAULT),
-            // headers that are sent twice
+            // Repeated headers.
             (r#""Exact":"a""#, "x=a|x=b", DEFAULT, DENIED),
             (r#""Exact":"a""#, "x=b|x=a", DEFAULT, DENIED),
             (r#""Exact":"a""#, "x=a|x=a", DEFAULT, DENIED),
             (r#""Exact":"a, b""#, "x=a|x=b", DEFAULT, DENIED),
             (r#""Contains":"a""#, "x=a1|x=2a", ALLOWED, DENIED),
-            // inverted conditions
+            // Inverted conditions.
             (r#""Exact":"a","Invert":true"#, "x=b", ALLOWED, DENIED),
             (r#""Exact":"a","Invert":true"#, "x=a", DEFAULT, DEFAULT),
             (r#""Exact":"a","Invert":true"#, "x=a|x=b", DEFAULT, DENIED),

@@ -1,29 +1,29 @@
-//! JSON Web Tokens in intentions: which of them a request needs, and which claims they must have.
+//! Determines which JSON Web Tokens a request needs under an intention, and checks their claims.
 //!
-//! `JWT` of an entry applies to all its sources, and `JWT` of a permission to the requests that the permission allows; if
-//! there are both, a request needs both. Unlike in Consul, that does not depend on the default policy: a request that is
-//! allowed only by default needs the token of the entry too.
+//! An entry's `JWT` applies to all of its sources. A permission's `JWT` applies to the requests that the permission
+//! allows. If both are set, a request must satisfy both. Unlike in Consul, the entry's `JWT` is also required for
+//! requests that are allowed only by the default policy.
 //!
-//! Owns: these rules, and the comparison of claims.
-//! Never: verifies a token, or knows where it is in a request.
-//! Source: Consul docs, "Service intentions", `JWT`.
+//! The caller is responsible for extracting tokens from requests and verifying them.
+//!
+//! See `JWT` in the Consul docs, "Service intentions".
 
 use serde_json::Value;
 
 use super::{ANY_SERVICE, IntentionDecision, IntentionEntries, MatchedIntention, intentions};
 use crate::config_entry::intentions::{JwtClaim, JwtRequirement, precedence};
 
-/// A decision about a request that may depend on its tokens.
+/// An authorization decision that may be conditional on the request's JWTs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RequestVerdict<'a> {
-    /// The decision about a request that satisfies all of `tokens`.
+    /// The decision that applies if the request satisfies every requirement in `tokens`.
     pub decision: IntentionDecision,
-    /// What the request must satisfy. Empty: the decision does not depend on tokens.
+    /// JWT requirements that the request must satisfy. If empty, the decision is unconditional.
     pub tokens: Vec<&'a JwtRequirement>,
 }
 
 impl<'a> RequestVerdict<'a> {
-    /// `index`: catalog index of the data behind the decision. A denied request needs no tokens.
+    /// Builds a verdict based on the data at catalog index `index`. `tokens` is ignored if the request is denied.
     pub(super) fn of(
         (allowed, reason): (bool, &'static str),
         matched: Option<&MatchedIntention>,
@@ -43,7 +43,7 @@ impl<'a> RequestVerdict<'a> {
         }
     }
 
-    /// The decision about a request without any token.
+    /// Returns the decision for a request that carries no JWT.
     #[must_use]
     pub fn without_token(self) -> IntentionDecision {
         if self.tokens.is_empty() {
@@ -58,7 +58,7 @@ impl<'a> RequestVerdict<'a> {
     }
 }
 
-/// `JWT` of an entry, for callers that none of its sources matches.
+/// An entry's `JWT` requirement, applied to callers that match none of the entry's sources.
 #[derive(Clone, Debug)]
 pub(super) struct EntryToken {
     requirement: JwtRequirement,
@@ -67,14 +67,14 @@ pub(super) struct EntryToken {
 }
 
 impl EntryToken {
-    /// The verdict about a caller that the default policy allows.
+    /// Returns the verdict for a caller that is allowed by the default policy.
     pub(super) fn verdict(&self, by_default: (bool, &'static str)) -> RequestVerdict<'_> {
         let tokens = [Some(&self.requirement), None];
         RequestVerdict::of(by_default, Some(&self.matched), self.index, tokens)
     }
 }
 
-/// What a caller needs that no source matches: `JWT` of the first of the entries that has one.
+/// Returns the JWT requirement for callers that match no source, taken from the first entry that sets `JWT`.
 pub(super) fn token_of_unmatched(entries: IntentionEntries<'_>) -> Option<EntryToken> {
     let mut entries = entries.into_iter().flatten();
     entries.find_map(|entry| {
@@ -90,13 +90,15 @@ pub(super) fn token_of_unmatched(entries: IntentionEntries<'_>) -> Option<EntryT
     })
 }
 
-/// The first of the `wanted` claims that the verified `claims` of a token do not have; `None`: they satisfy all.
+/// Returns the first claim in `wanted` that is missing from a token's verified `claims`, or `None` if every claim is
+/// satisfied.
 #[must_use]
 pub fn missing_claim<'a>(claims: &Value, wanted: &'a [JwtClaim]) -> Option<&'a JwtClaim> {
     wanted.iter().find(|claim| !has_claim(claims, claim))
 }
 
-/// Numbers and booleans are compared by their JSON text. One matching element of a list is enough.
+/// Returns `true` if `claims` contains the wanted claim. Numbers and booleans are compared by their JSON
+/// representation. An array matches if any element matches.
 fn has_claim(claims: &Value, wanted: &JwtClaim) -> bool {
     let mut path = wanted.path.iter();
     let found = path.try_fold(claims, |value, name| value.as_object()?.get(name));
@@ -137,7 +139,7 @@ mod tests {
         json!({"Providers": [{"Name": provider}]})
     }
 
-    /// The reason for `path`, and the providers of the tokens that the request needs.
+    /// Evaluates a request for `path`, and returns the decision's reason followed by the required JWT providers.
     fn ask(rules: &RequestRules, caller: &str, path: &str, default: DefaultPolicy) -> String {
         let request = RequestAttributes {
             method: "GET",
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_the_entry_and_of_the_deciding_permission_are_needed() {
+    fn request_requires_jwts_of_entry_and_matching_permission() {
         use DefaultPolicy::{Allow, Deny};
         let permissions = json!([
             {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_has_no_token() {
+    fn tcp_connection_is_denied_when_jwt_is_required() {
         let any = entry("*", json!({"JWT": of("all")}));
         let caller = CallingService::local("web");
         let decide = |default| decide([None, Some(&any), None], caller, default, 9).reason;
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_compared_by_their_text() {
+    fn claims_are_compared_as_strings() {
         let claims = json!({
             "role": "buyer", "roles": ["reader", 7, true, ["nested"]], "level": 3, "share": 0.5, "staff": false,
             "https://corp.example/team": "pay", "realm": {"groups": ["ops"]}, "none": null,

@@ -1,7 +1,8 @@
-//! Virtual IP addresses. Each service that can be reached through the mesh has one, as long as that is the case.
+//! Virtual IP addresses. A service has a virtual IP for as long as it is reachable through the mesh.
 //!
-//! Owns: the address range. Never: assigns an address; [`crate::rows`] does, in the order in which services appear.
-//! Source: Consul docs, "Transparent proxy"; RFC 1112, section 4 (class E).
+//! This module defines the address range. [`crate::rows`] assigns the addresses, in the order in which services appear.
+//!
+//! See the Consul docs, "Transparent proxy", and RFC 1112, section 4 (class E).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,19 +10,20 @@ use sha2::{Digest as _, Sha256};
 
 /// `240.0.0.0/4`, which is not assigned to hosts.
 const NET: u32 = 0xf000_0000;
-/// Number of the last usable address; the one after it is the broadcast address.
+/// Offset of the last usable address in the range. The next address is the broadcast address.
 pub(crate) const NUMBER_MAX: u64 = 0x0fff_fffe;
 
-/// The address with this number, from 1 to [`NUMBER_MAX`].
+/// Returns the address at offset `number`, which must be between 1 and [`NUMBER_MAX`].
 pub(crate) const fn of_number(number: u64) -> Ipv4Addr {
     Ipv4Addr::from_bits(NET | (number as u32 & !NET))
 }
 
-/// First number of the upper half, `248.0.0.0/5`. Own services reach it only after that many have come and gone.
+/// Offset of the upper half of the range (`248.0.0.0/5`), which is used for imported services. Local services only
+/// reach this offset after that many addresses have been assigned.
 const IMPORTED_MIN: u64 = 0x0800_0000;
 
-/// The address of a service that is imported from a peer. It follows from the names, so that it needs no record; users must
-/// allow for two services with the same one.
+/// Returns the virtual IP of a service imported from a peer. The address is a hash of the peer and service names, so it
+/// does not need to be stored. Callers must handle collisions between services.
 #[must_use]
 pub fn imported_address(peer: &str, service: &str) -> Ipv4Addr {
     let hash = Sha256::digest(format!("{peer}/{service}").to_ascii_lowercase());
@@ -29,13 +31,13 @@ pub fn imported_address(peer: &str, service: &str) -> Ipv4Addr {
     of_number(IMPORTED_MIN + number % (NUMBER_MAX - IMPORTED_MIN))
 }
 
-/// Whether [`imported_address`] can return this address.
+/// Returns `true` if the address is in the range used by [`imported_address`].
 #[must_use]
 pub fn is_imported_address(address: IpAddr) -> bool {
     number(address).is_some_and(|number| number >= IMPORTED_MIN)
 }
 
-/// The inverse of [`of_number`]; `None` for addresses outside the range.
+/// Returns the offset of `address`, or `None` if it is outside the range. This is the inverse of [`of_number`].
 pub(crate) fn number(address: IpAddr) -> Option<u64> {
     let IpAddr::V4(address) = address else {
         return None;
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_numbers_are_one() {
+    fn virtual_ip_round_trips_through_offset() {
         for (text, known) in [
             ("240.0.0.1", Some(1)),
             ("240.0.1.0", Some(256)),

@@ -1,8 +1,9 @@
-//! The parsed registration of a proxy.
+//! Parses proxy registrations.
 //!
-//! Owns: the fields of Consul's `Proxy` object, and [`ProxyRegistration`], which is parsed from its stored form.
-//! Never: validates more than the types; that happens at registration (`agent/src/local`).
-//! Source: Consul docs, "Proxy service registration", "Upstream configuration".
+//! Defines the fields of Consul's `Proxy` object, and parses its stored JSON into a [`ProxyRegistration`]. Only field
+//! types are checked here. Full validation happens at registration time, in `agent/src/local`.
+//!
+//! See the Consul docs, "Proxy service registration" and "Upstream configuration".
 
 use serde_json::{Map, Value};
 use weft_proto::v1;
@@ -64,22 +65,23 @@ form! {
 /// A registered sidecar proxy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProxyRegistration {
-    /// Name of the proxy's service.
+    /// Name of the service behind the proxy.
     pub destination_name: String,
-    /// Id of the proxy's service instance; empty if not specified.
+    /// ID of the service instance behind the proxy, or empty if not specified.
     pub destination_id: String,
-    /// Where the application listens; port 0 if not known.
+    /// Socket that the application listens on. The port is 0 if unknown.
     pub local: LocalSocket,
     /// The services that the application calls.
     pub upstreams: Vec<RegisteredUpstream>,
-    /// The `Config` object; its keys depend on the proxy.
+    /// The `Config` object. The supported keys depend on the proxy implementation.
     pub config: Map<String, Value>,
-    /// Whether `Mode` is `transparent`: the system redirects the application's connections to the proxy.
+    /// True if `Mode` is `transparent`, in which the operating system redirects the application's connections to the
+    /// proxy.
     pub is_transparent: bool,
-    /// `OutboundListenerPort`, the port that outbound connections are redirected to; 0: chosen by the program that runs
-    /// the proxy.
+    /// Port that outbound connections are redirected to (`OutboundListenerPort`). If 0, the program that runs the proxy
+    /// chooses the port.
     pub outbound_port: u16,
-    /// Whether `MutualTLSMode` is `permissive`: connections without TLS to the application's port are accepted, too.
+    /// True if `MutualTLSMode` is `permissive`, which also allows plaintext connections to the application's port.
     pub is_permissive: bool,
 }
 
@@ -87,14 +89,14 @@ pub struct ProxyRegistration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalSocket {
     Tcp {
-        /// IP address, as written.
+        /// IP address as written in the registration.
         address: String,
         port: u16,
     },
     /// A unix domain socket.
     Unix {
         path: String,
-        /// Permission bits that are set when listening.
+        /// Permission bits to set on the socket file when listening.
         mode: Option<u32>,
     },
 }
@@ -105,33 +107,33 @@ pub struct RegisteredUpstream {
     pub name: String,
     /// `service`, `prepared_query` or empty.
     pub destination_type: String,
-    /// Peered cluster that the service belongs to; empty: the local cluster.
+    /// Peered cluster that the service belongs to, or empty for the local cluster.
     pub peer: String,
-    /// Name of the service's port; empty: its default port.
+    /// Name of the service port, or empty for the default port.
     pub port: String,
-    /// Datacenter of the service; empty: the local one.
+    /// Datacenter of the service, or empty for the local datacenter.
     pub datacenter: String,
-    /// Where the proxy listens for the application's connections to this service.
+    /// Socket on which the proxy accepts the application's connections to this service.
     pub local_bind: LocalSocket,
-    /// The `Config` object; its keys depend on the proxy.
+    /// The `Config` object. The supported keys depend on the proxy implementation.
     pub config: Map<String, Value>,
     /// `MeshGateway.Mode`: `local`, `remote`, `none` or empty.
     pub mesh_gateway: String,
 }
 
-/// Why a registration does not describe a usable proxy.
+/// Error returned when a registration does not describe a usable proxy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyRegistrationError {
-    /// The service is of another kind.
+    /// The service's kind is not `connect-proxy`.
     #[error("kind {0:?} is not a service proxy")]
     Kind(String),
     /// The stored `Proxy` object is not valid JSON.
     #[error("its Proxy cannot be read: {0}")]
     Json(String),
-    /// The proxy's service is not named.
+    /// `DestinationServiceName` is missing or empty.
     #[error("Proxy.DestinationServiceName is empty")]
     Destination,
-    /// A number that is not a valid port.
+    /// A port number is out of range.
     #[error("{0} is {1}, which is not a valid port")]
     Port(&'static str, i64),
     /// The mode is not an octal number.
@@ -142,7 +144,7 @@ pub enum ProxyRegistrationError {
 impl ProxyRegistration {
     /// Parses the proxy registration of `service`.
     ///
-    /// Errors: [`ProxyRegistrationError`]; the registration is then unusable as a whole.
+    /// Returns a [`ProxyRegistrationError`] if the registration is unusable.
     pub fn from_service(service: &v1::Service) -> Result<Self, ProxyRegistrationError> {
         if service.kind != CONNECT_PROXY {
             return Err(ProxyRegistrationError::Kind(service.kind.clone()));
@@ -150,7 +152,8 @@ impl ProxyRegistration {
         let unreadable = |why: String| ProxyRegistrationError::Json(why);
         let proxy: Value =
             serde_json::from_str(&service.proxy_json).map_err(|why| unreadable(why.to_string()))?;
-        // Unreadable fields are ignored: the registration was accepted, perhaps by another version.
+        // Ignore fields that fail to parse, because the registration was already accepted, possibly by a different
+        // version.
         let mut reading = EntryReadContext::tolerant();
         let proxy = ProxyFields::read(&proxy, &FieldPath::Root, &mut reading)
             .map_err(|why| unreadable(why.to_string()))?;
@@ -184,9 +187,9 @@ impl ProxyRegistration {
     }
 }
 
-/// Checks the types in the `Proxy` object of a new registration. `path` names the object in the error.
+/// Checks the field types in the `Proxy` object of a new registration. `path` is the object's name in error messages.
 ///
-/// Errors: the first value that [`ProxyRegistration::from_service`] would skip.
+/// Returns an error for the first value that [`ProxyRegistration::from_service`] would skip.
 pub fn check_types(path: &str, proxy: &Value) -> Result<(), ConfigEntryError> {
     let mut reading = EntryReadContext::new(false);
     ProxyFields::read(proxy, &FieldPath::Root.member(path), &mut reading).map(drop)
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn omitted_fields_have_consuls_defaults() {
+    fn omitted_fields_use_consul_defaults() {
         let proxy = json!({"DestinationServiceName": "web", "LocalServicePort": 80,
             "Upstreams": [{"DestinationName": "db", "LocalBindPort": 5432, "Config": {"connect_timeout_ms": 7}}]});
         let read = ProxyRegistration::from_service(&service(&proxy)).unwrap();
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn sockets_of_the_file_system_are_read() {
+    fn parses_unix_socket_paths_and_mode() {
         let proxy = json!({"DestinationServiceName": "web", "LocalServiceSocketPath": "/run/web",
             "Upstreams": [{"DestinationName": "db", "LocalBindSocketPath": "/run/db", "LocalBindSocketMode": "0660"}]});
         let read = ProxyRegistration::from_service(&service(&proxy)).unwrap();
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_proxy_registration_gets_its_error() {
+    fn invalid_proxy_registration_returns_specific_error() {
         let refused = |proxy: Value| ProxyRegistration::from_service(&service(&proxy)).unwrap_err();
         assert_eq!(refused(json!({})), ProxyRegistrationError::Destination);
         let high = json!({"DestinationServiceName": "web", "LocalServicePort": 70_000});

@@ -1,16 +1,17 @@
-//! The server names (SNI) with which proxies call a service.
+//! Formats and parses the TLS server names (SNI) that proxies use to call a service.
 //!
-//! Owns: their two forms, `[subset.]service.namespace.datacenter.internal.domain` and
-//! `service.namespace.default.peer.external.domain`, in which `default` is the only partition.
-//! Never: knows which services and subsets exist.
-//! Source: Consul docs, "Discovery chain", "Cluster peering".
+//! There are two forms: `[subset.]service.namespace.datacenter.internal.domain` and
+//! `service.namespace.default.peer.external.domain`, where `default` is the only supported partition. This module does
+//! not check whether a service or subset exists.
+//!
+//! See the Consul docs, "Discovery chain" and "Cluster peering".
 
 use std::borrow::Cow;
 use std::fmt::Display;
 
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
-/// The server name of a service or subset in a datacenter of the trust domain. `service`: its key.
+/// Returns the SNI for a service or subset in a datacenter of the trust domain. `service` is a service key.
 #[must_use]
 pub fn internal_server_name(
     service: &str,
@@ -25,7 +26,8 @@ pub fn internal_server_name(
     format!("{subset}{dot}{name}.{namespace}.{datacenter}.internal.{domain}")
 }
 
-/// The server name with which a peer calls a service. `service`: its key; `peer`: the caller's name in the called cluster.
+/// Returns the SNI that a peer uses to call an exported service. `service` is a service key, and `peer` is the name
+/// that the exporting cluster uses for the calling cluster.
 #[must_use]
 pub fn external_server_name(service: &str, peer: &str, domain: impl Display) -> String {
     let service = ServiceName::parse(service);
@@ -37,20 +39,21 @@ pub fn external_server_name(service: &str, peer: &str, domain: impl Display) -> 
 /// The parts of a server name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MeshServerName<'a> {
-    /// The name is `service` or `subset.service`. Names of services may contain dots, so only a resolver tells which.
+    /// The called service, as `service` or `subset.service`. Service names may contain dots, so the service resolver is
+    /// needed to distinguish the two forms.
     pub called: ServiceName<'a>,
-    /// The datacenter; in the name of an exported service, the peer that calls.
+    /// The datacenter for an internal name, or the calling peer for an external name.
     pub place: &'a str,
-    /// Whether a peer calls.
+    /// True if this is an external name, which peers use to call exported services.
     pub is_external: bool,
     pub domain: &'a str,
 }
 
 impl<'a> MeshServerName<'a> {
-    /// Parses a name without the label of an instance; `None`: it has another form.
+    /// Parses a server name that has no instance label. Returns `None` if the name is not in a recognized format.
     #[must_use]
     pub fn parse(server_name: &'a str) -> Option<Self> {
-        // From the end: a service, a namespace or a datacenter may be called `internal` or `default`.
+        // Search from the end, because a service, namespace or datacenter may itself be named `internal` or `default`.
         let forms = [(".internal.", false), (".external.", true)].into_iter();
         let forms = forms.filter_map(|(word, is_external)| {
             let (rest, domain) = server_name.rsplit_once(word)?;
@@ -64,11 +67,12 @@ impl<'a> MeshServerName<'a> {
             rest
         };
         let (name, namespace) = match rest {
-            // A pattern for Envoy, in which the wildcard stands for several labels.
+            // This is an Envoy SNI pattern, in which the wildcard matches multiple labels.
             WILDCARD => (WILDCARD, WILDCARD),
             _ => rest.rsplit_once('.')?,
         };
-        // With a slash, a name in `default` would be the key of a service in another namespace.
+        // Reject slashes, because a name in `default` that contains a slash would collide with a service key in another
+        // namespace.
         let is_valid = !namespace.is_empty() && !rest.contains('/');
         is_valid.then(|| Self {
             called: ServiceName::new(namespace, name),
@@ -78,13 +82,14 @@ impl<'a> MeshServerName<'a> {
         })
     }
 
-    /// The key of the called service, if the name has no subset.
+    /// Returns the key of the called service, assuming that the name has no subset.
     #[must_use]
     pub fn key(self) -> Cow<'a, str> {
         self.called.key()
     }
 
-    /// The subset and the key of the called service, if the first label is a subset. Names of subsets have no dots.
+    /// Returns the subset and the service key, assuming that the first label is a subset. Subset names cannot contain
+    /// dots.
     #[must_use]
     pub fn subset_and_key(self) -> Option<(&'a str, Cow<'a, str>)> {
         let (subset, name) = self.called.name().split_once('.')?;
@@ -97,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_name_gives_back_its_service() {
+    fn server_name_round_trips_through_parser() {
         for service in [
             "db",
             "shop/db",
@@ -123,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn server_names_have_the_forms_of_consul() {
+    fn server_names_match_consul_format() {
         let own = |service, subset| internal_server_name(service, subset, "dc1", "d");
         assert_eq!(own("db", ""), "db.default.dc1.internal.d");
         assert_eq!(own("shop/db", "v2"), "v2.db.shop.dc1.internal.d");

@@ -1,8 +1,9 @@
-//! Templates of prepared queries: variables, and the cache of compiled regular expressions.
+//! Prepared query templates.
 //!
-//! Owns: `${...}` and its escapes, the regular expression of a template, and how long it stays compiled.
-//! Never: finds the template for a name; [`crate::read`] does.
-//! Source: Consul HTTP API, "Prepared queries", "Template".
+//! Implements `${...}` interpolation and escaping, and caches compiled regular expressions. Looking up the template for
+//! a name is done in [`crate::read`].
+//!
+//! See the Consul HTTP API, "Prepared queries", section "Template".
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,21 +24,21 @@ const MATCHING_BYTES_MAX: usize = 1 << 20;
 /// The only supported type of template.
 const NAME_PREFIX_MATCH: &str = "name_prefix_match";
 
-/// Cache of compiled regular expressions for the most recently used templates: compiling takes a thousand times as long
-/// as matching. The key is the expression's text, so entries never become outdated.
+/// LRU cache of compiled template regular expressions. Compiling is about a thousand times slower than matching.
+/// Entries are keyed by pattern, so they never become stale.
 #[derive(Debug, Default)]
 pub struct TemplateRegexCache(Mutex<TemplateRegexes>);
 
 #[derive(Debug, Default)]
 struct TemplateRegexes {
     by_text: HashMap<String, (u64, Regex)>,
-    /// Number of lookups so far; used to evict the least recently used expression.
+    /// Lookup counter, used as a logical clock for LRU eviction.
     uses: u64,
     compiled: u64,
 }
 
 impl TemplateRegexCache {
-    /// Number of compilations so far.
+    /// Returns the total number of expressions compiled.
     #[must_use]
     pub fn compiled(&self) -> u64 {
         self.lock().compiled
@@ -93,9 +94,9 @@ fn failed(why: &str) -> PreparedQueryError {
     )
 }
 
-/// Checks that a query's template, if it has one, can be executed.
+/// Validates the query's template, if there is one.
 ///
-/// Errors: [`PreparedQueryError`] with the invalid field.
+/// Returns a [`PreparedQueryError`] that identifies the invalid field.
 pub(super) fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
     let Some(template) = template_of(query)? else {
         return Ok(());
@@ -120,12 +121,13 @@ fn template_of(query: &PreparedQuery) -> Result<Option<&QueryTemplate>, Prepared
     }
 }
 
-/// The query to execute for `name`: a template with its variables replaced, any other query unchanged.
+/// Returns the query to execute for `name`. Variables are substituted if the query is a template. Other queries are
+/// returned unchanged.
 ///
-/// Only the template can name a namespace. The client chooses `name`, and could otherwise use a slash in it to read other
-/// namespaces with the template's token. The service of a rendered template is therefore a qualified name.
+/// The namespace is always determined by the template, and the rendered service name is fully qualified. Otherwise a
+/// client could put a slash in `name` to read other namespaces with the template's token.
 ///
-/// Errors: [`PreparedQueryError`] if the template is invalid.
+/// Returns a [`PreparedQueryError`] if the template is invalid.
 pub fn render(
     query: &PreparedQuery,
     name: &str,
@@ -174,7 +176,7 @@ impl<'v> TemplateVariables<'v> {
         Self {
             full: name,
             prefix,
-            // Prefixes are compared without regard to ASCII case, which does not change lengths.
+            // Slicing by length is correct because prefixes are matched ignoring ASCII case, which preserves length.
             suffix: name.get(prefix.len()..).unwrap_or_default(),
             matches: matches
                 .map(|found| found.map_or("", |found| found.as_str()))
@@ -183,7 +185,7 @@ impl<'v> TemplateVariables<'v> {
     }
 }
 
-/// Calls `visit` for every text that may contain variables, with the name of its field.
+/// Calls `visit` with the name and value of every string field that may contain variables.
 fn each_text(
     query: &mut PreparedQuery,
     mut visit: impl FnMut(&str, &mut String) -> Result<(), PreparedQueryError>,
@@ -215,8 +217,8 @@ fn each_text(
     Ok(())
 }
 
-/// Replaces the variables in `text`; `$${` becomes `${`. Inserted values are not expanded again, so no name can make a
-/// template grow without limit.
+/// Substitutes the variables in `text`, and unescapes `$${` to `${`. Substituted values are not expanded recursively,
+/// so a crafted name cannot cause unbounded growth.
 fn evaluate(text: &str, values: &TemplateVariables<'_>) -> Result<String, PreparedQueryError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -248,7 +250,7 @@ fn variable<'v>(name: &str, values: &TemplateVariables<'v>) -> Result<&'v str, P
         "name.full" => return Ok(values.full),
         "name.prefix" => return Ok(values.prefix),
         "name.suffix" => return Ok(values.suffix),
-        // Only Consul Enterprise has segments; the community edition returns an empty text.
+        // Network segments exist only in Consul Enterprise. The community edition returns an empty string.
         "agent.segment" => return Ok(""),
         _ => {}
     }
@@ -265,7 +267,7 @@ fn variable<'v>(name: &str, values: &TemplateVariables<'v>) -> Result<&'v str, P
     }
 }
 
-/// A template that removes empty tags.
+/// Builds a test template with `remove_empty_tags` enabled.
 #[cfg(test)]
 pub(super) fn for_tests(name: &str, service: &str, regexp: &str) -> PreparedQuery {
     PreparedQuery {
@@ -286,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_filled_in() {
+    fn render_substitutes_template_variables() {
         let check = |service: &str, name: &str, expected: &str| {
             let query = template("geo-", service, "^geo-(.*?)-([^-]+?)$");
             assert_eq!(
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_tags_are_removed_only_with_remove_empty_tags() {
+    fn empty_tags_are_removed_only_when_option_is_enabled() {
         let kept = TemplateRegexCache::default();
         let mut query = template("", "web", "");
         query.tags = vec!["${name.suffix}".to_owned(), "${match(1)}".to_owned()];
@@ -321,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_is_compiled_once_and_the_oldest_goes_first() {
+    fn regex_cache_reuses_entries_and_evicts_least_recently_used() {
         let kept = TemplateRegexCache::default();
         let service = |regexp: &str| {
             let query = template("geo-", "${match(1)}", regexp);

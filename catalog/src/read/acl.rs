@@ -1,7 +1,7 @@
-//! Queries of the ACL tables.
+//! Queries on the ACL tables.
 //!
-//! Owns: the index of each response: that of the last change of the table.
-//! Never: hides anything; the HTTP API decides who may see which rows and fields.
+//! The index of each result is the index of the last change to the table. Results are not redacted: the HTTP API
+//! decides which rows and fields a caller may see.
 
 use std::sync::Arc;
 
@@ -14,14 +14,15 @@ use crate::state::AclTables;
 use crate::topics::TableTopic;
 
 impl<'a> StateReader<'a> {
-    /// All tokens, sorted by accessor id, including expired ones that were not deleted yet. Scope: the tokens.
+    /// Returns all tokens sorted by accessor ID, including expired tokens that have not been deleted yet. Blocking
+    /// queries watch the tokens table.
     #[must_use]
     pub fn acl_tokens(&self) -> IndexedResult<Vec<&'a Arc<AclToken>>> {
         let (acl, indexes) = self.acl();
         self.answer(indexes.tokens, acl.tokens.values().collect())
     }
 
-    /// One token by its accessor id. Scope: the tokens.
+    /// Looks up a token by accessor ID. Blocking queries watch the tokens table.
     #[must_use]
     pub fn acl_token(&self, accessor_id: &str) -> IndexedResult<Option<&'a Arc<AclToken>>> {
         let (acl, indexes) = self.acl();
@@ -29,7 +30,7 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.tokens, row)
     }
 
-    /// One token by the [hash](crate::acl::secret_hash) of its secret. Scope: the tokens.
+    /// Looks up a token by the [hash](crate::acl::secret_hash) of its secret. Blocking queries watch the tokens table.
     #[must_use]
     pub fn acl_token_by_hash(
         &self,
@@ -40,14 +41,14 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.tokens, key.and_then(|key| acl.tokens.get(key)))
     }
 
-    /// All policies, sorted by id. Scope: the policies.
+    /// Returns all policies, sorted by ID. Blocking queries watch the policies table.
     #[must_use]
     pub fn acl_policies(&self) -> IndexedResult<Vec<&'a Arc<AclPolicy>>> {
         let (acl, indexes) = self.acl();
         self.answer(indexes.policies, acl.policies.values().collect())
     }
 
-    /// One policy by its id. Scope: the policies.
+    /// Looks up a policy by ID. Blocking queries watch the policies table.
     #[must_use]
     pub fn acl_policy(&self, id: &str) -> IndexedResult<Option<&'a Arc<AclPolicy>>> {
         let (acl, indexes) = self.acl();
@@ -55,7 +56,7 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.policies, row)
     }
 
-    /// One policy by its name; case does not matter. Scope: the policies.
+    /// Looks up a policy by name, ignoring case. Blocking queries watch the policies table.
     #[must_use]
     pub fn acl_policy_by_name(&self, name: &str) -> IndexedResult<Option<&'a Arc<AclPolicy>>> {
         let (acl, indexes) = self.acl();
@@ -63,14 +64,14 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.policies, key.and_then(|key| acl.policies.get(key)))
     }
 
-    /// All roles, sorted by id. Scope: the roles.
+    /// Returns all roles, sorted by ID. Blocking queries watch the roles table.
     #[must_use]
     pub fn acl_roles(&self) -> IndexedResult<Vec<&'a Arc<AclRole>>> {
         let (acl, indexes) = self.acl();
         self.answer(indexes.roles, acl.roles.values().collect())
     }
 
-    /// One role by its id. Scope: the roles.
+    /// Looks up a role by ID. Blocking queries watch the roles table.
     #[must_use]
     pub fn acl_role(&self, id: &str) -> IndexedResult<Option<&'a Arc<AclRole>>> {
         let (acl, indexes) = self.acl();
@@ -78,7 +79,7 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.roles, row)
     }
 
-    /// One role by its name; case does not matter. Scope: the roles.
+    /// Looks up a role by name, ignoring case. Blocking queries watch the roles table.
     #[must_use]
     pub fn acl_role_by_name(&self, name: &str) -> IndexedResult<Option<&'a Arc<AclRole>>> {
         let (acl, indexes) = self.acl();
@@ -86,14 +87,14 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.roles, key.and_then(|key| acl.roles.get(key)))
     }
 
-    /// All auth methods, sorted by name. Scope: the auth methods.
+    /// Returns all auth methods, sorted by name. Blocking queries watch the auth methods table.
     #[must_use]
     pub fn acl_auth_methods(&self) -> IndexedResult<Vec<&'a Arc<AclAuthMethod>>> {
         let (acl, indexes) = self.acl();
         self.answer(indexes.auth_methods, acl.auth_methods.values().collect())
     }
 
-    /// One auth method by its name; case does not matter. Scope: the auth methods.
+    /// Looks up an auth method by name, ignoring case. Blocking queries watch the auth methods table.
     #[must_use]
     pub fn acl_auth_method(&self, name: &str) -> IndexedResult<Option<&'a Arc<AclAuthMethod>>> {
         let (acl, indexes) = self.acl();
@@ -101,14 +102,14 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.auth_methods, row)
     }
 
-    /// All binding rules, sorted by id. Scope: the binding rules.
+    /// Returns all binding rules, sorted by ID. Blocking queries watch the binding rules table.
     #[must_use]
     pub fn acl_binding_rules(&self) -> IndexedResult<Vec<&'a Arc<AclBindingRule>>> {
         let (acl, indexes) = self.acl();
         self.answer(indexes.binding_rules, acl.binding_rules.values().collect())
     }
 
-    /// One binding rule by its id. Scope: the binding rules.
+    /// Looks up a binding rule by ID. Blocking queries watch the binding rules table.
     #[must_use]
     pub fn acl_binding_rule(&self, id: &str) -> IndexedResult<Option<&'a Arc<AclBindingRule>>> {
         let (acl, indexes) = self.acl();
@@ -116,7 +117,7 @@ impl<'a> StateReader<'a> {
         self.answer(indexes.binding_rules, row)
     }
 
-    /// The tables with their indexes. Records that the read depends on them.
+    /// Returns the ACL tables and their indexes, and records the dependency in the read trace.
     fn acl(&self) -> (&'a AclTables, &'a AclIndexes) {
         self.trace.note_table(TableTopic::Acl);
         let tables = &*self.state.acl;

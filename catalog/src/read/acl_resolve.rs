@@ -1,7 +1,7 @@
-//! Resolving a token: everything that it permits, in one message.
+//! Resolves an ACL token to a single message that lists all of its permissions.
 //!
-//! Owns: which policies and identities apply in a datacenter, and the names of their sources.
-//! Never: checks whether the token has expired: that depends on the caller's clock.
+//! Determines which policies and identities apply in a datacenter, and labels each set of rules with its source. Token
+//! expiry is not checked here, because it depends on the caller's clock.
 
 use weft_proto::service_name::qualified;
 use weft_proto::v1::{self, AclResolvedToken, AclRule, AclRuleSource};
@@ -11,8 +11,10 @@ use crate::keys;
 use crate::state::{AclTables, CatalogState};
 
 impl CatalogState {
-    /// The permissions of the token whose secret has this [hash](crate::acl::secret_hash); the anonymous token's if it
-    /// is empty. `None`: there is no such token. Callers must compare `expires_millis` with their clock.
+    /// Returns the permissions of the token with the given secret [hash](crate::acl::secret_hash), or `None` if no such
+    /// token exists. An empty hash resolves to the anonymous token.
+    ///
+    /// Callers must check `expires_millis` against the current time.
     #[must_use]
     pub fn resolve_token(&self, secret_hash: &[u8], datacenter: &str) -> Option<AclResolvedToken> {
         if !secret_hash.is_empty() {
@@ -28,7 +30,7 @@ impl CatalogState {
         }))
     }
 
-    /// As [`CatalogState::resolve_token`], for the token with this accessor id.
+    /// Like [`CatalogState::resolve_token`], but looks up the token by accessor ID.
     #[must_use]
     pub fn resolve_accessor(
         &self,
@@ -47,7 +49,7 @@ impl CatalogState {
         })
     }
 
-    /// All rules that a token has in a datacenter.
+    /// Returns all rules that apply to a token in a datacenter.
     pub(crate) fn token_rules(&self, token: &v1::AclToken, datacenter: &str) -> Vec<AclRule> {
         let sources = self.rule_sources(token, datacenter);
         sources
@@ -83,11 +85,12 @@ impl CatalogState {
     }
 }
 
-/// What a token or a role refers to.
+/// The policies and identities attached to a token or role.
 struct AclGrants<'a> {
-    /// Name of the role; empty: the token itself.
+    /// Name of the role, or empty if the grants are attached directly to the token.
     role: &'a str,
-    /// The variables of templates come from claims, in which a slash does not name a namespace.
+    /// True if the token was created by a login. Template variables then come from claims, so a slash in a variable is
+    /// not a namespace separator.
     is_from_login: bool,
     policy_ids: &'a [String],
     service_identities: &'a [v1::AclServiceIdentity],
@@ -96,7 +99,7 @@ struct AclGrants<'a> {
 }
 
 impl AclGrants<'_> {
-    /// The rules of everything that applies in a datacenter.
+    /// Returns the rules of each policy and identity that applies in `datacenter`.
     fn sources(&self, acl: &AclTables, datacenter: &str) -> Vec<AclRuleSource> {
         let applies = |datacenters: &[String]| {
             datacenters.is_empty() || datacenters.iter().any(|name| name == datacenter)

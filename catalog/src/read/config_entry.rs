@@ -1,7 +1,7 @@
-//! Queries of config entries.
+//! Queries on config entries.
 //!
-//! Owns: the index of an entry, of a kind, and of missing entries.
-//! Never: filters or authorizes.
+//! Defines the result index for a single entry, for a kind, and for a missing entry. Callers are responsible for
+//! filtering and authorization.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::keys::{self, FoldedName, NamePairRef, NameTripleRef};
 use crate::read::{IndexedResult, StateReader};
 use crate::topics::{TableTopic, WatchTopic};
 
-/// Kinds of entries with the name of a service.
+/// Config entry kinds that are named after the service they configure.
 const KINDS_OF_SERVICES: [Kind; 5] = [
     Kind::ServiceDefaults,
     Kind::ServiceRouter,
@@ -22,8 +22,10 @@ const KINDS_OF_SERVICES: [Kind; 5] = [
 ];
 
 impl<'a> StateReader<'a> {
-    /// One entry; the case of its name does not matter. Scope: the entry. If it does not exist, the index is the last
-    /// change of its kind, but writes to other entries do not wake watchers.
+    /// Looks up a config entry by kind and name, ignoring case.
+    ///
+    /// Blocking queries watch only this entry. If the entry does not exist, the result index is the last change to any
+    /// entry of this kind, but writes to other entries still do not wake watchers.
     #[must_use]
     pub fn config_entry(
         &self,
@@ -40,7 +42,7 @@ impl<'a> StateReader<'a> {
         self.answer(index, row)
     }
 
-    /// All entries of a kind, sorted by name. Scope: the kind.
+    /// Returns all entries of a kind, sorted by name. Blocking queries watch all entries of that kind.
     #[must_use]
     pub fn config_entries(&self, kind: Kind) -> IndexedResult<Vec<&'a Arc<ParsedConfigEntry>>> {
         self.trace
@@ -52,7 +54,8 @@ impl<'a> StateReader<'a> {
         self.answer(self.kind_index(kind), rows.collect())
     }
 
-    /// The services that peered clusters may call, with these clusters. Scope: the kind `exported-services`.
+    /// Returns the services exported to peered clusters, each with its list of consumers. Blocking queries watch all
+    /// `exported-services` entries.
     pub fn exported_services(&self) -> impl Iterator<Item = &'a ExportedService> + use<'a> {
         let entries = self.config_entries(Kind::ExportedServices).rows.into_iter();
         entries.flat_map(|entry| match &entry.body {
@@ -61,8 +64,8 @@ impl<'a> StateReader<'a> {
         })
     }
 
-    /// Whether a config entry is about a service, or names it: as a target, behind a gateway, or as the source of an
-    /// intention. Scope: the config entries table.
+    /// Returns `true` if any config entry configures the service, or references it as a routing target, a terminating
+    /// gateway's service or an intention source. Blocking queries watch the config entries table.
     #[must_use]
     pub fn is_configured(&self, service: &str) -> bool {
         self.trace.note_table(TableTopic::ConfigEntries);

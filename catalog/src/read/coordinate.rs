@@ -1,6 +1,6 @@
-//! Queries of network coordinates.
+//! Queries on network coordinates.
 //!
-//! Owns: the index, which is that of the coordinates table. Never: sorts by distance; callers do.
+//! All results use the index of the coordinates table. Callers are responsible for sorting by distance.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::state::CatalogState;
 use crate::topics::TableTopic;
 
 impl<'a> StateReader<'a> {
-    /// The coordinates of all nodes, sorted by node name. Scope: the coordinates table.
+    /// Returns the coordinates of all nodes, sorted by node name. Blocking queries watch the coordinates table.
     #[must_use]
     pub fn coordinates(&self) -> IndexedResult<Vec<&'a Arc<Coordinate>>> {
         self.trace.note_table(TableTopic::Coordinates);
@@ -22,7 +22,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// The coordinate of one node. Scope: the coordinates table.
+    /// Returns the coordinate of a node. Blocking queries watch the coordinates table.
     #[must_use]
     pub fn coordinate(&self, node: &str) -> IndexedResult<Option<&'a Arc<Coordinate>>> {
         self.trace.note_table(TableTopic::Coordinates);
@@ -34,14 +34,15 @@ impl<'a> StateReader<'a> {
 }
 
 impl CatalogState {
-    /// The coordinate of one node, for sorting by distance. Not traced: a change of coordinates alone does not wake
-    /// watchers.
+    /// Returns the coordinate of a node, for sorting by distance. The read is not traced, so coordinate updates alone
+    /// do not wake watchers.
     #[must_use]
     pub fn coordinate(&self, node: &str) -> Option<&Arc<Coordinate>> {
         self.coordinates.get(keys::fold(node).as_ref())
     }
 
-    /// Index of the last change of any coordinate. A cached order by distance is valid for this index.
+    /// Returns the index of the last coordinate change. A cached distance ordering remains valid until this index
+    /// changes.
     #[must_use]
     pub const fn coordinates_index(&self) -> u64 {
         self.scalars.tables.coordinates

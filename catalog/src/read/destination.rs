@@ -1,8 +1,8 @@
-//! Queries of the hosts outside the mesh that services stand for.
+//! Queries on destination services, which represent hosts outside the mesh.
 //!
-//! Owns: which service a host belongs to, and whether calls to it can go through a terminating gateway.
-//! Never: resolves a host name.
-//! Source: Consul docs, "Service defaults", `Destination`.
+//! Maps a host to its service, and reports whether a terminating gateway can route to it. Host names are not resolved.
+//!
+//! See `Destination` in the Consul docs, "Service defaults".
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +13,7 @@ use crate::read::{IndexedResult, StateReader};
 use crate::rows::destination::folded_host;
 use crate::topics::WatchTopic;
 
-/// A service that stands for hosts outside the mesh.
+/// A service that represents hosts outside the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DestinationService<'a> {
     /// The service's name, as written in its `service-defaults`.
@@ -21,13 +21,13 @@ pub struct DestinationService<'a> {
     /// Host names and IP addresses.
     pub hosts: &'a [String],
     pub port: u16,
-    /// The service's virtual address; `None`: no terminating gateway is linked to it.
+    /// The service's virtual IP, or `None` if no terminating gateway is linked to the service.
     pub address: Option<Ipv4Addr>,
 }
 
 impl<'a> StateReader<'a> {
-    /// All services that stand for hosts outside the mesh, sorted by name. Scope: the `service-defaults` and
-    /// `terminating-gateway` entries.
+    /// Returns all services that represent hosts outside the mesh, sorted by name. Blocking queries watch the
+    /// `service-defaults` and `terminating-gateway` entries.
     #[must_use]
     pub fn destinations(&self) -> IndexedResult<Vec<DestinationService<'a>>> {
         let index = self.note_destinations();
@@ -36,9 +36,11 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows.collect())
     }
 
-    /// The service in `default` through which calls to a host go; those of other namespaces apply only to some callers. If
-    /// several stand for the host, the first by name that a gateway is linked to. Scope: as for
-    /// [`StateReader::destinations`].
+    /// Returns the destination service that handles calls to `host`.
+    ///
+    /// Only services that are linked to a gateway and are in the `default` namespace are considered, because
+    /// destinations in other namespaces do not apply to all callers. If several services match, returns the first by
+    /// name. Blocking queries watch the same data as for [`StateReader::destinations`].
     #[must_use]
     pub fn destination_of_host(&self, host: &str) -> IndexedResult<Option<DestinationService<'a>>> {
         let index = self.note_destinations();
@@ -59,7 +61,8 @@ impl<'a> StateReader<'a> {
             return None;
         };
         let destination = defaults.destination.as_ref()?;
-        // A view has no gateways, and the addresses only of services that are behind one.
+        // Views do not contain gateway links, but they only contain a destination's address if the destination is
+        // behind a gateway.
         let has_gateway = state.is_view || state.is_behind_gateway(service);
         let number = state.virtual_numbers.get(service).filter(|_| has_gateway);
         Some(DestinationService {

@@ -1,4 +1,4 @@
-//! What is imported from peered clusters, for readers that have no state of their own.
+//! Access to data imported from peered clusters, for callers that only have a `StateReader`.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use crate::state::CatalogState;
 use crate::topics::TableTopic;
 
 impl StateReader<'_> {
-    /// The catalog of a peer as far as it is imported. Reads on it record their topics themselves. Scope: the peerings
-    /// table.
+    /// Returns the catalog data imported from a peer. Blocking queries watch the peerings table. Reads on the returned
+    /// state record their topics separately.
     #[must_use]
     pub fn imported(&self, peer: &str) -> Arc<CatalogState> {
         self.trace.note_table(TableTopic::Peerings);

@@ -1,6 +1,6 @@
-//! The instances of a service at one moment, for readers that follow their changes.
+//! Point-in-time snapshots of a service's instances, for readers that process changes incrementally.
 //!
-//! Owns: finding the differences between two moments, in time proportional to their number.
+//! Diffing two snapshots takes time proportional to the number of differences.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -11,25 +11,25 @@ use crate::keys::{self, NamePair, NamePairRef};
 use crate::service_instance::InstanceHealth;
 use crate::state::InstanceGroup;
 
-/// Instances that share their memory with the state. Cheap to clone.
+/// A set of instances that shares memory with the catalog state. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct InstanceSet(InstanceGroup);
 
-/// Identifies an instance. Sorted by node name and service id.
+/// Identifies an instance. Ordered by node name, then service ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InstanceId(NamePair);
 
-/// An entry of a map that was added, replaced or removed.
+/// A map entry that was added, replaced or removed.
 #[derive(Debug)]
 pub struct EntryChange<K, V> {
     pub key: K,
-    /// `None`: it was added.
+    /// The previous value, or `None` if the entry was added.
     pub before: Option<V>,
-    /// `None`: it was removed.
+    /// The new value, or `None` if the entry was removed.
     pub after: Option<V>,
 }
 
-/// The differences between two maps. If one was derived from the other, their shared parts are skipped.
+/// Returns the differences between two maps. Subtrees that the maps share are skipped.
 pub fn entry_changes<'a, K: Ord, V: PartialEq>(
     before: &'a OrdMap<K, V>,
     after: &'a OrdMap<K, V>,
@@ -45,7 +45,7 @@ pub fn entry_changes<'a, K: Ord, V: PartialEq>(
 }
 
 impl InstanceId {
-    /// Folded name of its node.
+    /// Returns the case-folded name of the instance's node.
     #[must_use]
     pub fn node(&self) -> &str {
         &self.0.0
@@ -53,7 +53,7 @@ impl InstanceId {
 }
 
 impl InstanceSet {
-    /// The instances that may differ from those of `before`.
+    /// Returns the instances that may have changed since `before`.
     pub fn changes_since<'a>(
         &'a self,
         before: &'a Self,
@@ -65,7 +65,7 @@ impl InstanceSet {
         })
     }
 
-    /// The instances on one node, sorted by id.
+    /// Returns the instances on a node, sorted by ID.
     pub fn on_node<'a>(
         &'a self,
         node: &str,
@@ -78,7 +78,7 @@ impl InstanceSet {
 }
 
 impl StateReader<'_> {
-    /// The instances of [`StateReader::health_service`], with the same scope.
+    /// Like [`StateReader::health_service`], but returns an `InstanceSet`.
     #[must_use]
     pub fn service_instance_set(&self, name: &str) -> IndexedResult<InstanceSet> {
         let group = self
@@ -91,7 +91,8 @@ impl StateReader<'_> {
         )
     }
 
-    /// The instances of [`StateReader::connect_instances`] without terminating gateways, with the same scope.
+    /// Like [`StateReader::connect_instances`], but returns an `InstanceSet` that excludes terminating gateways.
+    /// Blocking queries watch the same data.
     #[must_use]
     pub fn connect_instance_set(&self, service: &str) -> IndexedResult<InstanceSet> {
         let service = keys::fold(service);

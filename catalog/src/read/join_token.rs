@@ -1,4 +1,4 @@
-//! Queries of join tokens and revoked machines.
+//! Queries on join tokens and revoked machines.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::read::{IndexedResult, StateReader};
 use crate::topics::TableTopic;
 
 impl CatalogState {
-    /// The join token whose secret has this SHA-256 hash.
+    /// Looks up a join token by the SHA-256 hash of its secret.
     #[must_use]
     pub fn join_token(&self, secret_hash: &Bytes) -> Option<&Arc<JoinToken>> {
         self.join_tokens.with_secret_hash(secret_hash)
     }
 
-    /// Whether restoring `archive` makes these servers replace those of another cluster. They then know nothing of what has
-    /// happened there since the archive was saved.
+    /// Returns `true` if restoring `archive` would make this cluster a replacement for a different cluster. A
+    /// replacement cluster has no record of changes made in the original cluster after the archive was saved.
     #[must_use]
     pub fn is_replacement_of(&self, archive: &Self) -> bool {
         self.restore_epoch() == 0 && self.cluster_id() != archive.cluster_id()
     }
 
-    /// Number of join tokens that can still be used. Only these count towards the limit.
+    /// Returns the number of join tokens that are still usable. Only usable tokens count towards the token limit.
     #[must_use]
     pub fn open_join_tokens(&self) -> usize {
         self.join_tokens.len() - self.join_tokens.ended(self.cluster_time(), 0).count()
@@ -32,7 +32,7 @@ impl CatalogState {
 }
 
 impl<'a> StateReader<'a> {
-    /// All revoked machines, sorted by name. Scope: the operator table.
+    /// Returns all revoked machines, sorted by name. Blocking queries watch the operator table.
     #[must_use]
     pub fn revoked_nodes(&self) -> IndexedResult<Vec<&'a Arc<RevokedNode>>> {
         self.trace.note_table(TableTopic::Operator);
@@ -42,7 +42,8 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// All join tokens, sorted by id, including those that expired less than a day ago. Scope: the operator table.
+    /// Returns all join tokens sorted by ID, including tokens that expired less than a day ago. Blocking queries watch
+    /// the operator table.
     #[must_use]
     pub fn join_tokens(&self) -> IndexedResult<Vec<&'a Arc<JoinToken>>> {
         self.trace.note_table(TableTopic::Operator);

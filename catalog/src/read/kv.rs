@@ -1,7 +1,7 @@
-//! Queries of the key/value store.
+//! Queries on the key/value store.
 //!
-//! Owns: the index of a key, of a prefix, and of missing keys.
-//! Never: scans more than the requested prefix.
+//! Defines the result index for a key, for a prefix, and for a missing key. Queries never scan beyond the requested
+//! prefix.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::read::{IndexedResult, StateReader};
 use crate::topics::WatchTopic;
 
 impl<'a> StateReader<'a> {
-    /// One key. Scope: the key. If it does not exist, the index is that of the last deletion that could have removed
-    /// it.
+    /// Looks up a key. Blocking queries watch only this key.
     ///
-    /// Writes to other keys never raise the index of a missing key (ADR 7).
+    /// If the key does not exist, the result index is the last deletion that could have removed the key. Writes to
+    /// other keys never raise the index of a missing key (ADR 7).
     #[must_use]
     pub fn kv_get(&self, key: &[u8]) -> IndexedResult<Option<&'a Arc<KvEntry>>> {
         self.trace
@@ -28,8 +28,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, row)
     }
 
-    /// End of the lock-delay of a key in cluster time, which may have passed. `None`: there was none lately. Scope: the
-    /// key.
+    /// Returns the cluster time at which a key's lock-delay ends, which may be in the past. Returns `None` if the key
+    /// has no recent lock-delay. Blocking queries watch the key.
     #[must_use]
     pub fn lock_delay(&self, key: &[u8]) -> Option<UnixMillis> {
         self.trace
@@ -37,7 +37,7 @@ impl<'a> StateReader<'a> {
         self.state.lock_delays.get(key).copied().map(UnixMillis)
     }
 
-    /// All entries with this key prefix, in byte order. Scope: the prefix, including deletions.
+    /// Returns all entries under a key prefix, in byte order. Blocking queries watch the prefix, including deletions.
     #[must_use]
     pub fn kv_list(&self, prefix: &[u8]) -> IndexedResult<Vec<&'a Arc<KvEntry>>> {
         let rows: Vec<&Arc<KvEntry>> = self.note_prefix(prefix).map(|(_, row)| row).collect();
@@ -45,8 +45,10 @@ impl<'a> StateReader<'a> {
         self.answer(highest.max(self.deleted_under(prefix)), rows)
     }
 
-    /// All keys with this prefix, cut after the first separator that follows the prefix; whole keys if the separator is
-    /// empty. Without duplicates, in byte order. Scope: the prefix, including deletions.
+    /// Returns the keys under a prefix, deduplicated and in byte order.
+    ///
+    /// Each key is truncated after the first `separator` that follows the prefix. If `separator` is empty, whole keys
+    /// are returned. Blocking queries watch the prefix, including deletions.
     #[must_use]
     pub fn kv_keys(&self, prefix: &[u8], separator: &[u8]) -> IndexedResult<Vec<Bytes>> {
         let mut highest = self.deleted_under(prefix);
@@ -67,14 +69,14 @@ impl<'a> StateReader<'a> {
         rows_with_prefix(&self.state.kv, prefix)
     }
 
-    /// Index of the last deletion that could have removed `key`.
+    /// Returns the index of the last deletion that could have removed `key`.
     fn deleted_key(&self, key: &[u8]) -> u64 {
         let own = self.state.key_tombstones.get(key).copied().unwrap_or(0);
         own.max(self.deleted_tree_above(key))
             .max(self.state.missing_row_index())
     }
 
-    /// Index of the last deletion under `prefix`, or of a tree that contains it.
+    /// Returns the index of the last deletion under `prefix`, including recursive deletions of a parent prefix.
     fn deleted_under(&self, prefix: &[u8]) -> u64 {
         let keys = rows_with_prefix(&self.state.key_tombstones, prefix)
             .map(|(_, index)| *index)

@@ -1,8 +1,9 @@
-//! Queries of how a service is reached through the mesh.
+//! Queries for the proxies and gateways through which a service is reachable in the mesh.
 //!
-//! Owns: which gateways are linked to a service, and the index of such a query.
-//! Never: scans instances that are not part of the mesh.
-//! Source: Consul HTTP API, "Catalog", "Health".
+//! Determines which gateways are linked to a service, and computes the result index. Instances outside the mesh are not
+//! scanned.
+//!
+//! See the Consul HTTP API, "Catalog" and "Health".
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -20,9 +21,10 @@ use crate::state::InstanceRow;
 use crate::topics::{TableTopic, WatchTopic};
 
 impl<'a> StateReader<'a> {
-    /// The instances through which the mesh reaches a service: first its sidecar proxies and natively integrated
-    /// instances, sorted by node name and id, then the instances of terminating gateways linked to it. Scope: these
-    /// instances and links.
+    /// Returns the instances that accept mesh traffic for a service.
+    ///
+    /// Sidecar proxies and natively integrated instances are listed first, sorted by node name and ID, followed by the
+    /// instances of linked terminating gateways. Blocking queries watch these instances and the gateway links.
     #[must_use]
     pub fn connect_instances(&self, service: &str) -> IndexedResult<Vec<InstanceHealth<'a>>> {
         let service = keys::fold(service);
@@ -38,8 +40,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows)
     }
 
-    /// The virtual address of a service, if it is reachable through the mesh. Scope: as for
-    /// [`StateReader::connect_instances`].
+    /// Returns the virtual IP of a service, if the service is reachable through the mesh. Blocking queries watch the
+    /// same data as for [`StateReader::connect_instances`].
     #[must_use]
     pub fn virtual_address(&self, service: &str) -> IndexedResult<Option<Ipv4Addr>> {
         let service = keys::fold(service);
@@ -48,7 +50,7 @@ impl<'a> StateReader<'a> {
         self.answer(index, number.map(|number| address::of_number(*number)))
     }
 
-    /// Folded name of the service with this virtual address. Scope: the services table.
+    /// Returns the case-folded name of the service that has this virtual IP. Blocking queries watch the services table.
     #[must_use]
     pub fn virtual_service(&self, address: IpAddr) -> IndexedResult<Option<&'a str>> {
         self.trace.note_table(TableTopic::Services);
@@ -58,8 +60,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, service.map(|service| &**service))
     }
 
-    /// Instances of the ingress gateways that accept requests for a service, sorted by gateway, node name and id.
-    /// Scope: these instances and links.
+    /// Returns the ingress gateway instances that accept requests for a service, sorted by gateway, node name and ID.
+    /// Blocking queries watch these instances and the gateway links.
     #[must_use]
     pub fn ingress_instances(&self, service: &str) -> IndexedResult<Vec<InstanceHealth<'a>>> {
         let mut index = self.state.missing_row_index();
@@ -68,8 +70,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows)
     }
 
-    /// Whether a service is reached only through the terminating gateways that are linked to it. None of them needs to be
-    /// registered. Scope: as for [`StateReader::connect_instances`].
+    /// Returns `true` if a service is reachable only through linked terminating gateways, even if those gateways have
+    /// no registered instances. Blocking queries watch the same data as for [`StateReader::connect_instances`].
     #[must_use]
     pub fn is_outside_mesh(&self, service: &str) -> IndexedResult<bool> {
         let service = keys::fold(service);
@@ -82,7 +84,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, !is_in_mesh && !gateways.is_empty())
     }
 
-    /// Records the topics of [`StateReader::connect_instances`] for a folded name, and returns its index.
+    /// Records the topics that [`StateReader::connect_instances`] depends on, and returns that query's index. `service`
+    /// must be case-folded.
     pub(super) fn note_connect(&self, service: &str) -> u64 {
         let mut index = self.note_mesh(CONNECT_SCOPE, service);
         self.instances_of_gateways(Kind::TerminatingGateway, service, &mut index);
@@ -108,18 +111,19 @@ impl<'a> StateReader<'a> {
         rows
     }
 
-    /// Folded names of the gateways linked to a service, directly or by the wildcard of its namespace.
+    /// Returns the case-folded names of the gateways linked to a service, either by name or through a namespace
+    /// wildcard.
     fn gateways(&self, kind: Kind, service: &str, index: &mut u64) -> BTreeSet<FoldedName> {
         let mut found: BTreeSet<FoldedName> = self.linked(kind, service, index).collect();
         let wildcard = ServiceName::parse(service).sibling(WILDCARD).key();
         let mut to_all = self.linked(kind, &wildcard, index).peekable();
         if to_all.peek().is_some() {
-            // The wildcard only covers some of the services, so the result depends on the service, too.
+            // A wildcard does not match every service, so the result also depends on the service's registrations.
             *index = (*index).max(self.note_service(service));
             *index = (*index).max(self.note_mesh(CONNECT_SCOPE, service));
             let is_registered = self.group(service).any(|row| row.service.kind.is_empty());
-            // Without an instance, only a service behind a terminating gateway has a virtual address. A view lacks the
-            // `Destination` that leads to it.
+            // Views do not contain `Destination` settings, so detect a destination by its virtual IP. A service without
+            // instances only has a virtual IP if it is behind a terminating gateway.
             let is_destination = || {
                 kind == Kind::TerminatingGateway && self.state.virtual_numbers.contains_key(service)
             };
@@ -145,22 +149,23 @@ impl<'a> StateReader<'a> {
             .map(|key| key.2.clone())
     }
 
-    /// Whether the wildcard of a gateway covers a service that exists: into the mesh lead ingress gateways, and out of it
-    /// terminating ones. The servers themselves are never covered.
+    /// Returns `true` if a gateway's wildcard matches an existing service. Ingress gateways match services inside the
+    /// mesh, and terminating gateways match services outside the mesh. The `consul` service never matches.
     fn is_linked_by_wildcard(&self, kind: Kind, service: &str) -> bool {
         let is_in_mesh = self.state.instances_by_mesh_service.contains_key(service);
         service != "consul" && is_in_mesh == (kind == Kind::IngressGateway)
     }
 
-    /// The services with regular instances that are in the mesh, by key. The wildcards of an ingress gateway cover
-    /// them. Scope: the services table.
+    /// Returns the keys of the services that have regular instances and are part of the mesh. Ingress gateway wildcards
+    /// match these services. Blocking queries watch the services table.
     #[must_use]
     pub fn mesh_services(&self) -> IndexedResult<Vec<String>> {
         self.services_of_wildcard(Kind::IngressGateway)
     }
 
-    /// The services with regular instances that are outside the mesh, by key. The wildcards of a terminating gateway cover
-    /// them, and those of [`StateReader::destinations`]. Scope: the services table.
+    /// Returns the keys of the services that have regular instances but are not part of the mesh. Terminating gateway
+    /// wildcards match these services, as well as [`StateReader::destinations`]. Blocking queries watch the services
+    /// table.
     #[must_use]
     pub fn outside_services(&self) -> IndexedResult<Vec<String>> {
         self.services_of_wildcard(Kind::TerminatingGateway)
@@ -184,16 +189,21 @@ impl<'a> StateReader<'a> {
         scope.map_or(self.state.missing_row_index(), |index| *index)
     }
 
-    /// The services linked to a gateway, sorted by name and port. Scope: its config entries; with a wildcard also the
-    /// services table, and for a terminating gateway the scope of [`StateReader::destinations`]; for an ingress gateway also
-    /// the entries that set the services' protocols.
+    /// Returns the services linked to a gateway, sorted by name and port.
+    ///
+    /// Blocking queries watch:
+    ///
+    /// - the gateway's config entries
+    /// - the services table, if an entry contains a wildcard
+    /// - the data read by [`StateReader::destinations`], for a terminating gateway with a wildcard
+    /// - the entries that set the services' protocols, for an ingress gateway
     #[must_use]
     pub fn gateway_services(&self, gateway: &str) -> IndexedResult<Vec<GatewayService<'a>>> {
         let mut index = 0;
         let mut rows = Vec::new();
         for kind in [Kind::IngressGateway, Kind::TerminatingGateway] {
             let answer = self.config_entry(kind, gateway);
-            // The index of a missing entry is the last change of its kind.
+            // For a missing entry, the index is the last change to any entry of the same kind.
             index = index.max(answer.index.get());
             if let Some(entry) = answer.rows {
                 self.links_of(kind, entry, &mut rows);
@@ -261,8 +271,8 @@ impl<'a> StateReader<'a> {
         }
     }
 
-    /// Replaces wildcards by the services that they cover. A service that is also listed explicitly for the same port keeps
-    /// its own row. Returns the index of what was read.
+    /// Expands wildcard rows into one row per matching service, skipping services that are explicitly listed for the
+    /// same port. Returns the highest index of the data read.
     fn expand(&self, rows: &mut Vec<GatewayService<'a>>) -> u64 {
         self.trace.note_table(TableTopic::Services);
         let wildcards: Vec<_> = rows
@@ -313,7 +323,7 @@ impl<'a> StateReader<'a> {
         index
     }
 
-    /// The protocol of a service: from its service-defaults, else from proxy-defaults, else tcp.
+    /// Returns a service's protocol from its `service-defaults`, falling back to `proxy-defaults` and then to `tcp`.
     #[must_use]
     pub fn protocol(&self, service: &str) -> IndexedResult<String> {
         let own = self.config_entry(Kind::ServiceDefaults, service);

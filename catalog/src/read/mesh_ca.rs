@@ -1,7 +1,7 @@
-//! Queries of the mesh's CA.
+//! Queries on the mesh CA.
 //!
-//! Owns: the index of the roots, and which parts of a CA are public.
-//! Never: opens a sealed key.
+//! Defines the result index for the roots, and which parts of a CA are public. Sealed private keys are never decrypted
+//! here.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use crate::state::MESH_CA_KEY;
 use crate::topics::TableTopic;
 
 impl<'a> StateReader<'a> {
-    /// The CA's row, including its sealed keys; the index is that of the roots. Scope: the CA.
+    /// Returns the mesh CA record, including its sealed keys. The result index is the last change to the roots.
+    /// Blocking queries watch the CA record.
     #[must_use]
     pub fn mesh_ca(&self) -> IndexedResult<Option<&'a Arc<MeshCa>>> {
         self.trace.note_table(TableTopic::MeshCa);
@@ -21,7 +22,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// The public part of the CA's row, without private keys.
+/// Returns a copy of the CA record without private keys.
 #[must_use]
 pub fn without_keys(row: &MeshCa) -> MeshCa {
     let mut seen = row.clone();
@@ -32,18 +33,20 @@ pub fn without_keys(row: &MeshCa) -> MeshCa {
         root.create_index = created;
         root.modify_index = modified;
     }
-    // The row's own index also changes with keys, which are not included here.
+    // Recompute the index, because the stored `modify_index` also advances on key changes, which this copy does not
+    // show.
     seen.modify_index = seen.roots_modify_index.max(seen.config_modify_index);
     seen
 }
 
-/// Whether this datacenter can have the root sign, and is not one whose CA the primary datacenter has signed.
+/// Returns `true` if this datacenter can sign with the root. Returns `false` if the datacenter's CA is an intermediate
+/// signed by the primary datacenter.
 #[must_use]
 pub const fn is_own_root(root: &MeshRoot) -> bool {
     root.intermediate.is_empty() || root.given
 }
 
-/// The public part of a root: without private keys, indexes, and fields that only the leader uses.
+/// Returns a copy of a root without private keys, indexes and leader-only fields.
 pub(crate) fn public_part(root: &MeshRoot) -> MeshRoot {
     MeshRoot {
         keys: Vec::new(),

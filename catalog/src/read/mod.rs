@@ -1,9 +1,10 @@
-//! Queries against one snapshot of the state. Each returns rows and the index of their scope, and records what it
-//! depends on.
+//! Queries against a snapshot of the state.
 //!
-//! Owns: the index of each response (Consul HTTP API, "Blocking queries"). "Scope" in the comments names the data whose
-//! last change is that index.
-//! Never: authorizes, filters or sorts by distance; callers do.
+//! Each query returns rows and an index, and records the topics that it depends on. The data that a blocking query
+//! watches is called its *scope*, and the returned index is the index of the last change in that scope. Callers are
+//! responsible for authorization, filtering and sorting by distance.
+//!
+//! See the Consul HTTP API, "Blocking queries".
 
 mod acl;
 mod acl_resolve;
@@ -35,8 +36,8 @@ use crate::service_instance::{InstanceHealth, InstanceHealthRef, ServiceInstance
 use crate::state::CatalogState;
 use crate::topics::{ReadTrace, TableTopic, WatchTopic};
 
-/// Rows, and the index that a blocking query resumes from. The index is at least 1, and never lower than the last
-/// change visible in the rows, including deletions.
+/// The rows returned by a query, and the index from which a blocking query resumes. The index is at least 1, and never
+/// lower than the last change reflected in the rows, including deletions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexedResult<T> {
     /// Returned as `X-Consul-Index`.
@@ -45,22 +46,22 @@ pub struct IndexedResult<T> {
 }
 
 impl CatalogState {
-    /// Queries against this snapshot; `trace` records what they depend on.
+    /// Returns a reader for this snapshot. The topics that queries depend on are recorded in `trace`.
     #[must_use]
     pub const fn read<'a>(&'a self, trace: &'a ReadTrace) -> StateReader<'a> {
         StateReader::new(self, trace)
     }
 }
 
-/// Queries against one snapshot of the state.
+/// Runs queries against a single snapshot of the state.
 #[derive(Clone, Copy, Debug)]
 pub struct StateReader<'a> {
     pub(crate) state: &'a CatalogState,
     pub(crate) trace: &'a ReadTrace,
 }
 
-/// The beginning of a node's id in its stored form; `None`: the text cannot be one. As in Consul, hyphens do not matter, and
-/// the last character of an odd number has no effect.
+/// Normalizes a node ID prefix to the stored UUID format. Returns `None` if `text` is not a valid prefix. As in Consul,
+/// hyphens are ignored, and the last character is dropped if the length is odd.
 fn id_prefix(text: &str) -> Option<String> {
     let even = text.get(..text.len() / 2 * 2)?;
     let digits: String = even.chars().filter(|one| *one != '-').collect();
@@ -94,7 +95,7 @@ impl<'a> StateReader<'a> {
 
     // ---- nodes --------------------------------------------------------------------------
 
-    /// All nodes, sorted by name. Scope: the nodes table.
+    /// Returns all nodes, sorted by name. Blocking queries watch the nodes table.
     #[must_use]
     pub fn nodes(&self) -> IndexedResult<Vec<&'a Arc<Node>>> {
         self.trace.note_table(TableTopic::Nodes);
@@ -104,7 +105,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// One node by name; case does not matter. Scope: the node, its services and its checks.
+    /// Looks up a node by name, ignoring case. Blocking queries watch the node, its services and its checks.
     #[must_use]
     pub fn node(&self, name: &str) -> IndexedResult<Option<&'a Arc<Node>>> {
         self.answer(
@@ -113,7 +114,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// One node by id. Scope: the node; if it does not exist, the nodes table.
+    /// Looks up a node by ID. Blocking queries watch the node, or the nodes table if the node does not exist.
     #[must_use]
     pub fn node_by_id(&self, id: &str) -> IndexedResult<Option<&'a Arc<Node>>> {
         self.trace.note(|| WatchTopic::NodeId(keys::name(id)));
@@ -123,8 +124,8 @@ impl<'a> StateReader<'a> {
         }
     }
 
-    /// One node by name, else by the beginning of its id, if no other node's id has it. Scope: that node; in the second
-    /// case also the nodes table.
+    /// Looks up a node by name, falling back to a unique ID prefix. Blocking queries watch the node, and also the nodes
+    /// table if the fallback is used.
     #[must_use]
     pub fn node_by_name_or_id(&self, text: &str) -> IndexedResult<Option<&'a Arc<Node>>> {
         let named = self.node(text);
@@ -146,7 +147,7 @@ impl<'a> StateReader<'a> {
         }
     }
 
-    /// The services of one node, sorted by id. Scope: the node, its services and its checks.
+    /// Returns the services on a node, sorted by ID. Blocking queries watch the node, its services and its checks.
     #[must_use]
     pub fn node_services(&self, node: &str) -> IndexedResult<Vec<&'a Arc<Service>>> {
         let index = self.note_node(node);
@@ -160,7 +161,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// The nodes with this address, sorted by name. Scope: the nodes table.
+    /// Returns the nodes with this address, sorted by name. Blocking queries watch the nodes table.
     #[must_use]
     pub fn nodes_by_address(&self, address: IpAddr) -> IndexedResult<Vec<&'a Arc<Node>>> {
         self.trace.note_table(TableTopic::Nodes);
@@ -171,7 +172,8 @@ impl<'a> StateReader<'a> {
         self.answer(self.state.scalars.tables.nodes, rows.collect())
     }
 
-    /// Records the node's topic, and returns the index of its scope.
+    /// Records a dependency on the node, and returns the index of the last change to the node, its services or its
+    /// checks.
     pub(crate) fn note_node(&self, node: &str) -> u64 {
         self.trace.note(|| WatchTopic::Node(keys::name(node)));
         let state = self.state;
@@ -184,14 +186,16 @@ impl<'a> StateReader<'a> {
 
     // ---- services -----------------------------------------------------------------------
 
-    /// All service names, each with the tags of all its instances. Scope: the services table.
+    /// Returns all service names, each with the combined tags of its instances. Blocking queries watch the services
+    /// table.
     #[must_use]
     pub fn services(&self) -> IndexedResult<BTreeMap<&'a str, BTreeSet<&'a str>>> {
         self.trace.note_table(TableTopic::Services);
         self.answer(self.state.scalars.tables.services, self.names(|_| true))
     }
 
-    /// As [`StateReader::services`], only for nodes that `on` accepts. Scope: the services and nodes tables.
+    /// Like [`StateReader::services`], but only includes nodes for which `on` returns `true`. Blocking queries watch
+    /// the services and nodes tables.
     #[must_use]
     pub fn services_on(
         &self,
@@ -221,7 +225,8 @@ impl<'a> StateReader<'a> {
         names
     }
 
-    /// Every instance in the catalog, sorted by service name, node and id. Scope: the services and nodes tables.
+    /// Returns every instance in the catalog, sorted by service name, node and ID. Blocking queries watch the services
+    /// and nodes tables.
     #[must_use]
     pub fn all_instances(&self) -> IndexedResult<Vec<ServiceInstance<'a>>> {
         self.trace.note_table(TableTopic::Services);
@@ -239,7 +244,7 @@ impl<'a> StateReader<'a> {
         self.answer(tables.services.max(tables.nodes), rows.collect())
     }
 
-    /// The instances of a service, sorted by node name and id. Scope: the service.
+    /// Returns the instances of a service, sorted by node name and ID. Blocking queries watch the service.
     #[must_use]
     pub fn service_instances(&self, name: &str) -> IndexedResult<Vec<ServiceInstance<'a>>> {
         let index = self.note_service(name);
@@ -250,7 +255,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows.collect())
     }
 
-    /// The instances of a service with their checks, sorted by node name and id. Scope: the service.
+    /// Returns the instances of a service with their checks, sorted by node name and ID. Blocking queries watch the
+    /// service.
     #[must_use]
     pub fn health_service(&self, name: &str) -> IndexedResult<Vec<InstanceHealth<'a>>> {
         let index = self.note_service(name);
@@ -262,7 +268,7 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows.collect())
     }
 
-    /// One instance with its checks, by node and service id. Scope: the node.
+    /// Looks up an instance and its checks by node and service ID. Blocking queries watch the node.
     #[must_use]
     pub fn instance_health(
         &self,
@@ -286,7 +292,7 @@ impl<'a> StateReader<'a> {
         self.answer(index, instance)
     }
 
-    /// The rows of [`StateReader::health_service`] as an iterator, without an index. Scope: the service.
+    /// Like [`StateReader::health_service`], but returns an iterator and no index. Blocking queries watch the service.
     pub fn health_rows(&self, name: &str) -> impl Iterator<Item = InstanceHealthRef<'a>> + use<'a> {
         self.trace.note(|| WatchTopic::Service(keys::name(name)));
         self.group(name).map(|row| InstanceHealthRef {
@@ -310,7 +316,8 @@ impl<'a> StateReader<'a> {
             .map(|row| &**row)
     }
 
-    /// The index of queries about a service, without the rows. Records the service's topic.
+    /// Returns the blocking query index for a service without reading its rows, and records a dependency on the
+    /// service.
     #[must_use]
     pub fn service_index(&self, name: &str) -> CatalogIndex {
         self.answer(self.note_service(name), ()).index
@@ -326,7 +333,8 @@ impl<'a> StateReader<'a> {
             .map_or(state.missing_row_index(), |index| *index)
     }
 
-    /// The instances with this address of their own. Scope: the services and nodes tables.
+    /// Returns the instances registered with this service address. Node addresses are not matched. Blocking queries
+    /// watch the services and nodes tables.
     #[must_use]
     pub fn services_by_address(&self, address: IpAddr) -> IndexedResult<Vec<ServiceInstance<'a>>> {
         self.trace.note_table(TableTopic::Services);
@@ -348,7 +356,7 @@ impl<'a> StateReader<'a> {
 
     // ---- checks -------------------------------------------------------------------------
 
-    /// The checks of a node and of its services, sorted by check id. Scope: the node.
+    /// Returns the checks of a node and its services, sorted by check ID. Blocking queries watch the node.
     #[must_use]
     pub fn checks_of_node(&self, node: &str) -> IndexedResult<Vec<&'a Arc<Check>>> {
         let index = self.note_node(node);
@@ -362,7 +370,8 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// The checks of a service's instances, sorted by node name and check id. Scope: the service.
+    /// Returns the checks of a service's instances, sorted by node name and check ID. Blocking queries watch the
+    /// service.
     #[must_use]
     pub fn checks_of_service(&self, name: &str) -> IndexedResult<Vec<&'a Arc<Check>>> {
         let index = self.note_service(name);
@@ -374,7 +383,8 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows.collect())
     }
 
-    /// The checks with this status, or all for `any`, sorted by node and check id. Scope: the checks table.
+    /// Returns the checks with the given status, sorted by node and check ID. The status `any` matches all checks.
+    /// Blocking queries watch the checks table.
     #[must_use]
     pub fn checks_in_state(&self, status: &str) -> IndexedResult<Vec<&'a Arc<Check>>> {
         self.trace.note_table(TableTopic::Checks);
@@ -394,7 +404,8 @@ impl<'a> StateReader<'a> {
 
     // ---- sessions -----------------------------------------------------------------------
 
-    /// One session. Scope: the session; if it does not exist, the sessions table.
+    /// Looks up a session by ID. Blocking queries watch the session. If the session does not exist, the index of the
+    /// sessions table is returned.
     #[must_use]
     pub fn session(&self, id: &str) -> IndexedResult<Option<&'a Arc<Session>>> {
         self.trace.note(|| WatchTopic::Session(keys::name(id)));
@@ -405,7 +416,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// All sessions, sorted by id. Scope: the sessions table.
+    /// Returns all sessions, sorted by ID. Blocking queries watch the sessions table.
     #[must_use]
     pub fn sessions(&self) -> IndexedResult<Vec<&'a Arc<Session>>> {
         self.trace.note_table(TableTopic::Sessions);
@@ -415,7 +426,7 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// The sessions of one node, sorted by id. Scope: the sessions table.
+    /// Returns the sessions of a node, sorted by ID. Blocking queries watch the sessions table.
     #[must_use]
     pub fn sessions_of_node(&self, node: &str) -> IndexedResult<Vec<&'a Arc<Session>>> {
         self.trace.note_table(TableTopic::Sessions);
@@ -430,9 +441,10 @@ impl<'a> StateReader<'a> {
         self.answer(self.state.scalars.tables.sessions, rows.collect())
     }
 
-    // ---- the cluster itself ---------------------------------------------------------------
+    // ---- cluster settings -----------------------------------------------------------------
 
-    /// Autopilot's settings; Consul's defaults until they are set. Scope: the operator table.
+    /// Returns the Autopilot configuration, or Consul's defaults if it has never been set. Blocking queries watch the
+    /// operator table.
     #[must_use]
     pub fn autopilot(&self) -> IndexedResult<AutopilotConfig> {
         self.trace.note_table(TableTopic::Operator);
@@ -445,7 +457,7 @@ impl<'a> StateReader<'a> {
         self.answer(self.state.scalars.tables.operator, rows)
     }
 
-    /// The public key bound to a Raft id. Scope: the operator table.
+    /// Returns the public key bound to a server's Raft ID. Blocking queries watch the operator table.
     #[must_use]
     pub fn server_key(&self, raft_id: &str) -> IndexedResult<Option<&'a Arc<ServerKey>>> {
         self.trace.note_table(TableTopic::Operator);
@@ -453,7 +465,7 @@ impl<'a> StateReader<'a> {
         self.answer(self.state.scalars.tables.operator, row)
     }
 
-    /// All bound public keys, sorted by Raft id. Scope: the operator table.
+    /// Returns the public keys of all servers, sorted by Raft ID. Blocking queries watch the operator table.
     #[must_use]
     pub fn server_keys(&self) -> IndexedResult<Vec<&'a Arc<ServerKey>>> {
         self.trace.note_table(TableTopic::Operator);
@@ -464,7 +476,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// Autopilot's settings until an operator changes them: Consul's defaults.
+/// Returns the default Autopilot configuration, which matches Consul's.
 fn autopilot_defaults() -> AutopilotConfig {
     AutopilotConfig {
         cleanup_dead_servers: true,

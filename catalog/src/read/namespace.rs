@@ -1,4 +1,4 @@
-//! Queries of namespaces.
+//! Queries on namespaces.
 
 use std::sync::Arc;
 
@@ -12,16 +12,18 @@ use crate::topics::TableTopic;
 use crate::{CatalogState, keys};
 
 impl CatalogState {
-    /// Whether the namespace exists; `default` always does. Views have no others.
+    /// Returns `true` if the namespace exists. `default` always exists, and is the only namespace that exists in a
+    /// view.
     #[must_use]
     pub fn has_namespace(&self, name: &str) -> bool {
         is_default(name) || self.namespaces.contains_key(keys::fold(name).as_ref())
     }
 
-    /// Refuses a write into a namespace that does not exist.
+    /// Checks that a namespace exists before writing to it.
     ///
     /// # Errors
-    /// `namespace.unknown`.
+    ///
+    /// Returns `namespace.unknown` if the namespace does not exist.
     pub fn require_namespace(&self, name: &str) -> Result<(), v1::Refusal> {
         if self.has_namespace(name) {
             return Ok(());
@@ -35,7 +37,7 @@ impl CatalogState {
         ))
     }
 
-    /// Changes whenever a namespace is created, changed or deleted.
+    /// Returns a digest that changes whenever a namespace is created, updated or deleted.
     #[must_use]
     pub fn namespaces_digest(&self) -> u64 {
         self.namespaces.sum()
@@ -43,7 +45,8 @@ impl CatalogState {
 }
 
 impl<'a> StateReader<'a> {
-    /// The name behind the key of a registered service. Only its instances show whether a slash is that of a namespace.
+    /// Resolves the key of a registered service to a namespace and name. The instances are checked to determine whether
+    /// a slash in the key is a namespace separator or part of the name.
     #[must_use]
     pub fn service_name<'k>(&self, key: &'k str) -> ServiceName<'k> {
         let is_namespaced =
@@ -55,7 +58,7 @@ impl<'a> StateReader<'a> {
         }
     }
 
-    /// All namespaces but `default`, sorted by name. Scope: the operator table.
+    /// Returns all namespaces except `default`, sorted by name. Blocking queries watch the operator table.
     #[must_use]
     pub fn namespaces(&self) -> IndexedResult<Vec<&'a Arc<v1::Namespace>>> {
         self.trace.note_table(TableTopic::Operator);

@@ -1,7 +1,7 @@
-//! Queries of peered clusters.
+//! Queries on peerings.
 //!
-//! Owns: the index of peerings, and which parts of a record servers keep for themselves.
-//! Never: reads what is imported; `CatalogState::imported` has readers of its own.
+//! Defines the result index for peerings, and which fields of a peering are visible only to servers. Imported data is
+//! read separately, through `CatalogState::imported`.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::read::{IndexedResult, StateReader};
 use crate::topics::TableTopic;
 
 impl<'a> StateReader<'a> {
-    /// All peerings, sorted by name. Scope: the peerings table.
+    /// Returns all peerings, sorted by name. Blocking queries watch the peerings table.
     #[must_use]
     pub fn peerings(&self) -> IndexedResult<Vec<&'a Arc<Peering>>> {
         self.trace.note_table(TableTopic::Peerings);
@@ -21,7 +21,7 @@ impl<'a> StateReader<'a> {
         self.answer(peerings.index, peerings.records.values().collect())
     }
 
-    /// One peering by name; case does not matter. Scope: the peerings table.
+    /// Looks up a peering by name, ignoring case. Blocking queries watch the peerings table.
     #[must_use]
     pub fn peering(&self, name: &str) -> IndexedResult<Option<&'a Arc<Peering>>> {
         self.trace.note_table(TableTopic::Peerings);
@@ -31,7 +31,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// A peering as agents may have it.
+/// Returns a copy of a peering with its secrets removed, which is safe to send to agents.
 pub(crate) fn without_secrets(row: &Peering) -> Peering {
     Peering {
         secret_hash: Bytes::new(),

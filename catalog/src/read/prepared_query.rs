@@ -1,7 +1,6 @@
-//! Queries of prepared queries, by id and by name.
+//! Looks up prepared queries by ID or name, and returns the hashes of their tokens.
 //!
-//! Owns: which query a name refers to, and the hash of its token.
-//! Never: executes it; [`crate::prepared_query`] does.
+//! Query execution is implemented in [`crate::prepared_query`].
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use crate::prepared_query_token::hash_in_view;
 use crate::read::{IndexedResult, StateReader};
 
 impl<'a> StateReader<'a> {
-    /// All prepared queries, sorted by id. Scope: the whole state.
+    /// Returns all prepared queries, sorted by ID. The result carries the index of the whole state.
     #[must_use]
     pub fn prepared_queries(&self) -> IndexedResult<Vec<&'a Arc<PreparedQuery>>> {
         self.answer(
@@ -23,15 +22,15 @@ impl<'a> StateReader<'a> {
         )
     }
 
-    /// One prepared query by its id. Scope: the whole state.
+    /// Looks up a prepared query by ID. The result carries the index of the whole state.
     #[must_use]
     pub fn prepared_query(&self, id: &str) -> IndexedResult<Option<&'a Arc<PreparedQuery>>> {
         let row = self.state.queries.get(keys::fold(id).as_ref());
         self.answer(self.state.scalars.index, row)
     }
 
-    /// The query for `name`: the one with this id, else the one with this name, else the template whose name is the
-    /// longest prefix of `name`. Names are compared without regard to case.
+    /// Finds the prepared query for `name`, ignoring case. Tries an ID match first, then an exact name match, and then
+    /// the template with the longest matching prefix.
     #[must_use]
     pub fn find_prepared_query(&self, name: &str) -> Option<&'a Arc<PreparedQuery>> {
         let name = keys::fold(name);
@@ -45,7 +44,8 @@ impl<'a> StateReader<'a> {
         if let Some(query) = named(&name).filter(|query| !is_template(query)) {
             return Some(query);
         }
-        // No query has such a long name, and inserting it into a template could create very large texts.
+        // Stored names are never this long, and substituting such a name into a template could produce very large
+        // strings.
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
@@ -55,8 +55,10 @@ impl<'a> StateReader<'a> {
         ends.find_map(|end| named(&name[..end]).filter(|query| is_template(query)))
     }
 
-    /// SHA-256 hash of the secret of a query's token, with whose permissions the query is executed. `None`: it has no
-    /// token, and is executed with those of the client. `query`: from this state, since views have only the hash.
+    /// Returns the SHA-256 hash of the token secret that the query runs with, or `None` if the query has no token and
+    /// runs with the client's permissions.
+    ///
+    /// `query` must have been read from this state, because views store the hash instead of the secret.
     #[must_use]
     pub fn query_token_hash(&self, query: &PreparedQuery) -> Option<[u8; 32]> {
         match query.token.as_str() {

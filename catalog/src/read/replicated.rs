@@ -1,9 +1,9 @@
-//! The rows that all datacenters share: servers of the primary one send them, servers of the others compare them with
-//! their own.
+//! Queries for the rows that are replicated across datacenters.
 //!
-//! Owns: which rows these are.
-//! Never: hides anything: only callers with all permissions read this.
-//! Source: Consul docs, `primary_datacenter` and `acl.enable_token_replication`.
+//! Servers in the primary datacenter send these rows, and servers in secondary datacenters compare them with their
+//! local rows. Results are not filtered by ACLs, so callers must have full permissions.
+//!
+//! See `primary_datacenter` and `acl.enable_token_replication` in the Consul docs.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::config_entry::Kind;
 use crate::read::{IndexedResult, StateReader};
 
 impl StateReader<'_> {
-    /// The config entries of the shared kinds. Scope: these kinds.
+    /// Returns the config entries of all replicated kinds. Blocking queries watch those kinds.
     #[must_use]
     pub fn shared_config_entries(&self) -> IndexedResult<Vec<v1::ConfigEntry>> {
         let kinds = Kind::ALL.iter().copied().filter(|kind| kind.is_shared());
@@ -27,8 +27,8 @@ impl StateReader<'_> {
         self.answer(index, rows)
     }
 
-    /// Policies, roles and global tokens, and the auth methods of global tokens with their binding rules. Scope: the ACL
-    /// tables.
+    /// Returns the replicated ACL rows: policies, roles, global tokens, and the auth methods that issue global tokens
+    /// together with their binding rules. Blocking queries watch the ACL tables.
     #[must_use]
     pub fn shared_acl(&self) -> IndexedResult<v1::AclRows> {
         let policies = self.acl_policies();
@@ -56,7 +56,7 @@ impl StateReader<'_> {
             policies: copied(policies.rows),
             roles: copied(roles.rows),
             binding_rules: copied(binding_rules),
-            // Only the servers of this datacenter could open the secrets.
+            // Omit the sealed secrets, because only this datacenter's servers can decrypt them.
             tokens: tokens
                 .map(|token| v1::AclToken {
                     sealed_secret: bytes::Bytes::new(),
@@ -69,7 +69,7 @@ impl StateReader<'_> {
     }
 }
 
-/// Copies of rows that the state keeps.
+/// Clones shared rows into owned values.
 fn copied<'r, T: Clone + 'r>(rows: impl IntoIterator<Item = &'r Arc<T>>) -> Vec<T> {
     rows.into_iter().map(|row| T::clone(row)).collect()
 }

@@ -1,7 +1,6 @@
-//! The reading verbs of transactions, which can be used alone or together with writes.
+//! Read operations in transactions, which can be used alone or combined with writes.
 //!
-//! Owns: the result of each reading verb, and the texts of its errors.
-//! Never: changes anything.
+//! Defines the result and the error messages of each read operation.
 
 use std::sync::Arc;
 
@@ -11,11 +10,11 @@ use crate::keys::{self, NamePairRef};
 use crate::read::StateReader;
 use crate::state::CatalogState;
 
-/// The results of one operation, or the text of its error.
+/// The results of one transaction operation, or its error message.
 pub(crate) type TxnOpResult = Result<Vec<v1::TxnResult>, String>;
 
 impl StateReader<'_> {
-    /// Runs a transaction that only reads. For a writing verb, the operation fails.
+    /// Runs a read-only transaction. Any write operation in `ops` fails.
     #[must_use]
     pub fn txn_read(&self, ops: &[v1::TxnOp]) -> v1::TxnOutcome {
         run(ops, |op| {
@@ -24,29 +23,30 @@ impl StateReader<'_> {
     }
 }
 
-/// Finds the existing rows that operations refer to, so that permissions are checked for these rows: an operation may
-/// identify a row by id, and give any name in addition.
+/// Lookups for the existing rows that transaction operations refer to. Permissions must be checked against these rows,
+/// because an operation can select a row by ID while supplying an arbitrary name.
 impl<'a> StateReader<'a> {
-    /// The existing node that an operation refers to: by id if it has one, else by name.
+    /// Returns the existing node that an operation refers to. Looks up by ID, or by name if the ID is empty.
     #[must_use]
     pub fn txn_node(&self, wanted: &v1::Node) -> Option<&'a Arc<v1::Node>> {
         find_node(self.state, wanted)
     }
 
-    /// The existing service on `node` that an operation refers to: by id if it has one, else by name.
+    /// Returns the existing service on `node` that an operation refers to. Looks up by ID, or by name if the ID is
+    /// empty.
     #[must_use]
     pub fn txn_service(&self, node: &str, wanted: &v1::Service) -> Option<&'a Arc<v1::Service>> {
         find_service(self.state, node, wanted)
     }
 
-    /// The existing check that an operation refers to: by id if it has one, else by name.
+    /// Returns the existing check that an operation refers to. Looks up by ID, or by name if the ID is empty.
     #[must_use]
     pub fn txn_check(&self, wanted: &v1::Check) -> Option<&'a Arc<v1::Check>> {
         find_check(self.state, wanted)
     }
 }
 
-/// Whether an operation only reads.
+/// Returns `true` if the operation is read-only.
 #[must_use]
 pub fn is_read(op: &v1::TxnOp) -> bool {
     match &op.op {
@@ -85,7 +85,7 @@ pub(crate) fn run(ops: &[v1::TxnOp], mut step: impl FnMut(&Op) -> TxnOpResult) -
     outcome
 }
 
-/// Runs a reading verb; `None` for a writing one.
+/// Runs a read operation. Returns `None` if `op` is a write.
 pub(crate) fn step(reader: &StateReader<'_>, op: &Op) -> Option<TxnOpResult> {
     match op {
         Op::Kv(op) => read_key(reader, op),
@@ -201,7 +201,7 @@ fn get_check(reader: &StateReader<'_>, op: &v1::CheckOp) -> TxnOpResult {
     }
 }
 
-/// The node that an operation refers to: by id if it has one, else by name.
+/// Finds the node that an operation refers to. Looks up by ID, or by name if the ID is empty.
 pub(crate) fn find_node<'a>(
     state: &'a CatalogState,
     wanted: &v1::Node,
@@ -277,7 +277,7 @@ pub(crate) fn check_result(row: &v1::Check) -> v1::TxnResult {
     result(txn_result::Result::Check(row.clone()), false)
 }
 
-/// A key as text for messages.
+/// Converts a key to a string for error messages.
 fn key_text(entry: &KvEntry) -> String {
     String::from_utf8_lossy(&entry.key).into_owned()
 }

@@ -1,7 +1,7 @@
-//! Changes of the ACL tables.
+//! Mutations of the ACL tables.
 //!
-//! Owns: that a row, its derived indexes and the index of its table change together.
-//! Never: follows links: [`crate::apply`] removes those to a deleted row.
+//! Each function updates a row, its secondary indexes and the table index together. Deletions do not cascade:
+//! [`crate::apply`] removes the references to a deleted row.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::state::{AclLink, AclTables};
 use crate::topics::TableTopic;
 
 impl StateChange<'_> {
-    /// The tables, for a change.
+    /// Returns the ACL tables for modification, and marks them as changed.
     fn acl_tables(&mut self) -> &mut AclTables {
         self.bump_table(TableTopic::Acl);
         Arc::make_mut(&mut self.state.acl)
@@ -73,7 +73,7 @@ impl StateChange<'_> {
         acl.indexes.policies = index;
     }
 
-    /// Removes a policy. No row may refer to it any more.
+    /// Removes a policy. The caller must remove all references to the policy first.
     pub(crate) fn drop_acl_policy(&mut self, key: &FoldedName) {
         let Some(before) = self.state.acl.policies.get(key).cloned() else {
             return;
@@ -100,7 +100,7 @@ impl StateChange<'_> {
         acl.indexes.roles = index;
     }
 
-    /// Removes a role. No token may refer to it any more.
+    /// Removes a role. The caller must remove the role from all tokens first.
     pub(crate) fn drop_acl_role(&mut self, key: &FoldedName) {
         let Some(before) = self.state.acl.roles.get(key).cloned() else {
             return;
@@ -125,7 +125,7 @@ impl StateChange<'_> {
         acl.indexes.auth_methods = index;
     }
 
-    /// Removes an auth method. No row may refer to it any more.
+    /// Removes an auth method. The caller must remove all references to the auth method first.
     pub(crate) fn drop_acl_auth_method(&mut self, key: &FoldedName) {
         if !self.state.acl.auth_methods.contains_key(key) {
             return;
@@ -136,7 +136,7 @@ impl StateChange<'_> {
         acl.indexes.auth_methods = index;
     }
 
-    /// Inserts or replaces a binding rule. Its auth method cannot change.
+    /// Inserts or replaces a binding rule. A replacement must not change the rule's auth method.
     pub(crate) fn put_acl_binding_rule(&mut self, rule: v1::AclBindingRule) {
         let key = keys::name(&rule.id);
         let index = self.index;
@@ -160,7 +160,8 @@ impl StateChange<'_> {
         acl.indexes.binding_rules = index;
     }
 
-    /// Records that the built-in rows exist; with `bootstrapped`, also that there is a first management token.
+    /// Records that the built-in ACL rows exist. If `bootstrapped` is true, also records that the first management
+    /// token was created.
     pub(crate) fn set_acl_initialized(&mut self, bootstrapped: bool) {
         let mut indexes = self.state.acl.indexes.clone();
         indexes.initialized = true;
@@ -172,7 +173,7 @@ impl StateChange<'_> {
         }
     }
 
-    /// Sets the key for the secrets of tokens. Without a key, the secrets are removed.
+    /// Sets the encryption key for token secrets. If `sealed` is empty, all stored encrypted secrets are removed.
     pub(crate) fn set_acl_secrets_key(&mut self, sealed: &str) {
         sealed.clone_into(&mut self.acl_tables().indexes.secrets_key);
         let tokens = self.state.acl.tokens.values();
@@ -190,7 +191,7 @@ impl StateChange<'_> {
     }
 }
 
-/// What a token refers to.
+/// Returns the policies, roles and auth method that a token references.
 fn token_links(token: &v1::AclToken) -> Vec<(AclLink, FoldedName)> {
     let policies = token.policy_ids.iter();
     let roles = token.role_ids.iter();

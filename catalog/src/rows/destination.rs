@@ -1,8 +1,9 @@
-//! Services that stand for hosts outside the mesh: `Destination` in their `service-defaults`.
+//! Maintains destination services, which represent hosts outside the mesh (`Destination` in `service-defaults`).
 //!
-//! Owns: the index of these hosts, and when a service has a virtual address because a terminating gateway serves it.
-//! Never: assigns a number itself; [`super`] does, for all services alike.
-//! Source: Consul docs, "Service defaults", `Destination`; "Terminating gateway".
+//! This module updates the host index, and decides when a service needs a virtual IP because it is behind a terminating
+//! gateway. The addresses are allocated by [`super`], in the same way as for other services.
+//!
+//! See the Consul docs, "Service defaults" (`Destination`) and "Terminating gateway".
 
 use std::collections::BTreeSet;
 
@@ -15,15 +16,15 @@ use crate::mesh::{CONNECT_SCOPE, is_wildcard, linked_services};
 use crate::state::CatalogState;
 use crate::topics::{TableTopic, WatchTopic};
 
-/// Lowest cluster version in which a service has a virtual address because a terminating gateway is linked to it.
+/// Minimum cluster version in which services linked to a terminating gateway are assigned a virtual IP.
 const GATEWAY_ADDRESS_MIN_VERSION: u32 = 4;
 
-/// The form in which host names are compared: in lower case, without the final dot.
+/// Normalizes a host name for comparison by lowercasing it and removing the trailing dot.
 pub(crate) fn folded_host(host: &str) -> FoldedName {
     keys::name(host.trim_end_matches('.'))
 }
 
-/// The hosts that the service of an entry stands for.
+/// Returns the normalized `Destination` addresses of a `service-defaults` entry.
 fn hosts(entry: Option<&ParsedConfigEntry>) -> BTreeSet<FoldedName> {
     let destination = match entry.map(|entry| &entry.body) {
         Some(ConfigEntryBody::ServiceDefaults(defaults)) => defaults.destination.as_ref(),
@@ -34,14 +35,14 @@ fn hosts(entry: Option<&ParsedConfigEntry>) -> BTreeSet<FoldedName> {
 }
 
 impl CatalogState {
-    /// Folded names of the services that stand for hosts outside the mesh.
+    /// Returns the case-folded names of the services that represent hosts outside the mesh.
     pub(crate) fn destination_services(&self) -> BTreeSet<FoldedName> {
         let hosts = self.destination_hosts.iter();
         hosts.map(|host| host.1.clone()).collect()
     }
 
-    /// Whether a service has a virtual address because a terminating gateway is linked to it. A wildcard stands for
-    /// each service of its namespace that has a `Destination`. `service` is folded.
+    /// Returns `true` if the service needs a virtual IP because a terminating gateway is linked to it. A wildcard link
+    /// matches every service in its namespace that has a `Destination`. `service` must be case-folded.
     pub(crate) fn is_behind_gateway(&self, service: &str) -> bool {
         let kind = Kind::TerminatingGateway.as_str();
         let is_linked = |name: &str| {
@@ -54,7 +55,7 @@ impl CatalogState {
             is_linked(&entry.service_name().sibling(WILDCARD).key())
                 && !hosts(Some(entry)).is_empty()
         };
-        // Servers of a lower version assign no such address, and all replicas must do the same.
+        // Check the cluster version, because older servers do not assign these addresses and all replicas must agree.
         self.scalars.cluster_version >= GATEWAY_ADDRESS_MIN_VERSION
             && (is_linked(service)
                 || self
@@ -65,7 +66,7 @@ impl CatalogState {
 }
 
 impl StateChange<'_> {
-    /// Updates the index of hosts and the virtual addresses after a change of a config entry.
+    /// Updates the host index and the virtual IPs after a config entry changes.
     pub(super) fn update_destinations(
         &mut self,
         before: Option<&ParsedConfigEntry>,
@@ -102,7 +103,8 @@ impl StateChange<'_> {
         }
     }
 
-    /// Assigns the virtual addresses that exist from this cluster version on, to services that were configured before it.
+    /// Assigns virtual IPs to services that were linked to a terminating gateway before the cluster reached
+    /// `GATEWAY_ADDRESS_MIN_VERSION`.
     pub(crate) fn assign_gateway_addresses(&mut self) {
         let kind = Kind::TerminatingGateway.as_str();
         let links = self
@@ -112,12 +114,12 @@ impl StateChange<'_> {
         let links = links.take_while(|link| *link.0 == *kind);
         let services: BTreeSet<FoldedName> = links.map(|link| link.1.clone()).collect();
         self.update_gateway_addresses(services);
-        // Agents read destinations together with their addresses.
+        // Wake the watchers of `service-defaults`, because agents read virtual IPs together with the destinations.
         let kind = FoldedName::from(Kind::ServiceDefaults.as_str());
         self.touched.row(WatchTopic::ConfigKind(kind));
     }
 
-    /// Assigns or releases the virtual addresses of services whose links to gateways have changed.
+    /// Assigns or releases virtual IPs for services after their gateway links have changed.
     fn update_gateway_addresses(&mut self, services: impl IntoIterator<Item = FoldedName>) {
         if self.state.scalars.cluster_version < GATEWAY_ADDRESS_MIN_VERSION {
             return;
@@ -133,7 +135,7 @@ impl StateChange<'_> {
             self.update_virtual_address(&service);
             if number(self.state) != before {
                 self.bump_mesh(CONNECT_SCOPE, service);
-                // Who has looked up the address depends on this table.
+                // Lookups by virtual IP watch the services table, so wake those watchers too.
                 self.touched.table(TableTopic::Services);
             }
         }

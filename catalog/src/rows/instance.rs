@@ -1,7 +1,7 @@
-//! The cached rows of service instances, which have everything that health queries return.
+//! Maintains the cached instance rows, which hold all the data that health queries return.
 //!
-//! Owns: keeping each [`InstanceRow`] in agreement with its node, service and checks.
-//! Never: changes one of those; the parent module does.
+//! Keeps each [`InstanceRow`] in sync with its node, service and checks. The parent module modifies the underlying
+//! rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use crate::mesh::{self, CONNECT_SCOPE};
 use crate::state::{InstanceGroup, InstanceRow};
 
 impl StateChange<'_> {
-    /// Runs `change_rows`, then rebuilds the cached rows of each changed node once. Each instance has a list of its node's
-    /// checks, so rebuilding after every check would take time quadratic in their number. `change_rows` must not read
-    /// the node or the checks of a cached row.
+    /// Runs `change_rows`, then rebuilds the cached instance rows once per changed node.
+    ///
+    /// Every instance caches its node's checks, so rebuilding after each check update would be quadratic. `change_rows`
+    /// must not read the node or checks of a cached row, because they may be stale.
     pub(crate) fn in_batch<T>(&mut self, change_rows: impl FnOnce(&mut Self) -> T) -> T {
         let outer = self.stale_nodes.replace(BTreeSet::new());
         let result = change_rows(self);
@@ -39,7 +40,7 @@ impl StateChange<'_> {
         }
     }
 
-    /// Rebuilds the cached row of an instance after a change of its node or its checks, and marks its service as changed.
+    /// Rebuilds an instance's cached row after its node or checks have changed, and marks the service as changed.
     pub(super) fn refresh_instance(&mut self, node: &FoldedName, id: &FoldedName) {
         let state = &*self.state;
         let Some(service) = state.services.get(&NamePairRef(node, id)).cloned() else {
@@ -60,7 +61,7 @@ impl StateChange<'_> {
         self.bump_service(&name);
     }
 
-    /// Stores the cached row of an instance, with its current checks. `name`: folded name of the service.
+    /// Stores an instance's cached row with its current checks. `name` is the case-folded service name.
     pub(super) fn put_instance_row(
         &mut self,
         name: FoldedName,
@@ -85,8 +86,10 @@ impl StateChange<'_> {
         group.insert(key, row);
     }
 
-    /// Removes an instance's cached row. Returns the service that it offered to the mesh. `is_replaced`: the caller is
-    /// about to overwrite the row among the instances of its service, so it stays there.
+    /// Removes an instance's cached row, and returns the service that the instance exposed to the mesh.
+    ///
+    /// If `is_replaced` is true, the row is left in `instances_by_service`, because the caller is about to overwrite
+    /// it.
     pub(super) fn unindex_instance(
         &mut self,
         node: &FoldedName,
@@ -109,7 +112,7 @@ impl StateChange<'_> {
     }
 }
 
-/// Removes an instance from a group, and the group if it is empty.
+/// Removes an instance from a group, and removes the group if it becomes empty.
 fn remove_from_group(
     groups: &mut OrdMap<FoldedName, InstanceGroup>,
     name: &str,

@@ -1,4 +1,4 @@
-//! Keeps the record of a machine in step with changes of its ACL token.
+//! Keeps machine records in sync with changes to their ACL tokens.
 
 use weft_proto::v1;
 
@@ -6,8 +6,11 @@ use super::StateChange;
 use crate::{keys, machine};
 
 impl StateChange<'_> {
-    /// Call this before an operator's command changes or deletes a token. If it is a machine's, the grant in that machine's
-    /// certificate must not bring the old permissions back. `updated`: `None` for a deletion.
+    /// Invalidates a machine's grant, so that the grant cannot be used to restore the old permissions of the machine's
+    /// token.
+    ///
+    /// Must be called before an operator command updates or deletes a token. `updated` is the new token, or `None` for
+    /// a deletion. Does nothing if the token does not belong to a machine.
     pub(crate) fn withdraw_grant(&mut self, accessor_id: &str, updated: Option<&v1::AclToken>) {
         let Some(token) = self.state.acl.tokens.get(&*keys::fold(accessor_id)) else {
             return;
@@ -24,7 +27,8 @@ impl StateChange<'_> {
             return;
         };
         machine::withdraw_grants(&mut record, self.state.cluster_time());
-        // A token that also serves other nodes is no longer cleaned up with this one.
+        // Detach the token from this machine if it is deleted or its node identities change, so that machine cleanup
+        // does not remove a token that other nodes use.
         if updated.is_none_or(|updated| updated.node_identities != token.node_identities) {
             record.identities.retain(|identity| !is_holder(identity));
         }

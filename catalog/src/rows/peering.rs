@@ -1,7 +1,7 @@
-//! Changes of peerings and of what is imported.
+//! Mutations of peerings and imported data.
 //!
-//! Owns: that a removed import wakes its readers.
-//! Never: changes a row of an import; a [`StateChange`] on the import's own state does.
+//! Removing an import wakes its readers. Individual imported rows are modified through a [`StateChange`] on the
+//! import's separate state.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl StateChange<'_> {
         self.bump_table(TableTopic::Peerings);
     }
 
-    /// Removes a peering with everything that is imported from it.
+    /// Removes a peering and all data imported from that peer.
     pub(crate) fn drop_peering(&mut self, name: &FoldedName) {
         let index = self.index;
         let peerings = self.peerings();
@@ -38,13 +38,13 @@ impl StateChange<'_> {
         self.drop_import(name);
     }
 
-    /// Replaces what is imported from a peer. The caller adds the touched topics.
+    /// Replaces the data imported from a peer. The caller must record the touched topics.
     pub(crate) fn put_import(&mut self, peer: FoldedName, import: CatalogState) {
         self.peerings().imports.insert(peer, Arc::new(import));
     }
 
-    /// Removes everything that is imported from a peer, and wakes all watchers: an import may have more rows than topics
-    /// can be touched one by one.
+    /// Removes all data imported from a peer. Wakes all watchers, because an import may have too many rows to touch
+    /// their topics individually.
     pub(crate) fn drop_import(&mut self, peer: &FoldedName) {
         let import = self.peerings().imports.remove(peer);
         if import.is_some_and(|import| !import.services.is_empty() || !import.config.is_empty()) {

@@ -1,18 +1,20 @@
-//! Assigns the virtual addresses of services.
+//! Allocates virtual IPs for services.
 //!
-//! A service has one while it can be reached through the mesh, by its proxies or by a terminating gateway. Clients may have cached it, so
-//! the service gets it back when it returns, and other services get it last.
+//! A service has a virtual IP while it is reachable through proxies or a terminating gateway. Clients may cache the
+//! address, so a service that becomes reachable again receives its previous address, and released addresses are reused
+//! as late as possible.
 
 use super::StateChange;
 use crate::CatalogState;
 use crate::keys::FoldedName;
 use crate::mesh::address::NUMBER_MAX;
 
-/// Lowest cluster version in which a service gets its address back.
+/// Minimum cluster version in which a re-registered service receives its previous virtual IP.
 const FORMER_MIN_VERSION: u32 = 6;
-/// Maximum number of services without instances whose addresses are remembered.
+/// Maximum number of released virtual IPs that are remembered for services without instances.
 const FORMER_MAX: usize = 1_024;
-/// A row of [`CatalogState::former_virtual_numbers`] is the number, plus this times its place in the order of the releases.
+/// Multiplier for packing two values into a [`CatalogState::former_virtual_numbers`] entry, which is stored as
+/// `release_order * RELEASE_STEP + address_offset`.
 const RELEASE_STEP: u64 = NUMBER_MAX + 1;
 
 impl StateChange<'_> {

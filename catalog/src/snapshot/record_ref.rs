@@ -1,7 +1,6 @@
-//! Records that refer to the rows of a state, so that a snapshot is written without a copy of each row.
+//! Snapshot records that borrow rows from the state, so that writing a snapshot does not clone every row.
 //!
-//! Owns: their encoding, which has the same bytes as that of [`RecordMessage`](crate::record::RecordMessage).
-//! Never: decodes.
+//! These records can only be encoded. They produce the same bytes as [`RecordMessage`](crate::record::RecordMessage).
 
 use prost::encoding::{WireType, encode_key, encode_varint, message, string};
 use weft_proto::v1;
@@ -17,11 +16,11 @@ const KV: u32 = 6;
 const NODE_OF_SERVICE: u32 = 1;
 const SERVICE_OF_NODE: u32 = 2;
 
-/// A [`SnapshotRecord`] that borrows its row if that is in one of the large tables.
+/// A [`SnapshotRecord`] that borrows rows from the large tables and owns all other rows.
 pub(super) enum RecordRef<'a> {
     Node(&'a v1::Node),
     Check(&'a v1::Check),
-    /// Folded name of the node, and the instance.
+    /// The case-folded node name and the service instance.
     Service(&'a str, &'a v1::Service),
     Kv(&'a v1::KvEntry),
     Owned(Box<SnapshotRecord>),
@@ -77,8 +76,8 @@ mod tests {
     use crate::record::RecordMessage;
 
     #[test]
-    fn borrowed_rows_have_the_bytes_of_their_records() {
-        // Lengths of one and of two bytes, and empty messages.
+    fn borrowed_and_owned_records_encode_identically() {
+        // Cover empty messages, and both one-byte and two-byte length prefixes.
         for name in [String::new(), "web".to_owned(), "w".repeat(200)] {
             let node = v1::Node {
                 name: name.clone(),

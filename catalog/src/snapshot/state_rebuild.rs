@@ -1,7 +1,7 @@
 //! Rebuilds a state from the records of a snapshot.
 //!
-//! Owns: the checks that the records are complete and give the state that was written.
-//! Never: computes a derived index itself; rows are inserted with the functions of normal commands.
+//! Verifies that the records are complete and reproduce the state that was written. Rows are inserted through the same
+//! functions that commands use, which also rebuilds the secondary indexes.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use crate::staged_restore::StagedRestore;
 use crate::state::{CatalogState, StateScalars, TableIndexes};
 use crate::topics::TouchedTopics;
 
-/// Rebuilds a state, including its derived indexes.
+/// Rebuilds a state, including its secondary indexes.
 ///
-/// Errors: those of `records`, or [`RestoreError`] if the records do not form a valid state.
+/// Propagates errors from `records`, and returns [`RestoreError`] if the records do not form a valid state.
 pub(crate) fn rebuild(
     records: impl Iterator<Item = Result<SnapshotRecord, SnapshotError>>,
 ) -> Result<CatalogState, SnapshotError> {
@@ -43,7 +43,7 @@ struct StateRebuilder {
     count: u64,
     touched: TouchedTopics,
     scopes: Vec<(IndexTable, FoldedName, u64)>,
-    /// What is imported from a peer, until its last record.
+    /// Rebuilder for the peer import currently being read. Cleared at the import's `End` record.
     import: Option<Box<StateRebuilder>>,
 }
 
@@ -122,7 +122,7 @@ impl StateRebuilder {
             SnapshotRecord::AclRole(row) => change.put_acl_role(row),
             SnapshotRecord::AclAuthMethod(row) => change.put_acl_auth_method(row),
             SnapshotRecord::AclBindingRule(row) => change.put_acl_binding_rule(row),
-            // Replaces the indexes from inserting the rows.
+            // Overwrite the indexes that were set as a side effect of inserting the ACL rows.
             SnapshotRecord::AclIndexes(indexes) => {
                 Arc::make_mut(&mut self.state.acl).indexes = indexes;
             }
@@ -172,7 +172,7 @@ impl StateRebuilder {
             [coordinates] => *coordinates,
             _ => return Err(self.wrong("not one index for each table")),
         };
-        // Rows are inserted with the functions of normal commands. Everything they record as touched is discarded.
+        // Mark everything as touched, so that inserting rows does not accumulate individual topics.
         self.touched.touch_everything();
         self.state.cluster_id =
             (!meta.cluster_id.is_empty()).then(|| meta.cluster_id.as_str().into());
@@ -200,7 +200,7 @@ impl StateRebuilder {
         Ok(())
     }
 
-    /// Takes the next record of what is imported from a peer.
+    /// Processes the next record of a peer's imported data.
     fn import(&mut self, row: ImportedRecord) -> Result<(), RestoreError> {
         let record = row.record.and_then(|record| record.record);
         let record = record.ok_or_else(|| self.wrong("an empty record of a peer"))?;
@@ -270,8 +270,8 @@ impl StateRebuilder {
         ] {
             table.clear();
         }
-        // Older snapshots have no such rows: services then keep the addresses that they got when their rows were
-        // inserted.
+        // Older snapshots do not store virtual IPs. In that case, keep the addresses that were assigned while inserting
+        // the rows.
         let is_virtual = |(table, ..): &(IndexTable, _, _)| *table == IndexTable::VirtualNumber;
         if self.scopes.iter().any(is_virtual) {
             state.virtual_numbers.clear();
@@ -292,7 +292,8 @@ impl StateRebuilder {
                     *table = index.max(*table);
                     state.config_kinds.insert(name, index);
                 }
-                // Replaces the indexes from inserting the rows. Older snapshots do not have these records.
+                // Overwrite the index that was set while inserting the rows. Older snapshots do not contain these
+                // records.
                 IndexTable::MeshScope => {
                     if let Some((what, service)) = name.split_once('\0') {
                         let key = NamePair(what.into(), service.into());

@@ -1,7 +1,7 @@
-//! Converts a state to the records of a snapshot.
+//! Converts a state to snapshot records.
 //!
-//! Owns: the order of the records: table by table, with the rows of each table sorted by key.
-//! Never: writes bytes; the parent module does.
+//! Records are emitted table by table, with each table's rows sorted by key. The parent module serializes the records
+//! to bytes.
 
 use bytes::Bytes;
 use weft_proto::v1;
@@ -16,12 +16,12 @@ use crate::record::{
 use crate::state::CatalogState;
 
 impl CatalogState {
-    /// All records of this snapshot in a fixed order: equal states have equal records.
+    /// Returns all snapshot records in a deterministic order, so equal states produce identical records.
     pub fn records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
         self.record_refs().map(RecordRef::into_record)
     }
 
-    /// As [`Self::records`], without copying the rows of the large tables.
+    /// Like [`Self::records`], but borrows the rows of the large tables instead of cloning them.
     pub(super) fn record_refs(&self) -> impl Iterator<Item = RecordRef<'_>> {
         let services = self.services.iter();
         let sessions = self.sessions.values();
@@ -48,7 +48,7 @@ impl CatalogState {
         })
     }
 
-    /// The records between the keys and the end.
+    /// Returns the records that are written after the KV entries and before the `End` record.
     fn other_records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
         self.server_keys
             .values()
@@ -123,7 +123,8 @@ impl CatalogState {
             .chain(self.staging_records())
     }
 
-    /// Whether a table to which cluster version 7 has added fields is in use at that version.
+    /// Returns `true` if the snapshot may contain fields added in cluster version 7: the cluster runs at least that
+    /// version, and an affected table is non-empty.
     #[must_use]
     pub fn has_version_7_records(&self) -> bool {
         self.cluster_version() >= crate::revocation::CREDENTIALS_MIN_VERSION
@@ -159,7 +160,8 @@ impl CatalogState {
         }
     }
 
-    /// Nothing if there is no ACL data: servers without access control do not know these records.
+    /// Returns the ACL records. Yields no records if ACLs were never used, because servers without ACL support do not
+    /// recognize these record types.
     fn acl_records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
         let acl = &*self.acl;
         let tokens = acl.tokens.values();
@@ -182,7 +184,8 @@ impl CatalogState {
             .chain((!acl.is_unused()).then(|| SnapshotRecord::AclIndexes(acl.indexes.clone())))
     }
 
-    /// Boxed, because what is imported from a peer has records of its own.
+    /// Returns the records of peerings and their imports. The iterator is boxed because it is recursive: each import is
+    /// a nested state.
     fn peering_records(&self) -> Box<dyn Iterator<Item = SnapshotRecord> + '_> {
         let records = self.peerings.records.values();
         let records = records.map(|row| SnapshotRecord::Peering(v1::Peering::clone(row)));

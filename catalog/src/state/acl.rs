@@ -1,7 +1,7 @@
-//! The tables of access control.
+//! The ACL tables.
 //!
-//! Owns: [`AclTables`], and what callers ask about them as a whole.
-//! Never: has a secret of a token, only its hash.
+//! Defines [`AclTables`] and the accessors for table-wide properties. Tokens are looked up by the hash of their secret,
+//! and plaintext secrets are never stored.
 
 use std::sync::Arc;
 
@@ -18,53 +18,53 @@ use crate::state::CatalogState;
 /// Tokens, policies, roles, auth methods and binding rules.
 #[derive(Clone, Default)]
 pub(crate) struct AclTables {
-    /// By accessor id.
+    /// Tokens, keyed by accessor ID.
     pub(crate) tokens: HashedTable<FoldedName, Arc<v1::AclToken>>,
-    /// By id.
+    /// Policies, keyed by ID.
     pub(crate) policies: HashedTable<FoldedName, Arc<v1::AclPolicy>>,
-    /// By id.
+    /// Roles, keyed by ID.
     pub(crate) roles: HashedTable<FoldedName, Arc<v1::AclRole>>,
-    /// By name.
+    /// Auth methods, keyed by name.
     pub(crate) auth_methods: HashedTable<FoldedName, Arc<v1::AclAuthMethod>>,
-    /// By id.
+    /// Binding rules, keyed by ID.
     pub(crate) binding_rules: HashedTable<FoldedName, Arc<v1::AclBindingRule>>,
     pub(crate) indexes: AclIndexes,
-    // Derived from the rows: never in a snapshot or in the hash.
-    /// Accessor id by the hash of the secret.
+    // Secondary indexes. These are derived from the rows and are not included in snapshots or the state hash.
+    /// Maps the hash of a token's secret to its accessor ID.
     pub(crate) token_hashes: OrdMap<Bytes, FoldedName>,
-    /// (expiry in Unix milliseconds, accessor id), for tokens that expire.
+    /// One (expiry time in Unix milliseconds, accessor ID) pair for each token that has an expiry time.
     pub(crate) token_expiries: OrdSet<(u64, FoldedName)>,
-    /// Id by name.
+    /// Maps policy names to policy IDs.
     pub(crate) policy_names: OrdMap<FoldedName, FoldedName>,
-    /// Id by name.
+    /// Maps role names to role IDs.
     pub(crate) role_names: OrdMap<FoldedName, FoldedName>,
-    /// (kind of link, key of the row that is referred to, key of the row that refers to it).
+    /// References between ACL rows, as (link kind, referenced row's key, referencing row's key).
     pub(crate) links: OrdSet<(AclLink, FoldedName, FoldedName)>,
 }
 
-/// How one row of the ACL tables refers to another.
+/// The kind of reference from one ACL row to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AclLink {
-    /// A policy, from a token.
+    /// A token references a policy.
     TokenPolicy,
-    /// A role, from a token.
+    /// A token references a role.
     TokenRole,
-    /// An auth method, from a token that a login created.
+    /// A login token references the auth method that created it.
     TokenMethod,
-    /// A policy, from a role.
+    /// A role references a policy.
     RolePolicy,
-    /// An auth method, from a binding rule.
+    /// A binding rule references an auth method.
     RuleMethod,
 }
 
 impl AclTables {
-    /// Whether nothing was ever stored here.
+    /// Returns `true` if no ACL data has ever been stored.
     pub(crate) fn is_unused(&self) -> bool {
         self.indexes.last_change() == 0 && self.indexes.secrets_key.is_empty()
     }
 
-    /// Adds the tables to the state hash. Without ACL data this does nothing, so that clusters without access control
-    /// have the same hash as in older versions.
+    /// Adds the ACL tables to the state hash. Does nothing if ACLs were never used, so that hashes remain compatible
+    /// with older versions.
     pub(crate) fn digest(&self, fold: &mut WordHasher) {
         if self.is_unused() {
             return;
@@ -88,7 +88,7 @@ impl AclTables {
         }
     }
 
-    /// Keys of the rows that refer to `target`.
+    /// Returns the keys of the rows that reference `target`.
     pub(crate) fn referring(&self, link: AclLink, target: &FoldedName) -> Vec<FoldedName> {
         let first = (link, target.clone(), FoldedName::from(""));
         self.links
@@ -100,7 +100,7 @@ impl AclTables {
 }
 
 impl AclIndexes {
-    /// Index of the last change of any ACL table; 0: there was none.
+    /// Returns the index of the last change to any ACL table, or 0 if there has been no change.
     pub(crate) fn last_change(&self) -> u64 {
         self.tokens
             .max(self.policies)
@@ -111,31 +111,32 @@ impl AclIndexes {
 }
 
 impl CatalogState {
-    /// Index of the last change of any ACL table; 0: there was none.
+    /// Returns the index of the last change to any ACL table, or 0 if there has been no change.
     #[must_use]
     pub fn acl_index(&self) -> u64 {
         self.acl.indexes.last_change()
     }
 
-    /// The key for the secrets of tokens, sealed for the servers; empty: only hashes are stored.
+    /// Returns the encryption key for token secrets, sealed so that only servers can read it. Empty if only hashes of
+    /// the secrets are stored.
     #[must_use]
     pub fn acl_secrets_key(&self) -> &str {
         &self.acl.indexes.secrets_key
     }
 
-    /// Whether an `AclInitialize` or `AclBootstrap` command was applied.
+    /// Returns `true` if an `AclInitialize` or `AclBootstrap` command has been applied.
     #[must_use]
     pub fn acl_initialized(&self) -> bool {
         self.acl.indexes.initialized
     }
 
-    /// Index at which the first management token was created; 0: bootstrapping is possible.
+    /// Returns the index at which the first management token was created, or 0 if ACLs can still be bootstrapped.
     #[must_use]
     pub fn acl_bootstrap_index(&self) -> u64 {
         self.acl.indexes.bootstrap
     }
 
-    /// Accessor ids of at most `max` tokens that have expired at `now`, those that expired first at the beginning.
+    /// Returns the accessor IDs of up to `max` tokens that have expired by `now`, earliest expiry first.
     #[must_use]
     pub fn expired_tokens(&self, now: UnixMillis, max: usize) -> Vec<String> {
         let expired = self.acl.token_expiries.iter();
@@ -146,7 +147,7 @@ impl CatalogState {
             .collect()
     }
 
-    /// When the next token expires. `None`: no token does.
+    /// Returns the earliest token expiry time, or `None` if no token has an expiry time.
     #[must_use]
     pub fn next_token_expiry(&self) -> Option<UnixMillis> {
         let (expiry, _) = self.acl.token_expiries.get_min()?;

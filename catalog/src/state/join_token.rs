@@ -1,6 +1,4 @@
-//! The table of join tokens.
-//!
-//! Owns: that a token and its derived indexes change together.
+//! The join token table, which keeps tokens and their secondary indexes in sync.
 
 use std::sync::Arc;
 
@@ -12,7 +10,7 @@ use weft_proto::v1;
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName};
 
-/// Join tokens by id.
+/// Join tokens, keyed by ID.
 #[derive(Clone, Default)]
 pub(crate) struct JoinTokenTable {
     rows: HashedTable<FoldedName, Arc<v1::JoinToken>>,
@@ -21,7 +19,7 @@ pub(crate) struct JoinTokenTable {
 }
 
 impl JoinTokenTable {
-    /// How long a token remains after its end, so that operators still see it: one day.
+    /// Time for which an expired or used-up token is retained, so that operators can still inspect it (one day).
     pub(crate) const RETENTION_MILLIS: u64 = 24 * 3_600_000;
 
     pub(crate) fn insert(&mut self, token: v1::JoinToken) {
@@ -48,7 +46,7 @@ impl JoinTokenTable {
         self.rows.get(id).filter(|_| found == hash)
     }
 
-    /// Ids of the tokens that expired or were used up at least `age_millis` ago, the oldest first.
+    /// Returns the IDs of the tokens that expired or were used up at least `age_millis` ago, oldest first.
     pub(crate) fn ended(
         &self,
         now: UnixMillis,

@@ -1,7 +1,7 @@
-//! The peered clusters, and the part of their catalogs that is imported.
+//! Peered clusters and the catalog data imported from them.
 //!
-//! Owns: [`PeeringTables`], and the catalog of a peer as readers see it.
-//! Never: applies an import; [`crate::apply`] does.
+//! Defines [`PeeringTables`] and provides read access to a peer's imported catalog. Imports are applied by
+//! [`crate::apply`].
 
 use std::sync::Arc;
 
@@ -11,25 +11,26 @@ use crate::digest::{DigestContent, HashedTable, WordHasher};
 use crate::keys::{self, FoldedName};
 use crate::state::CatalogState;
 
-/// Records of peered clusters, and what is imported from each.
+/// Peering records, and the data imported from each peer.
 #[derive(Clone, Default)]
 pub(crate) struct PeeringTables {
-    /// By name.
+    /// Peerings, keyed by name.
     pub(crate) records: HashedTable<FoldedName, Arc<v1::Peering>>,
-    /// Imported services by name of the peering. Each import is a small catalog with indexes of this cluster.
+    /// Imported services, keyed by peering name. Each import is a separate catalog state that uses the local cluster's
+    /// indexes.
     pub(crate) imports: HashedTable<FoldedName, Arc<CatalogState>>,
-    /// Index of the last change of a record; 0: there was none.
+    /// Index of the last change to any peering record, or 0 if there has been no change.
     pub(crate) index: u64,
 }
 
 impl PeeringTables {
-    /// Whether there was never a peering.
+    /// Returns `true` if no peering has ever existed.
     pub(crate) fn is_unused(&self) -> bool {
         self.index == 0
     }
 
-    /// Adds the tables to the state hash. Without peerings this does nothing, so that such clusters have the same hash as
-    /// in older versions.
+    /// Adds the peering tables to the state hash. Does nothing if no peering has ever existed, so that hashes remain
+    /// compatible with older versions.
     pub(crate) fn digest(&self, fold: &mut WordHasher) {
         if self.is_unused() {
             return;
@@ -47,13 +48,16 @@ impl DigestContent for Arc<CatalogState> {
 }
 
 impl CatalogState {
-    /// The catalog of a peer as far as it is imported; empty if nothing is. Its indexes are those of this cluster, and
-    /// the topics of its reads are woken by imports, so blocking queries work on it.
+    /// Returns the catalog data imported from a peer, or an empty state if nothing was imported.
+    ///
+    /// Blocking queries work on the returned state, because it uses the local cluster's indexes and imports wake its
+    /// watchers.
     #[must_use]
     pub fn imported(&self, peer: &str) -> Arc<Self> {
         match self.peerings.imports.get(keys::fold(peer).as_ref()) {
             Some(import) => import.clone(),
-            // A removed peering may have had rows, so their absence is as new as the last change of a peering.
+            // The peering may have been removed together with its rows, so the empty result's index must be at least
+            // the index of the last peering change.
             None => {
                 let floor = self.scalars.floor.max(self.peerings.index);
                 Arc::new(Self::empty_import(floor))
@@ -61,7 +65,7 @@ impl CatalogState {
         }
     }
 
-    /// An import without rows. `floor`: lowest index of any response.
+    /// Creates an empty import. `floor` is the lower bound for the index of every query result.
     pub(crate) fn empty_import(floor: u64) -> Self {
         let mut state = Self {
             is_import: true,
@@ -72,7 +76,7 @@ impl CatalogState {
         state
     }
 
-    /// Marks the peerings and everything imported as changed at `index`, if there are any.
+    /// Marks all peerings and imported data as modified at `index`. Does nothing if no peering has ever existed.
     pub(crate) fn raise_peering_indexes(&mut self, index: u64) {
         if self.peerings.is_unused() {
             return;

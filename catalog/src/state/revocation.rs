@@ -37,7 +37,7 @@ impl RevocationTable {
         Some(row)
     }
 
-    /// The revocation that deleted the token with this secret hash.
+    /// Looks up a revocation by the secret hash of a token that it deleted.
     pub(crate) fn with_secret_hash(&self, hash: &[u8]) -> Option<&v1::RevokedNode> {
         let first = (Bytes::copy_from_slice(hash), FoldedName::from(""));
         let (found, node) = self.by_secret_hash.range(first..).next()?;

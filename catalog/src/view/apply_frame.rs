@@ -1,7 +1,7 @@
-//! The receiving side of views: a state that is built from frames.
+//! The receiving side of view replication, which builds a state from frames.
 //!
-//! Owns: applying a frame together with all derived indexes, and detecting that the view differs from the sender's.
-//! Never: keeps a state with a wrong fingerprint.
+//! Applying a frame also updates all secondary indexes. If the resulting fingerprint differs from the sender's, the
+//! result is discarded.
 
 use std::sync::Arc;
 
@@ -15,34 +15,36 @@ use crate::rows::StateChange;
 use crate::state::CatalogState;
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
 
-/// Memory that a row takes beyond its encoded size: its structure, and its entries in the indexes.
+/// Estimated memory overhead per row beyond its encoded size, covering the struct and its index entries.
 const ROW_OVERHEAD_BYTES: usize = 1 << 10;
-/// A config entry is kept as text and in parsed form.
+/// Memory multiplier for config entries, which are stored both as JSON and in parsed form.
 const CONFIG_ENTRY_FACTOR: usize = 4;
 
-/// Why a frame was refused. The view is unchanged, and must be requested again.
+/// Error returned when a frame cannot be applied. The view is left unchanged and must be requested again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
-    /// The change is based on different content than the view has.
+    /// The frame is a delta against a different version of the view.
     #[error("the change is based on different content than this view has")]
     Base,
-    /// The resulting view differs from the sender's.
+    /// The fingerprint of the resulting view differs from the sender's.
     #[error("the view differs from the sender's")]
     Fingerprint,
-    /// A row is invalid, or of a newer version.
+    /// A row is invalid or was written by a newer version.
     #[error("a row of the view cannot be read: {0}")]
     Row(&'static str),
 }
 
 impl CatalogState {
-    /// Applies `frame`. Returns the new view, and the topics whose watchers must be woken. If another part of the view
-    /// follows (`more`), keep the result aside and call this function on it for the next part.
+    /// Applies `frame`, and returns the new view together with the topics that changed.
     ///
-    /// Errors: [`ViewError`]; nothing changed.
+    /// If `frame.more` is set, the view is incomplete: do not publish it, and call this function on the result with the
+    /// next frame.
+    ///
+    /// Returns a [`ViewError`] if the frame cannot be applied.
     pub fn with_view_frame(&self, frame: ViewFrame) -> Result<(Self, TouchedTopics), ViewError> {
         let mut touched = TouchedTopics::default();
         let mut state = if frame.whole {
-            // Readers may have seen any previous content, so all of them must be woken.
+            // A full view replaces all previous content, so wake every watcher.
             touched.touch_everything();
             Self::default()
         } else {
@@ -69,7 +71,7 @@ impl CatalogState {
                 put(change, record)
             })
         })?;
-        // Rows that were added and removed between two frames still changed the indexes of their tables.
+        // A table's index can change without any row in this frame, if a row was added and removed between two frames.
         let was = self.scalars.tables;
         for (table, was, is) in [
             (TableTopic::Nodes, was.nodes, numbers.nodes),
@@ -101,7 +103,7 @@ impl CatalogState {
         Ok((state, touched))
     }
 
-    /// Fingerprint of the view's content; see [`ViewSlice::fingerprint`](super::ViewSlice::fingerprint).
+    /// Returns the fingerprint of the view's content. See [`ViewSlice::fingerprint`](super::ViewSlice::fingerprint).
     #[must_use]
     pub fn view_fingerprint(&self) -> u64 {
         let mut sums: ViewDigestSums = [0; KINDS];
@@ -127,7 +129,7 @@ impl CatalogState {
         fingerprint(&sums, &numbers, &self.view_indexes)
     }
 
-    /// Approximate memory of the view's rows, in bytes.
+    /// Returns the approximate memory usage of the view's rows, in bytes.
     #[must_use]
     pub fn view_bytes(&self) -> usize {
         fn bytes<K, V>(table: &HashedTable<K, V>) -> usize {
@@ -143,7 +145,7 @@ impl CatalogState {
             + bytes(&self.peerings.records)
     }
 
-    /// Whether the view has no rows: what it is about does not exist.
+    /// Returns `true` if the view has no rows, which means that the requested resource does not exist.
     #[must_use]
     pub fn has_no_view_rows(&self) -> bool {
         self.nodes.is_empty()
@@ -156,7 +158,7 @@ impl CatalogState {
             && self.virtual_numbers.is_empty()
     }
 
-    /// This view with the coordinates of another one, for sorting by distance.
+    /// Returns a copy of this view that contains the coordinates from `places`, for sorting by distance.
     #[must_use]
     pub fn with_coordinates_of(&self, places: &Self) -> Self {
         let mut state = self.clone();
@@ -165,7 +167,8 @@ impl CatalogState {
         state
     }
 
-    /// The complete view as one frame, for storing it and restoring it with [`CatalogState::with_view_frame`].
+    /// Returns the complete view as a single frame, which can be persisted and later restored with
+    /// [`CatalogState::with_view_frame`].
     #[must_use]
     pub fn view_frame(&self) -> ViewFrame {
         let scalars = &self.scalars;
@@ -203,7 +206,7 @@ impl CatalogState {
         }
     }
 
-    /// Replaces the indexes from inserting rows by those of the view's scopes.
+    /// Overwrites the indexes that were set while inserting rows with the indexes received from the server.
     fn take_indexes(
         &mut self,
         indexes: &[IndexRow],
@@ -277,7 +280,7 @@ impl CatalogState {
     }
 }
 
-/// Removes rows: checks and services before their nodes.
+/// Removes the rows that the frame deletes. Checks and services are removed before their nodes.
 fn remove(change: &mut StateChange<'_>, frame: &ViewFrame) -> Result<(), ViewError> {
     let mut gone: Vec<_> = frame.gone.iter().collect();
     gone.sort_by_key(|gone| match gone.kind() {

@@ -7,43 +7,43 @@ use super::ViewTableIndexes;
 /// Approximate size of one part of a complete view, in bytes.
 pub const VIEW_PART_BYTES: usize = 256 << 10;
 
-/// A complete view, a part of one, or a change. Changes of this message are additive only.
+/// A full view, one part of a full view, or a delta. Only additive changes to this message are allowed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ViewFrame {
-    /// Whether this starts a complete view. It replaces the previous content once its last part has arrived.
+    /// True if this frame starts a full view, which replaces the previous content once its last part has arrived.
     #[prost(bool, tag = "1")]
     pub whole: bool,
-    /// Whether another part follows. Numbers and indexes are only valid in the last part.
+    /// True if another part follows. The index fields are only valid in the last part.
     #[prost(bool, tag = "2")]
     pub more: bool,
     /// Index of the state that the view was taken from.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// Restore epoch of that state.
+    /// Restore epoch of the state that the view was taken from.
     #[prost(uint64, tag = "4")]
     pub restore_epoch: u64,
-    /// Fingerprint of the content that this change applies to; 0 for a complete view.
+    /// Fingerprint of the view that this delta applies to, or 0 for a full view.
     #[prost(fixed64, tag = "5")]
     pub base: u64,
-    /// Fingerprint of the content after this frame.
+    /// Expected fingerprint of the view after applying this frame.
     #[prost(fixed64, tag = "6")]
     pub fingerprint: u64,
-    /// Lowest index of any response.
+    /// Lower bound for the index of every query result.
     #[prost(uint64, tag = "7")]
     pub floor: u64,
-    /// Index of queries about missing rows.
+    /// Result index for queries on missing rows.
     #[prost(uint64, tag = "8")]
     pub reaped: u64,
-    /// Index of the last change of the nodes table, if the view contains it.
+    /// Last-modified index of the nodes table, if the view includes that table.
     #[prost(uint64, tag = "9")]
     pub nodes: u64,
-    /// Index of the last change of the services table, if the view contains it.
+    /// Last-modified index of the services table, if the view includes that table.
     #[prost(uint64, tag = "10")]
     pub services: u64,
-    /// Index of the last change of the coordinates table, if the view contains it.
+    /// Last-modified index of the coordinates table, if the view includes that table.
     #[prost(uint64, tag = "11")]
     pub coordinates: u64,
-    /// All indexes of the view's scopes.
+    /// The complete set of blocking query indexes for the view.
     #[prost(message, repeated, tag = "12")]
     pub indexes: Vec<IndexRow>,
     /// Rows that were added or changed.
@@ -59,10 +59,10 @@ pub struct ViewFrame {
 pub struct RemovedViewRow {
     #[prost(enumeration = "super::RowKind", tag = "1")]
     pub kind: i32,
-    /// First part of the key, folded.
+    /// First component of the key, case-folded.
     #[prost(string, tag = "2")]
     pub first: String,
-    /// Second part of the key, folded; empty if it has only one.
+    /// Second component of the key, case-folded. Empty for single-component keys.
     #[prost(string, tag = "3")]
     pub second: String,
 }

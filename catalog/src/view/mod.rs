@@ -1,13 +1,13 @@
-//! Views: the parts of the state that certain reads need, which servers send to client agents (ADR 16).
+//! Views are subsets of the state that servers replicate to client agents (ADR 16).
 //!
-//! A view is a small [`CatalogState`](crate::CatalogState): it has the rows that the reads of its [`ViewTopic`] depend
-//! on, and the indexes they return, so that these reads have the same result on the view as on a server. The rows are
-//! not listed by hand: the reads are run on the full state with a trace, and the view consists of the rows behind the
-//! traced topics. Secrets are left out: the private keys of the mesh's CA, and the tokens of prepared queries.
+//! A view is a small [`CatalogState`](crate::CatalogState) with the rows and indexes needed by the reads of one
+//! [`ViewTopic`], so those reads return the same results on an agent as on a server. The rows are selected
+//! automatically, by tracing the reads on the full state and collecting the rows of the traced topics. Secrets are
+//! omitted, namely the mesh CA's private keys and the tokens of prepared queries.
 //!
-//! Owns: topics, [`ViewSlice`] (the sending side: the content of a view, and its changes in encoded form), and
-//! [`ViewFrame`] (the message, and how the receiving side applies it).
-//! Never: sends, waits, or keeps more than one slice.
+//! [`ViewSlice`] is the sending side, which holds a view's content and encodes its changes. [`ViewFrame`] is the
+//! message that the receiving side applies. The caller is responsible for sending frames, waiting for changes and
+//! retaining earlier slices.
 
 mod apply_frame;
 mod frame;
@@ -27,7 +27,7 @@ use crate::record::IndexRow;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum RowKind {
-    /// Not set, or of a newer version.
+    /// The kind is not set, or was added in a newer version.
     Unspecified = 0,
     Node = 1,
     Check = 2,
@@ -43,14 +43,14 @@ pub enum RowKind {
 }
 
 const KINDS: usize = 9;
-/// The kinds that are in every fingerprint. A later one only counts if the view has such rows, so that older agents
-/// compute the same fingerprint.
+/// Number of row kinds that are always included in a fingerprint. Kinds added later are only included if the view has
+/// such rows, so that older agents compute the same fingerprint.
 const FIRST_KINDS: usize = 8;
 
-/// Sums of the digests of a view's rows, by [`RowKind`].
+/// Sum of a view's row digests for each [`RowKind`].
 type ViewDigestSums = [u64; KINDS];
 
-/// Numbers of the full state that reads on a view return.
+/// Table indexes copied from the full state, which reads on a view return as their result index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ViewTableIndexes {
     floor: u64,
@@ -59,8 +59,8 @@ struct ViewTableIndexes {
     coordinates: u64,
 }
 
-/// Fingerprint of a view's content: equal content has equal fingerprints on servers and agents. It detects accidental
-/// differences, not manipulation.
+/// Computes the fingerprint of a view. Equal content has the same fingerprint on servers and agents. The fingerprint
+/// detects accidental divergence, but not tampering.
 fn fingerprint(sums: &ViewDigestSums, numbers: &ViewTableIndexes, indexes: &[IndexRow]) -> u64 {
     let mut fold = WordHasher::new();
     for (kind, word) in sums.iter().enumerate() {
@@ -81,6 +81,6 @@ fn fingerprint(sums: &ViewDigestSums, numbers: &ViewTableIndexes, indexes: &[Ind
         fold.bytes(&row.key);
         fold.word(row.index);
     }
-    // 0 stands for "no content".
+    // Zero is reserved to mean "no content".
     fold.finish().max(1)
 }

@@ -1,6 +1,7 @@
 //! The rows of a view on the sending side.
 //!
-//! Owns: their digests and encoded form, and that a row stays for as long as anything in the view needs it.
+//! Computes row digests and encodes rows. Rows are reference-counted, and are removed when no part of the view needs
+//! them.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::digest;
 use crate::keys::{FoldedName, NamePair};
 use crate::record::{RecordMessage, SnapshotRecord};
 
-/// Rows with the sums of their digests. Cheap to clone.
+/// The rows of a view and the sums of their digests. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ViewRows {
     pub(super) by_key: OrdMap<ViewRowKey, CountedViewRow>,
@@ -25,7 +26,7 @@ pub(super) struct ViewRows {
 pub(super) struct CountedViewRow {
     pub(super) row: ViewRow,
     digest: u64,
-    /// A node and its checks, for example, are needed by each instance on it.
+    /// Reference count. For example, a node and its checks are referenced once by each instance on that node.
     references: usize,
 }
 
@@ -36,7 +37,7 @@ impl PartialEq for CountedViewRow {
 }
 
 impl ViewRows {
-    /// Adds a reference to the key, and makes `row` its content.
+    /// Stores `row` under `key` and increments the key's reference count.
     pub(super) fn acquire(&mut self, key: ViewRowKey, row: ViewRow, schema: &RecordSchema) {
         let known = self.by_key.get(&key);
         let digest = match known.filter(|known| known.row.is_same_row(&row)) {
@@ -58,7 +59,7 @@ impl ViewRows {
         );
     }
 
-    /// Removes a reference, and the row with the last one.
+    /// Decrements the reference count, and removes the row when the count reaches zero.
     pub(super) fn release(&mut self, key: &ViewRowKey) {
         let Some(known) = self.by_key.get_mut(key) else {
             return;
@@ -85,12 +86,12 @@ pub(super) enum ViewRow {
     Check(Arc<v1::Check>),
     Service(Arc<v1::Service>),
     ConfigEntry(Arc<ParsedConfigEntry>),
-    /// With the hash of its token instead of the secret.
+    /// A prepared query with its token secret replaced by a hash.
     PreparedQuery(Arc<v1::PreparedQuery>),
     Coordinate(Arc<v1::Coordinate>),
-    /// Without private keys.
+    /// The mesh CA with its private keys removed.
     MeshCa(Arc<v1::MeshCa>),
-    /// Without secrets.
+    /// A peering with its secrets removed.
     Peering(Arc<v1::Peering>),
 }
 
@@ -109,7 +110,7 @@ impl ViewRow {
         }
     }
 
-    /// Empty for rows that have none.
+    /// Returns the row's namespace, or an empty string if the row is not namespaced.
     pub(super) fn namespace(&self) -> &str {
         match self {
             Self::Check(row) => &row.namespace,
@@ -119,7 +120,7 @@ impl ViewRow {
         }
     }
 
-    /// The row as an agent with this schema decodes it.
+    /// Returns the row without the fields that are unknown to agents using `schema`.
     pub(super) fn known_to(&self, schema: &RecordSchema) -> Self {
         fn known<M: prost::Message + Default>(
             schema: &RecordSchema,
@@ -139,7 +140,7 @@ impl ViewRow {
             Self::MeshCa(row) => Self::MeshCa(known(schema, "MeshCa", row)),
             Self::Peering(row) => Self::Peering(known(schema, "Peering", row)),
             Self::ConfigEntry(entry) => {
-                // Its JSON is passed on as it is, and agents ignore keys that they do not know.
+                // The entry's JSON is sent unchanged, because agents ignore unknown keys.
                 let row = entry
                     .acme
                     .as_ref()

@@ -1,7 +1,7 @@
-//! The sending side of views: the content of a view in the full state, and its changes.
+//! The sending side of view replication, which extracts a view from the full state and computes deltas.
 //!
-//! Owns: which rows and indexes belong to a traced topic.
-//! Never: copies a row that did not change, except to leave out its secrets, or visits an instance that did not change.
+//! Maps each traced topic to its rows and indexes. Unchanged instances are not visited, and unchanged rows are only
+//! copied if secrets must be removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use crate::record::{IndexRow, IndexTable};
 use crate::state::{CatalogState, InstanceGroup, InstanceRow};
 use crate::topics::{TableTopic, TopicSet, WatchTopic};
 
-/// Maximum number of topics that the reads of one view may depend on. Larger views are refused.
+/// Maximum number of watch topics that one view may depend on. Larger views are rejected.
 pub const VIEW_TOPICS_MAX: usize = 1_024;
 
-/// The content of a view at one moment, as references into the state.
+/// A point-in-time snapshot of a view's content, which shares its rows with the state.
 #[derive(Clone, Debug, Default)]
 pub struct ViewSlice {
-    /// The fields that the receivers know.
+    /// The record fields that the receiving agents support.
     schema: RecordSchema,
     rows: ViewRows,
     sources: ViewSources,
@@ -44,7 +44,8 @@ pub struct ViewSlice {
     fingerprint: u64,
 }
 
-/// What holds the references to the rows of a slice. The maps grow with the fleet, so the next slice visits only their changes.
+/// The collections that a slice's rows were taken from. These grow with the cluster, so the next slice diffs against
+/// them instead of visiting every entry.
 #[derive(Clone, Debug, Default)]
 struct ViewSources {
     groups: BTreeMap<WatchTopic, InstanceGroup>,
@@ -66,10 +67,10 @@ pub struct ViewChange {
 }
 
 impl ViewSlice {
-    /// The view of `topic` in `state`, and the topics to watch for changes of it. With the previous slice in `before`,
-    /// the work is proportional to the change.
+    /// Builds the view of `topic` in `state`, and returns it with the topics to watch for changes. If `before` holds
+    /// the previous slice, the cost is proportional to the size of the change.
     ///
-    /// `None`: the view depends on more than [`VIEW_TOPICS_MAX`] topics.
+    /// Returns `None` if the view depends on more than [`VIEW_TOPICS_MAX`] topics.
     #[must_use]
     pub fn of(
         state: &CatalogState,
@@ -80,7 +81,7 @@ impl ViewSlice {
         Self::for_schema(state, topic, &RecordSchema::default(), before, expressions)
     }
 
-    /// As [`Self::of`], for agents that may know fewer fields. `before` must have the same schema.
+    /// Like [`Self::of`], but for agents that may support fewer fields. `before` must use the same schema.
     pub fn for_schema(
         state: &CatalogState,
         topic: &ViewTopic,
@@ -92,7 +93,7 @@ impl ViewSlice {
             let import = state.imported(peer);
             let (mut slice, topics) =
                 Self::for_schema(&import, inner, schema, before, expressions)?;
-            // The position of the view is that of the state, and not of the last import.
+            // Use the index and epoch of the full state, rather than those of the last import.
             slice.index = state.scalars.index;
             slice.restore_epoch = state.scalars.restore_epoch;
             return Some((slice, topics));
@@ -112,7 +113,7 @@ impl ViewSlice {
             none: FoldedName::from(""),
         };
         match topic {
-            // The read depends on both tables, but the view only needs a few of their rows.
+            // Address lookups depend on the whole nodes and services tables, but the view only needs the matching rows.
             ViewTopic::Address(ip) => collect.address(*ip),
             ViewTopic::Destinations => collect.destinations(),
             ViewTopic::Query(name) => {
@@ -125,31 +126,31 @@ impl ViewSlice {
         Some((collect.finish(), topics))
     }
 
-    /// Fingerprint of the content.
+    /// Returns the fingerprint of the slice's content.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Number of rows.
+    /// Returns the number of rows.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.rows.by_key.len()
     }
 
-    /// Index of the state that the slice was taken from.
+    /// Returns the index of the state that the slice was taken from.
     #[must_use]
     pub const fn index(&self) -> u64 {
         self.index
     }
 
-    /// Restore epoch of the state that the slice was taken from.
+    /// Returns the restore epoch of the state that the slice was taken from.
     #[must_use]
     pub const fn restore_epoch(&self) -> u64 {
         self.restore_epoch
     }
 
-    /// The change from `before` to this slice; `None` if the content is the same.
+    /// Returns the delta from `before` to this slice, or `None` if nothing changed.
     #[must_use]
     pub fn change_from(&self, before: &Self) -> Option<ViewChange> {
         if self.fingerprint == before.fingerprint && self.restore_epoch == before.restore_epoch {
@@ -177,7 +178,7 @@ impl ViewSlice {
         })
     }
 
-    /// The complete view in encoded parts of about [`VIEW_PART_BYTES`].
+    /// Encodes the full view as a sequence of frames of about [`VIEW_PART_BYTES`] each.
     #[must_use]
     pub fn encode_parts(&self) -> Vec<Bytes> {
         let mut parts = Vec::new();
@@ -200,7 +201,8 @@ impl ViewSlice {
         parts
     }
 
-    /// Acquires the rows of the entries that are new in a source, and releases those of the entries that it has lost.
+    /// Updates row reference counts from the diff between `before` and `now`. Rows of added entries are acquired, and
+    /// rows of removed entries are released.
     fn follow<K: Ord, V: PartialEq, Rows: IntoIterator<Item = (ViewRowKey, ViewRow)>>(
         &mut self,
         before: &OrdMap<K, V>,
@@ -214,7 +216,7 @@ impl ViewSlice {
                     .flat_map(|entry| rows_of(change.key, entry));
                 rows.filter(|(_, row)| self.schema.has_namespace(row.namespace()))
             });
-            // In this order, rows that stay keep their digests.
+            // Acquire before releasing, so that unchanged rows are not dropped and their digests are not recomputed.
             for (key, row) in acquired {
                 self.rows.acquire(key, row, &self.schema);
             }
@@ -245,7 +247,7 @@ struct ViewRowCollector<'a> {
     state: &'a CatalogState,
     sources: ViewSources,
     slice: ViewSlice,
-    /// The empty name, used as second part of keys that have only one.
+    /// An empty name, used as the second component of single-component keys.
     none: FoldedName,
 }
 
@@ -314,7 +316,7 @@ impl ViewRowCollector<'_> {
                 }
                 self.scope(IndexTable::Peerings, Some(&state.peerings.index), "");
             }
-            // No view contains these. The row of a prepared query is added by name instead.
+            // These topics add no rows to a view. Prepared queries are added separately, by name.
             WatchTopic::Table(_)
             | WatchTopic::NodeId(_)
             | WatchTopic::Session(_)
@@ -323,7 +325,7 @@ impl ViewRowCollector<'_> {
         }
     }
 
-    /// Moves the references from the sources of the previous slice to the collected ones.
+    /// Updates row reference counts from the previous slice's sources to the newly collected sources.
     fn replace_sources(&mut self, before: &ViewSources) {
         let now = &self.sources;
         let slice = &mut self.slice;
@@ -424,7 +426,7 @@ impl ViewRowCollector<'_> {
     fn config(&mut self, kind: &FoldedName, name: &FoldedName, entry: &Arc<ParsedConfigEntry>) {
         let seen = entry.for_agents().map(Arc::new);
         let mut seen = seen.unwrap_or_else(|| entry.clone());
-        // An older proxy refuses its whole configuration because of a source such as `shop/*`.
+        // Strip namespaced sources such as `shop/*`, which would make an older proxy reject its entire configuration.
         if entry.kind == Kind::ServiceIntentions && !self.slice.schema.knows_namespaces() {
             match crate::intention::without_namespaces(entry) {
                 Some(known) => seen = known,
@@ -498,7 +500,7 @@ impl ViewRowCollector<'_> {
 
     fn scope(&mut self, table: IndexTable, index: Option<&u64>, key: &str) {
         let Some(index) = index else { return };
-        // Only services of the mesh have a virtual address, so a slash is that of a namespace.
+        // Only mesh services have virtual IPs, so a slash in `key` is always a namespace separator.
         if table == IndexTable::VirtualNumber
             && !self
                 .slice
@@ -540,7 +542,7 @@ impl ViewRowCollector<'_> {
     }
 }
 
-/// An instance, its node, and the checks of both.
+/// Returns the view rows for an instance: its service, its node, and their checks.
 fn instance_rows(
     key: &NamePair,
     row: &InstanceRow,

@@ -1,7 +1,7 @@
-//! The topics that agents can have views of.
+//! The topics for which agents can request views.
 //!
-//! Owns: [`ViewTopic`], its protobuf form, and the reads that it supports.
-//! Never: looks at rows.
+//! Defines [`ViewTopic`], its protobuf encoding, and the reads that each topic supports. Rows are collected in the
+//! `slice` module.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,26 +15,26 @@ use crate::prepared_query::{TemplateRegexCache, render, service_key};
 use crate::state::CatalogState;
 use crate::topics::{ReadTrace, TableTopic, TopicSet, WatchTopic};
 
-/// Maximum length of a name in a topic; the catalog has no longer names.
+/// Maximum length of a name in a topic. Names in the catalog never exceed this length.
 pub const TOPIC_NAME_BYTES_MAX: usize = 1_024;
 
-/// The subject of a view. Names are folded; use the functions to create one.
+/// Identifies the data that a view contains. Names must be case-folded, so use the constructor functions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ViewTopic {
     /// The instances of a service, their nodes and checks.
     Service(FoldedName),
-    /// The instances through which the mesh reaches a service, and the service's own instances.
+    /// The instances that accept mesh traffic for a service, and the service's regular instances.
     Connect(FoldedName),
-    /// The instances of a service's ingress gateways, and the service's own instances.
+    /// The ingress gateway instances for a service, and the service's regular instances.
     Ingress(FoldedName),
     /// A node, its services and its checks.
     Node(FoldedName),
     /// All service instances and their nodes, without checks.
     Services,
     Nodes,
-    /// The nodes and instances with an IP address.
+    /// The nodes and service instances registered with the given IP address.
     Address(IpAddr),
-    /// The prepared query for a name, and the instances that it selects from.
+    /// The prepared query that matches a name, and the instances of the service that it queries.
     Query(FoldedName),
     /// A config entry, by kind and name.
     ConfigEntry(FoldedName, FoldedName),
@@ -44,65 +44,65 @@ pub enum ViewTopic {
     Coordinates,
     /// Roots and settings of the mesh's CA, without private keys.
     MeshCa,
-    /// The services that stand for hosts outside the mesh, and their virtual addresses.
+    /// The services that represent hosts outside the mesh, and their virtual IPs.
     Destinations,
-    /// A topic in what is imported from a peer.
+    /// A topic evaluated against the data imported from a peer.
     Peer(FoldedName, Box<Self>),
     /// All peered clusters, without secrets.
     Peerings,
 }
 
 impl ViewTopic {
-    /// The instances of a service with their health.
+    /// Returns the topic for a service's instances and their health.
     #[must_use]
     pub fn service(name: &str) -> Self {
         Self::Service(keys::name(name))
     }
 
-    /// How a service is reached through the mesh.
+    /// Returns the topic for the instances that accept mesh traffic for a service.
     #[must_use]
     pub fn connect(service: &str) -> Self {
         Self::Connect(keys::name(service))
     }
 
-    /// The ingress gateways of a service.
+    /// Returns the topic for a service's ingress gateways.
     #[must_use]
     pub fn ingress(service: &str) -> Self {
         Self::Ingress(keys::name(service))
     }
 
-    /// One node with its services and checks.
+    /// Returns the topic for a node with its services and checks.
     #[must_use]
     pub fn node(name: &str) -> Self {
         Self::Node(keys::name(name))
     }
 
-    /// Everything that executing the prepared query `name` needs.
+    /// Returns the topic for all data needed to execute the prepared query `name`.
     #[must_use]
     pub fn query(name: &str) -> Self {
         Self::Query(keys::name(name))
     }
 
-    /// One config entry.
+    /// Returns the topic for a single config entry.
     #[must_use]
     pub fn config_entry(kind: Kind, name: &str) -> Self {
         Self::ConfigEntry(kind.as_str().into(), keys::name(name))
     }
 
-    /// All config entries of a kind.
+    /// Returns the topic for all config entries of a kind.
     #[must_use]
     pub fn config_kind(kind: Kind) -> Self {
         Self::ConfigKind(kind.as_str().into())
     }
 
-    /// The topic `inner` in what is imported from a peer. Possible are [`Self::Service`], [`Self::Connect`],
-    /// [`Self::Services`], [`Self::Node`], [`Self::ConfigEntry`] and [`Self::ConfigKind`].
+    /// Returns a topic that evaluates `inner` against the data imported from `peer`. `inner` must be [`Self::Service`],
+    /// [`Self::Connect`], [`Self::Services`], [`Self::Node`], [`Self::ConfigEntry`] or [`Self::ConfigKind`].
     #[must_use]
     pub fn of_peer(peer: &str, inner: Self) -> Self {
         Self::Peer(keys::name(peer), Box::new(inner))
     }
 
-    /// Whether there is such a topic in what is imported from a peer.
+    /// Returns `true` if this kind of topic is supported for data imported from a peer.
     const fn is_imported(&self) -> bool {
         matches!(
             self,
@@ -115,7 +115,7 @@ impl ViewTopic {
         )
     }
 
-    /// Short name of the topic's kind, for labels.
+    /// Returns a short name for the topic's kind, for use as a label.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -137,7 +137,7 @@ impl ViewTopic {
         }
     }
 
-    /// The protobuf form.
+    /// Converts the topic to its protobuf representation.
     #[must_use]
     pub fn to_wire(&self) -> v1::ViewTopic {
         let (kind, name, of) = match self {
@@ -169,7 +169,8 @@ impl ViewTopic {
         }
     }
 
-    /// The inverse of [`Self::to_wire`]; `None` if the topic is invalid, or of a newer version.
+    /// Parses a topic produced by [`Self::to_wire`]. Returns `None` if the topic is invalid or was added in a newer
+    /// version.
     #[must_use]
     pub fn from_wire(wire: &v1::ViewTopic) -> Option<Self> {
         if wire.name.len() > TOPIC_NAME_BYTES_MAX {
@@ -222,7 +223,7 @@ impl ViewTopic {
                 _ = read.service_index(name);
             }
             Self::Node(name) => drop(read.node(name)),
-            // These reads return the indexes of both tables.
+            // Service listings return the indexes of both the services and nodes tables.
             Self::Services => {
                 trace.note_table(TableTopic::Services);
                 trace.note_table(TableTopic::Nodes);
@@ -236,7 +237,7 @@ impl ViewTopic {
             Self::Query(name) => {
                 trace.note_table(TableTopic::PreparedQueries);
                 let query = read.find_prepared_query(name);
-                // A query that cannot be rendered on the server cannot be rendered on the agent either.
+                // Ignore rendering errors, because the agent will fail to render the query in the same way.
                 let query = query.and_then(|query| render(query, name, expressions).ok());
                 match query {
                     Some(query) if query.connect => {
@@ -263,8 +264,8 @@ impl ViewTopic {
 }
 
 impl CatalogState {
-    /// The state from which reads of a topic are answered: what is imported from a peer for [`ViewTopic::Peer`], else this
-    /// one. Servers need it where client agents have views.
+    /// Returns the state to run a topic's reads against: the peer's imported data for [`ViewTopic::Peer`], and `self`
+    /// for all other topics. Servers use this in place of the views that client agents hold.
     #[must_use]
     pub fn for_topic(self: &Arc<Self>, topic: &ViewTopic) -> Arc<Self> {
         match topic {

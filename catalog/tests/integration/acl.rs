@@ -1,4 +1,4 @@
-//! Access control in the replicated state: tokens, policies, roles, auth methods and binding rules.
+//! Tests for ACL tokens, policies, roles, auth methods and binding rules in the replicated state.
 
 use sha2::{Digest, Sha256};
 use weft_catalog::acl::{
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    /// A cluster whose leader has created the built-in rows.
+    /// Creates a cluster in which the built-in ACL rows already exist.
     fn initialized() -> Self {
         let mut world = Self::new();
         assert_eq!(world.initialize(vec![]), "ok");
@@ -37,7 +37,7 @@ impl World {
         self.catalog.apply_next(self.now, command)
     }
 
-    /// The reason id and the text of the refusal, or `ok`.
+    /// Applies an ACL operation. Returns `ok`, or the reason ID and message if the operation is rejected.
     fn apply(&mut self, op: Op, update: bool) -> String {
         let command = v1::AclCommand {
             secret: Default::default(),
@@ -121,7 +121,7 @@ impl World {
     }
 }
 
-/// A token whose accessor id is `name` and whose secret is `secret of NAME`.
+/// Builds a token with the accessor ID `name` and the secret `secret of NAME`.
 fn token(name: &str) -> v1::AclToken {
     v1::AclToken {
         accessor_id: name.into(),
@@ -134,7 +134,7 @@ fn hash(name: &str) -> bytes::Bytes {
     secret_hash(&format!("secret of {name}")).to_vec().into()
 }
 
-/// A policy with write access to one service.
+/// Builds a policy that grants write access to one service.
 fn policy(id: &str, name: &str) -> v1::AclPolicy {
     let parsed = identity::service_rules(name)[..1].to_vec();
     v1::AclPolicy {
@@ -180,7 +180,7 @@ fn with_policies(token: v1::AclToken, ids: &[&str]) -> v1::AclToken {
 }
 
 #[test]
-fn the_first_management_token_is_created_once() {
+fn acl_bootstrap_succeeds_once_unless_reset() {
     let mut world = World::new();
     assert!(!world.state().acl_initialized());
     assert_eq!(world.state().acl_index(), 0);
@@ -196,7 +196,7 @@ fn the_first_management_token_is_created_once() {
             "acl.bootstrap.done: Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
         )
     );
-    // An operator who can write the index to a server's disk may do it again.
+    // Bootstrapping again requires the reset index, which an operator must write to a server's disk.
     assert_eq!(world.bootstrap("second", index), "ok");
     assert!(world.state().acl_bootstrap_index() > index);
     assert!(
@@ -207,7 +207,7 @@ fn the_first_management_token_is_created_once() {
 }
 
 #[test]
-fn the_leader_initializes_the_tables_once() {
+fn acl_initialization_is_idempotent() {
     let mut world = World::new();
     let configured = vec![
         with_policies(token("root"), &[MANAGEMENT_POLICY]),
@@ -226,7 +226,7 @@ fn the_leader_initializes_the_tables_once() {
     let mut without = World::initialized();
     assert_eq!(without.state().acl_bootstrap_index(), 0);
     assert_eq!(without.bootstrap("root", 0), "ok");
-    // A refused command creates nothing.
+    // A rejected initialization creates no rows.
     let mut refused = World::new();
     let wrong = with_policies(token("a"), &["unknown"]);
     assert_eq!(
@@ -237,7 +237,7 @@ fn the_leader_initializes_the_tables_once() {
 }
 
 #[test]
-fn built_in_rows_can_be_described_but_not_weakened() {
+fn built_in_policy_can_be_renamed_but_not_weakened() {
     let mut world = World::initialized();
     let trace = ReadTrace::off();
     let reader = |world: &World| {
@@ -296,7 +296,7 @@ fn built_in_rows_can_be_described_but_not_weakened() {
 }
 
 #[test]
-fn ids_secrets_and_names_are_unique() {
+fn duplicate_ids_secrets_and_names_are_rejected() {
     let mut world = World::new();
     // The names of built-in policies are reserved before the leader creates them.
     let early = policy("p0", "Global-Management");
@@ -344,7 +344,7 @@ fn ids_secrets_and_names_are_unique() {
 }
 
 #[test]
-fn rows_refer_only_to_rows_that_exist() {
+fn references_to_missing_rows_are_rejected() {
     let mut world = World::initialized();
     let linked = with_policies(token("a"), &["p1"]);
     let in_role = v1::AclToken {
@@ -407,7 +407,7 @@ fn rows_refer_only_to_rows_that_exist() {
 }
 
 #[test]
-fn an_update_keeps_what_cannot_change() {
+fn token_update_preserves_immutable_fields() {
     let mut world = World::initialized();
     let created = v1::AclToken {
         description: "old".into(),
@@ -453,7 +453,7 @@ fn an_update_keeps_what_cannot_change() {
         let found = world.update(Op::TokenSet(wrong));
         assert_eq!(found, format!("acl.token.immutable: {refusal}"));
     }
-    // An expired token cannot be changed any more.
+    // An expired token can no longer be updated.
     world.now = 3 * HOUR;
     assert!(
         world
@@ -463,7 +463,7 @@ fn an_update_keeps_what_cannot_change() {
 }
 
 #[test]
-fn expired_tokens_are_found_in_order_and_only_these_are_deleted() {
+fn expiry_cleanup_deletes_only_expired_tokens() {
     let mut world = World::initialized();
     for (name, expires_millis) in [("late", 5 * HOUR), ("soon", 2 * HOUR), ("never", 0)] {
         let token = v1::AclToken {
@@ -490,7 +490,7 @@ fn expired_tokens_are_found_in_order_and_only_these_are_deleted() {
 }
 
 #[test]
-fn links_to_deleted_rows_vanish() {
+fn deleting_policy_or_role_removes_references_to_it() {
     let mut world = World::initialized();
     world.create(Op::PolicySet(policy("p1", "web")));
     world.create(Op::PolicySet(policy("p2", "db")));
@@ -514,13 +514,13 @@ fn links_to_deleted_rows_vanish() {
     assert_eq!(reader.acl_tokens().index, world.state().index());
     assert_eq!(world.create(Op::RoleDelete("r1".into())), "ok");
     assert_eq!(world.token("a").unwrap().role_ids, Vec::<String>::new());
-    // Requests can be repeated.
+    // Deletions are idempotent.
     assert_eq!(world.create(Op::RoleDelete("r1".into())), "ok");
     assert_eq!(world.create(Op::PolicyDelete("p1".into())), "ok");
 }
 
 #[test]
-fn an_auth_method_takes_its_tokens_and_rules_along() {
+fn deleting_auth_method_deletes_tokens_and_binding_rules() {
     let mut world = World::initialized();
     assert_eq!(world.create(Op::AuthMethodSet(method("ci", "jwt"))), "ok");
     let bound = binding_rule("b1", "CI");
@@ -557,7 +557,7 @@ fn an_auth_method_takes_its_tokens_and_rules_along() {
 }
 
 #[test]
-fn oversized_and_incomplete_rows_are_refused() {
+fn oversized_and_incomplete_rows_are_rejected() {
     let mut world = World::initialized();
     let index = world.state().acl_index();
     let long = "x".repeat(weft_catalog::ACL_RULES_BYTES_MAX + 1);
@@ -605,7 +605,7 @@ fn oversized_and_incomplete_rows_are_refused() {
 }
 
 #[test]
-fn a_resolved_token_has_the_rules_of_this_datacenter_by_source() {
+fn resolved_token_includes_only_rules_for_local_datacenter() {
     let mut world = World::initialized();
     let remote = v1::AclPolicy {
         datacenters: vec!["dc2".into()],
@@ -678,7 +678,7 @@ fn a_resolved_token_has_the_rules_of_this_datacenter_by_source() {
 }
 
 #[test]
-fn without_acl_data_requests_are_anonymous_and_nothing_else_changes() {
+fn anonymous_token_resolves_without_acl_data() {
     let world = World::new();
     let anonymous = world.state().resolve_token(&[], "dc1").unwrap();
     assert_eq!(anonymous.accessor_id, ANONYMOUS_ACCESSOR);
@@ -695,7 +695,7 @@ fn without_acl_data_requests_are_anonymous_and_nothing_else_changes() {
 }
 
 #[test]
-fn snapshots_keep_everything() {
+fn acl_state_round_trips_through_snapshot() {
     let mut world = World::new();
     assert_eq!(world.bootstrap("root", 0), "ok");
     world.create(Op::PolicySet(policy("p1", "web")));
@@ -717,7 +717,7 @@ fn snapshots_keep_everything() {
     assert_eq!(again.state().counts(), world.state().counts());
     assert_eq!(again.bytes(), world.bytes());
     assert_eq!(again.state().acl_index(), world.state().acl_index());
-    // The derived indexes are there too.
+    // The secondary indexes are rebuilt as well.
     assert!(again.bootstrap("late", 0).starts_with("acl.bootstrap.done"));
     assert_eq!(
         again.state().next_token_expiry(),
@@ -729,7 +729,7 @@ fn snapshots_keep_everything() {
 }
 
 #[test]
-fn a_restore_takes_the_tokens_of_the_archive_but_never_opens_a_cluster() {
+fn restore_replaces_tokens_only_if_archive_has_acl_data() {
     let without = World::new().bytes();
     let mut archived = World::new();
     assert_eq!(archived.bootstrap("old", 0), "ok");
@@ -746,7 +746,7 @@ fn a_restore_takes_the_tokens_of_the_archive_but_never_opens_a_cluster() {
     assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "old"]);
     assert!(world.bootstrap("late", 0).starts_with("acl.bootstrap.done"));
 
-    // Servers of an older version could not read the rows.
+    // The restore is rejected at an older cluster version, because older servers cannot read ACL rows.
     let mut mixed = World::new();
     let outcome = mixed.restore(&archived.bytes());
     let Some(Refusal(refusal)) = outcome.result else {
@@ -757,7 +757,7 @@ fn a_restore_takes_the_tokens_of_the_archive_but_never_opens_a_cluster() {
 }
 
 #[test]
-fn every_change_wakes_the_readers() {
+fn every_acl_change_wakes_watchers() {
     let mut world = World::initialized();
     for op in [
         Op::TokenSet(token("a")),

@@ -1,4 +1,4 @@
-//! Config entries in the replicated state: results, indexes, woken watchers, and the rules between entries.
+//! Tests for config entries in the replicated state, covering results, indexes, watches and cross-entry validation.
 
 use weft_catalog::config_entry::{
     CONFIG_BYTES_MAX, CONFIG_ENTRIES_MAX, CONFIG_ENTRY_BYTES_MAX, Kind, ParsedConfigEntry,
@@ -37,7 +37,7 @@ impl Log {
         assert_eq!(self.set(text), Ok(true), "{text}");
     }
 
-    /// Writes an entry that must be refused with this reason and text, and checks that nothing changed.
+    /// Asserts that writing the entry is rejected with the given reason and message, and leaves the state unchanged.
     #[track_caller]
     fn refused(&mut self, text: &str, reason: &str, expected: &str) {
         let before = self.entries();
@@ -63,7 +63,7 @@ impl Log {
         all.map(|entry| ParsedConfigEntry::clone(entry)).collect()
     }
 
-    /// Index of the response, and the indexes of the entry.
+    /// Returns the result index, and the entry's create and modify indexes if it exists.
     fn get(&self, kind: Kind, name: &str) -> (u64, Option<(u64, u64)>) {
         let trace = ReadTrace::off();
         let answer = self.catalog.state().read(&trace).config_entry(kind, name);
@@ -97,7 +97,7 @@ const WEB_SPLIT: &str = r#"{"Kind":"service-splitter","Name":"web","Splits":[{"W
 const WEB_SUBSETS: &str = r#"{"Kind":"service-resolver","Name":"web","Subsets":{"v1":{},"v2":{}}}"#;
 
 #[test]
-fn writing_the_same_again_changes_nothing() {
+fn rewriting_identical_entry_is_noop() {
     let mut log = Log::default();
     log.ok(&defaults("Web", "http"));
     let first = log.get(Kind::ServiceDefaults, "web");
@@ -112,7 +112,7 @@ fn writing_the_same_again_changes_nothing() {
 }
 
 #[test]
-fn the_state_of_a_certificate_is_apart_from_its_entry() {
+fn acme_state_is_stored_separately_from_config_entry() {
     const KIND: Kind = Kind::AcmeCertificate;
     let entry = |host: &str| {
         format!(r#"{{"Kind":"acme-certificate","Name":"shop","Hostnames":["{host}.example"]}}"#)
@@ -159,7 +159,7 @@ fn the_state_of_a_certificate_is_apart_from_its_entry() {
     assert_eq!(copy.state().hash(), log.catalog.state().hash());
     assert_eq!(chain(copy.state()), chain(log.catalog.state()));
 
-    // Agents get the certificate, but not its sealed key.
+    // Agents receive the certificate, but not its sealed key.
     let expressions = weft_catalog::prepared_query::TemplateRegexCache::default();
     let topic = ViewTopic::config_entry(KIND, "shop");
     let slice = ViewSlice::of(log.catalog.state(), &topic, None, &expressions);
@@ -177,7 +177,7 @@ fn the_state_of_a_certificate_is_apart_from_its_entry() {
 }
 
 #[test]
-fn recording_an_acme_profile_needs_cluster_version_7() {
+fn acme_profile_requires_cluster_version_7() {
     let default_profile = || Some(String::new());
     for (of_order, of_certificate, expected) in [
         (None, None, 4),
@@ -204,7 +204,7 @@ fn recording_an_acme_profile_needs_cluster_version_7() {
 }
 
 #[test]
-fn compare_and_set_needs_the_current_index() {
+fn compare_and_set_requires_current_index() {
     let mut log = Log::default();
     let at = |text: &str, modify_index| v1::ConfigEntry {
         modify_index,
@@ -246,7 +246,7 @@ fn compare_and_set_needs_the_current_index() {
 }
 
 #[test]
-fn a_change_wakes_its_own_watchers_only() {
+fn entry_change_wakes_only_affected_watchers() {
     let mut log = Log::default();
     log.ok(&defaults("web", "http"));
     log.catalog.publish();
@@ -269,7 +269,7 @@ fn a_change_wakes_its_own_watchers_only() {
 }
 
 #[test]
-fn a_chain_has_one_protocol() {
+fn discovery_chain_requires_consistent_protocol() {
     let mut log = Log::default();
     log.refused(
         r#"{"Kind":"service-router","Name":"web"}"#,
@@ -310,7 +310,7 @@ fn a_chain_has_one_protocol() {
 }
 
 #[test]
-fn all_proxies_protocol_counts_where_a_service_has_none() {
+fn protocol_falls_back_to_proxy_defaults() {
     let mut log = Log::default();
     log.ok(r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
     log.ok(r#"{"Kind":"service-router","Name":"web"}"#);
@@ -330,7 +330,7 @@ fn all_proxies_protocol_counts_where_a_service_has_none() {
 }
 
 #[test]
-fn subsets_in_use_stay() {
+fn referenced_subsets_cannot_be_removed() {
     let mut log = Log::default();
     log.ok(&defaults("web", "http"));
     log.refused(
@@ -365,7 +365,7 @@ fn subsets_in_use_stay() {
 }
 
 #[test]
-fn circles_are_refused() {
+fn circular_redirects_and_splits_are_rejected() {
     let mut log = Log::default();
     let redirect = |from: &str, to: &str| {
         format!(r#"{{"Kind":"service-resolver","Name":"{from}","Redirect":{{"Service":"{to}"}}}}"#)
@@ -392,9 +392,9 @@ fn circles_are_refused() {
     );
 }
 
-/// The length of chains is limited, because every replica follows them on every write.
+/// Discovery chain length is limited, because every replica traverses the chains on every write.
 #[test]
-fn chains_have_a_length() {
+fn discovery_chain_exceeding_length_limit_is_rejected() {
     let mut log = Log::default();
     log.ok(r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
     let redirect = |at: usize| {
@@ -419,9 +419,10 @@ fn chains_have_a_length() {
     log.ok(&redirect(40));
 }
 
-/// The number of affected chains is limited, because every replica follows all of them for one change.
+/// The number of affected discovery chains is limited, because every replica traverses each affected chain when
+/// applying a write.
 #[test]
-fn the_number_of_chains_that_one_change_affects_is_limited() {
+fn write_affecting_too_many_discovery_chains_is_rejected() {
     let mut log = Log::default();
     let defaults = r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#;
     log.ok(defaults);
@@ -442,7 +443,7 @@ fn the_number_of_chains_that_one_change_affects_is_limited() {
 }
 
 #[test]
-fn gateways_and_intentions_agree_with_their_services() {
+fn gateways_and_intentions_must_match_service_protocol() {
     let mut log = Log::default();
     let ingress = r#"{"Kind":"ingress-gateway","Name":"in","Listeners":[{"Port":80,"Protocol":"http","Services":[{"Name":"web"}]}]}"#;
     log.refused(
@@ -495,7 +496,7 @@ fn gateways_and_intentions_agree_with_their_services() {
 }
 
 #[test]
-fn a_snapshot_holds_entries_and_what_they_rely_on() {
+fn snapshot_preserves_entries_and_cross_entry_references() {
     let mut log = Log::default();
     for text in [
         &defaults("web", "http"),
@@ -525,7 +526,7 @@ fn a_snapshot_holds_entries_and_what_they_rely_on() {
 }
 
 #[test]
-fn their_number_is_bounded() {
+fn write_is_rejected_when_entry_count_limit_is_reached() {
     let mut log = Log::default();
     for at in 0..CONFIG_ENTRIES_MAX {
         log.ok(&format!(r#"{{"Kind":"service-defaults","Name":"s{at}"}}"#));
@@ -541,7 +542,7 @@ fn their_number_is_bounded() {
 }
 
 #[test]
-fn their_bytes_are_bounded() {
+fn write_is_rejected_when_entries_exceed_total_size_limit() {
     let mut log = Log::default();
     let large = |name: &str, fill: &str| {
         let json = fill.repeat(CONFIG_ENTRY_BYTES_MAX - 300);
@@ -565,7 +566,7 @@ fn their_bytes_are_bounded() {
 }
 
 #[test]
-fn fields_of_a_newer_version_are_kept_as_they_are() {
+fn unknown_fields_from_newer_version_are_preserved() {
     let mut log = Log::default();
     let mut newer = row(&defaults("web", "http"));
     newer.json = newer.json.replacen('{', r#"{"FromTheFuture":1,"#, 1);

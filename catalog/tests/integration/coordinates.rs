@@ -1,4 +1,4 @@
-//! Network coordinates in the replicated state.
+//! Tests for network coordinates in the replicated state.
 
 use weft_catalog::{Catalog, ReadTrace, TableTopic, WatchTopic, snapshot};
 use weft_proto::coordinate::Coordinate;
@@ -70,7 +70,7 @@ fn at(height: f64) -> Coordinate {
 }
 
 #[test]
-fn only_nodes_of_the_catalog_have_one_and_nothing_else_moves() {
+fn coordinate_update_skips_unknown_nodes_and_leaves_other_indexes_unchanged() {
     let mut world = World::new();
     assert_eq!(world.seen(), (1, Vec::new()));
     let before = world.indexes();
@@ -82,7 +82,7 @@ fn only_nodes_of_the_catalog_have_one_and_nothing_else_moves() {
     let tables: Vec<_> = touched.tables().collect();
     assert_eq!(tables, [TableTopic::Coordinates]);
     assert_eq!(touched.rows().next(), None, "no watcher of a row wakes");
-    // The same coordinate again changes nothing and wakes no watcher.
+    // Reporting the same coordinate again is a no-op and wakes no watchers.
     world.report(&[("n1", 0.1)]);
     assert_eq!(world.seen(), (index, rows));
     let (_, touched) = world.catalog.publish();
@@ -90,7 +90,7 @@ fn only_nodes_of_the_catalog_have_one_and_nothing_else_moves() {
 }
 
 #[test]
-fn a_node_that_goes_takes_its_coordinate_along() {
+fn deregistering_node_removes_its_coordinate() {
     let mut world = World::new();
     world.report(&[("n1", 0.1), ("n2", 0.2)]);
     world.catalog.publish();
@@ -109,7 +109,7 @@ fn a_node_that_goes_takes_its_coordinate_along() {
 }
 
 #[test]
-fn a_snapshot_holds_them_and_their_index() {
+fn snapshot_preserves_coordinates_and_index() {
     let mut world = World::new();
     world.report(&[("n1", 0.1), ("n2", 1.0 / 3.0)]);
     let mut bytes = Vec::new();

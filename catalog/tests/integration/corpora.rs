@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the corpora of the fuzz targets in `fuzz/`.
 
 #[path = "../../../fuzz/checks/catalog.rs"]
 pub mod checks;
@@ -14,31 +14,31 @@ pub mod views;
 use replay::replay;
 
 #[test]
-fn filters() {
+fn filter_fuzz_corpus_passes() {
     replay("filter", checks::filter);
 }
 
 #[test]
-fn config_entries() {
+fn config_entry_fuzz_corpus_passes() {
     replay("config_entry", checks::config_entry);
 }
 
 #[test]
-fn transactions() {
+fn transaction_fuzz_corpus_passes() {
     replay("transaction", checks::transaction);
 }
 
 #[test]
-fn commands() {
+fn command_fuzz_corpus_passes() {
     replay("commands", checks::commands);
 }
 
 #[test]
-fn snapshots() {
+fn snapshot_fuzz_corpus_passes() {
     replay("snapshot", checks::snapshot);
 }
 
 #[test]
-fn views() {
+fn view_fuzz_corpus_passes() {
     replay("views", views::views);
 }

@@ -1,4 +1,4 @@
-//! Join tokens in the replicated state: valid for one node, one key and a limited time.
+//! Tests for join tokens, each of which is valid for one node, one key and a limited time.
 
 use bytes::Bytes;
 use weft_catalog::{Catalog, JOIN_TOKENS_MAX, ReadTrace, snapshot};
@@ -15,7 +15,7 @@ struct World {
 }
 
 impl World {
-    /// The reason id of the refusal, or `ok`.
+    /// Applies a join token operation. Returns `ok`, or the reason ID if the operation is rejected.
     fn apply(&mut self, op: Op) -> String {
         let command = v1::JoinTokenCommand { op: Some(op) };
         let command = Command::JoinToken(command);
@@ -57,7 +57,7 @@ impl World {
 }
 
 #[test]
-fn a_token_is_used_once_by_its_node_in_time() {
+fn join_token_is_redeemable_once_by_named_node_before_expiry() {
     let mut world = World {
         now: HOUR,
         ..World::default()
@@ -68,8 +68,8 @@ fn a_token_is_used_once_by_its_node_in_time() {
     assert_eq!(world.redeem(1, "web-2", 7), "join_token.node");
     assert_eq!(world.redeem(1, "WEB-1", 7), "ok");
     assert_eq!(world.ids(), [("t1".to_owned(), true)]);
-    // The same key may redeem it again, because the first reply may have been lost. Another key may not: the token was
-    // stolen.
+    // The same key may redeem the token again, because the first response may have been lost. A different key is
+    // rejected, because it indicates a stolen token.
     assert_eq!(world.redeem(1, "web-1", 7), "ok");
     assert_eq!(world.redeem(1, "web-1", 8), "join_token.used");
     assert_eq!(world.make("t2", 2, "web-2"), "ok");
@@ -79,13 +79,13 @@ fn a_token_is_used_once_by_its_node_in_time() {
 }
 
 #[test]
-fn tokens_are_revoked_forgotten_and_bounded() {
+fn join_tokens_support_revocation_cleanup_and_count_limit() {
     let mut world = World::default();
     assert_eq!(world.make("t1", 1, "a"), "ok");
     assert_eq!(world.apply(Op::Revoke("T1".into())), "ok");
     assert_eq!(world.apply(Op::Revoke("t1".into())), "join_token.unknown");
     assert_eq!(world.redeem(1, "a", 7), "join_token.unknown");
-    // The limit before cluster version 6.
+    // Before cluster version 6, the limit is 4,096 tokens.
     for number in 0..4_096 {
         assert_eq!(world.make(&format!("n{number}"), 3, "a"), "ok");
     }
@@ -96,7 +96,7 @@ fn tokens_are_revoked_forgotten_and_bounded() {
 }
 
 #[test]
-fn used_and_expired_tokens_make_room() {
+fn used_and_expired_tokens_do_not_count_towards_limit() {
     let mut world = World {
         now: HOUR,
         ..World::default()
@@ -116,7 +116,7 @@ fn used_and_expired_tokens_make_room() {
 }
 
 #[test]
-fn incomplete_commands_change_nothing() {
+fn create_with_invalid_fields_is_rejected() {
     let mut world = World::default();
     let whole = v1::JoinTokenCreate {
         read_namespaces: Vec::new(),
@@ -144,7 +144,7 @@ fn incomplete_commands_change_nothing() {
 }
 
 #[test]
-fn snapshots_carry_tokens() {
+fn snapshot_preserves_join_tokens() {
     let mut world = World::default();
     world.make("t1", 1, "web-1");
     world.redeem(1, "web-1", 7);

@@ -1,4 +1,4 @@
-//! Machines join with a token for their group, depart, and return with the grant in their certificate.
+//! Tests for machines that join with a group token, depart, and rejoin using the grant in their certificate.
 
 mod delegation;
 mod revocations;
@@ -13,7 +13,7 @@ const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 const GROUP_SECRET: u8 = 200;
 
-/// A machine is known by a number, which stands for both its key and the secret of its ACL token.
+/// Test harness that identifies each machine by a number, from which its key and ACL token secret are derived.
 struct Fleet {
     catalog: Catalog,
     now: u64,
@@ -72,7 +72,8 @@ impl Fleet {
         );
     }
 
-    /// The reason id of the refusal, or `ok`. The next command is applied to a snapshot of the result.
+    /// Applies a command, then round-trips the state through a snapshot. Returns `ok`, or the reason ID if the command
+    /// is rejected.
     fn apply(&mut self, command: Command) -> String {
         let outcome = self.catalog.apply_next(self.now, command);
         let hash = self.catalog.state().hash();
@@ -120,7 +121,7 @@ impl Fleet {
         self.apply(Command::JoinToken(v1::JoinTokenCommand { op }))
     }
 
-    /// Machine 1 becomes the member `ip-1`. Returns its grant.
+    /// Joins machine 1 as node `ip-1` and returns its grant.
     fn start_first(&mut self) -> v1::MachineGrant {
         assert_eq!(self.join("ip-1", 1), "ok");
         self.register("ip-1", Some("passing"), None);
@@ -170,7 +171,7 @@ impl Fleet {
         }));
     }
 
-    /// Removes the node `ip-1`, and lets the leader clean up before and after this time.
+    /// Deregisters node `ip-1`, and runs the leader's cleanup both immediately and after `millis` have passed.
     fn depart_for(&mut self, millis: u64) {
         self.apply(Command::Deregister(v1::Deregister {
             node: "ip-1".into(),
@@ -200,7 +201,7 @@ impl Fleet {
 }
 
 #[test]
-fn each_machine_of_a_group_costs_one_use() {
+fn each_joining_machine_consumes_one_group_token_use() {
     let mut fleet = Fleet::with_uses(2);
     assert_eq!(fleet.join("db-1", 1), "join_token.node");
     assert_eq!(fleet.join("ip-1", 1), "ok");
@@ -223,7 +224,7 @@ fn each_machine_of_a_group_costs_one_use() {
 }
 
 #[test]
-fn a_group_takes_no_name_that_is_in_use_or_revoked() {
+fn group_join_rejects_taken_or_revoked_node_name() {
     let mut fleet = Fleet::with_uses(9);
     fleet.start_first();
     fleet.join("ip-joining", 2);
@@ -244,7 +245,7 @@ fn a_group_takes_no_name_that_is_in_use_or_revoked() {
 }
 
 #[test]
-fn a_full_list_of_revoked_machines_has_room_after_an_undo() {
+fn undoing_revocation_frees_slot_in_full_revocation_list() {
     let revoke = |node: String| {
         Command::RevokeNode(v1::RevokeNode {
             node,
@@ -263,7 +264,7 @@ fn a_full_list_of_revoked_machines_has_room_after_an_undo() {
 }
 
 #[test]
-fn the_name_of_a_failed_machine_is_reused_and_that_machine_stays_out() {
+fn failed_machine_cannot_rejoin_after_its_name_is_reused() {
     let mut fleet = Fleet::with_uses(9);
     let grant = fleet.start_first();
     fleet.register("ip-1", Some("critical"), None);
@@ -281,7 +282,7 @@ fn the_name_of_a_failed_machine_is_reused_and_that_machine_stays_out() {
 }
 
 #[test]
-fn a_departed_machine_leaves_nothing_and_returns_while_its_grant_is_valid() {
+fn departed_machine_is_cleaned_up_and_can_rejoin_with_valid_grant() {
     let mut fleet = Fleet::with_uses(1);
     let grant = fleet.start_first();
     fleet.depart_for(9 * MINUTE);
@@ -305,7 +306,7 @@ fn a_departed_machine_leaves_nothing_and_returns_while_its_grant_is_valid() {
 }
 
 #[test]
-fn an_old_grant_does_not_undo_a_deletion_or_a_revocation() {
+fn old_grant_is_rejected_after_token_deletion_or_revocation() {
     let lockouts: [fn(&mut Fleet); 2] = [
         |fleet| {
             fleet.acl(
@@ -334,7 +335,7 @@ fn an_old_grant_does_not_undo_a_deletion_or_a_revocation() {
 }
 
 #[test]
-fn an_old_grant_does_not_bring_a_removed_service_back() {
+fn old_grant_does_not_restore_removed_service() {
     let changes: [fn(&mut Fleet); 2] = [
         |fleet| {
             fleet.machine(machine_command::Op::ChangeServices(
@@ -368,7 +369,7 @@ fn an_old_grant_does_not_bring_a_removed_service_back() {
 }
 
 #[test]
-fn a_token_from_version_5_is_cleaned_up_and_returns_with_its_member() {
+fn version_5_agent_token_is_cleaned_up_and_restored_on_rejoin() {
     let mut fleet = Fleet::at_version(5);
     let token = |number| v1::AclToken {
         accessor_id: format!("a{number}"),
@@ -390,7 +391,7 @@ fn a_token_from_version_5_is_cleaned_up_and_returns_with_its_member() {
     assert!(fleet.token(1).is_none() && fleet.token(2).is_some());
     fleet.register("ip-1", Some("passing"), None);
     assert_eq!(fleet.allowed(1), Some(only("web")));
-    // Its agent was upgraded.
+    // The machine's agent has been upgraded and now renews its certificate.
     assert_eq!(fleet.renew_first(None), "ok");
     fleet.depart_for(DAY);
     assert_eq!(fleet.catalog.state().machine_records(), 0);

@@ -1,4 +1,4 @@
-//! Tests of the catalog. They are one program, so that what they share is compiled and linked once.
+//! Integration tests for the catalog, built as a single binary so that shared code is compiled and linked only once.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 

@@ -1,4 +1,4 @@
-//! How a service is reached through the mesh: results, their indexes, and the watchers that a change wakes.
+//! Tests for mesh instance and gateway queries, covering their results, indexes and watches.
 
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::DefaultPolicy;
@@ -17,7 +17,7 @@ impl World {
         self.catalog.publish().1
     }
 
-    /// `what`: name, kind and destination of a service; the id is its name.
+    /// Registers a service on `node`. `what` is (name, kind, proxy destination), and the name is also used as the ID.
     fn register(&mut self, node: &str, what: (&str, &str, &str)) -> TouchedTopics {
         let (name, kind, destination) = what;
         let native = kind == "native";
@@ -65,7 +65,7 @@ impl World {
     }
 }
 
-/// Ids of the instances, and the index.
+/// Returns the service's mesh instances as `id@node`, and the result index.
 fn connect(state: &CatalogState, service: &str) -> (String, u64) {
     let trace = ReadTrace::off();
     let answer = state.read(&trace).connect_instances(service);
@@ -87,7 +87,7 @@ fn wakes(state: &CatalogState, service: &str, touched: &TouchedTopics) -> bool {
 }
 
 #[test]
-fn proxies_and_native_instances_stand_for_a_service() {
+fn connect_query_returns_proxies_and_native_instances() {
     let mut world = World::default();
     world.register("n1", ("web", "", ""));
     world.register("n1", ("web-proxy", "connect-proxy", "Web"));
@@ -105,7 +105,7 @@ fn proxies_and_native_instances_stand_for_a_service() {
 }
 
 #[test]
-fn only_what_stands_for_the_service_wakes_and_no_index_runs_back() {
+fn connect_query_wakes_only_on_mesh_changes_and_index_never_decreases() {
     let mut world = World::default();
     world.register("n1", ("proxy", "connect-proxy", "web"));
     let before = connect(world.catalog.state(), "web");
@@ -113,7 +113,7 @@ fn only_what_stands_for_the_service_wakes_and_no_index_runs_back() {
     assert!(!wakes(world.catalog.state(), "web", &touched));
     assert_eq!(connect(world.catalog.state(), "web"), before);
 
-    // The proxy now belongs to another service. Both services change, and the old one has no proxy left.
+    // Point the proxy at a different service. Both services change, and `web` is left without a proxy.
     let touched = world.register("n1", ("proxy", "connect-proxy", "db"));
     let state = world.catalog.state();
     assert!(wakes(state, "web", &touched) && wakes(state, "db", &touched));
@@ -142,7 +142,7 @@ fn only_what_stands_for_the_service_wakes_and_no_index_runs_back() {
 }
 
 #[test]
-fn a_linked_terminating_gateway_stands_for_a_service_outside() {
+fn connect_query_returns_terminating_gateway_for_linked_service() {
     let mut world = World::default();
     world.register("n1", ("tgw", "terminating-gateway", ""));
     world.register("n2", ("billing", "", ""));
@@ -172,7 +172,7 @@ fn a_linked_terminating_gateway_stands_for_a_service_outside() {
         .collect();
     assert_eq!(links, [("tgw", "billing", true), ("tgw", "web", true)]);
 
-    // A service with a sidecar is called through it, and no longer through the gateway.
+    // Once the service has a sidecar, traffic uses the sidecar instead of the gateway.
     world.register("n2", ("web-proxy", "connect-proxy", "web"));
     let state = world.catalog.state();
     assert_eq!(connect(state, "web").0, "web-proxy@n2");
@@ -190,7 +190,7 @@ fn a_linked_terminating_gateway_stands_for_a_service_outside() {
 }
 
 #[test]
-fn an_ingress_gateway_lets_in_for_its_services() {
+fn ingress_query_returns_gateways_linked_to_service() {
     let mut world = World::default();
     world.register("n1", ("igw", "ingress-gateway", ""));
     world.register("n1", ("web", "", ""));
@@ -223,20 +223,20 @@ fn an_ingress_gateway_lets_in_for_its_services() {
         .iter()
         .map(|link| (&*link.service, link.port, link.kind, link.hosts.len()))
         .collect();
-    // The protocol of "plain" is tcp, so an HTTP listener does not include it, and "outside" is not in the mesh.
+    // The HTTP listener's wildcard excludes "plain", which uses TCP, and "outside", which is not in the mesh.
     let kind = Kind::IngressGateway;
     assert_eq!(shown, [("web", 8080, kind, 1), ("web", 9090, kind, 0)]);
 }
 
 #[test]
-fn the_status_of_a_gateway_follows_what_it_depends_on() {
+fn gateway_status_updates_when_dependencies_change() {
     let mut world = World::default();
     world.write(r#"{"Kind":"service-defaults","Name":"web","Protocol":"http"}"#);
     world.write(
         r#"{"Kind":"api-gateway","Name":"edge","Listeners":[
             {"Name":"web","Port":443,"Protocol":"http","TLS":{"Certificates":[{"Kind":"file-system-certificate","Name":"shop"}]}}]}"#,
     );
-    // The number of unfavourable conditions, the index, and what the answer depends on.
+    // Returns the number of failing conditions, the result index, and the topics that the result depends on.
     let status = |state: &CatalogState, kind: Kind, name: &str| {
         let trace = ReadTrace::on();
         let reader = state.read(&trace);
@@ -291,7 +291,7 @@ fn the_status_of_a_gateway_follows_what_it_depends_on() {
 }
 
 #[test]
-fn gateway_services_are_shown_as_in_consul() {
+fn bound_api_gateway_json_matches_consul() {
     let mut world = World::default();
     world.write(r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
     world.write(
@@ -317,7 +317,7 @@ fn gateway_services_are_shown_as_in_consul() {
 }
 
 #[test]
-fn a_host_outside_has_an_address_while_a_gateway_leads_to_it() {
+fn destination_has_virtual_ip_only_while_linked_to_gateway() {
     let mut world = World::default();
     let version = |version| Command::ClusterVersion(v1::ClusterVersion { version });
     let address = |world: &World| {
@@ -374,8 +374,8 @@ fn a_host_outside_has_an_address_while_a_gateway_leads_to_it() {
 }
 
 #[test]
-fn a_service_gets_its_virtual_address_back_unless_very_many_have_left_since() {
-    /// The address that a service has between its registration and its deregistration.
+fn reregistered_service_regains_virtual_ip_unless_evicted() {
+    /// Registers and deregisters a service, and returns the virtual IP that it was assigned.
     fn visit(world: &mut World, name: &str) -> std::net::Ipv4Addr {
         world.register("n1", (name, "native", ""));
         let address = world

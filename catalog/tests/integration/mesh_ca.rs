@@ -1,4 +1,5 @@
-//! The mesh's CA in the replicated state: replaced as a whole, sealed in snapshots, without private keys in views.
+//! Tests for the mesh CA in the replicated state, covering atomic replacement, sealed keys in snapshots, and omission
+//! of private keys from views.
 
 use weft_catalog::view::{ViewSlice, ViewTopic};
 use weft_catalog::{Catalog, CatalogState, ReadTrace, TableTopic, snapshot};
@@ -52,7 +53,7 @@ fn row(state: &CatalogState) -> v1::MeshCa {
 }
 
 #[test]
-fn the_ca_is_replaced_only_at_its_index_and_indexes_follow_changes() {
+fn ca_update_uses_compare_and_set_and_bumps_only_changed_indexes() {
     let mut catalog = Catalog::new();
     let first = ca(vec![root("a", true)], "{}");
     assert_eq!(
@@ -72,7 +73,7 @@ fn the_ca_is_replaced_only_at_its_index_and_indexes_follow_changes() {
         apply(&mut catalog, 2, set(0, first.clone())),
         Answer::Applied(false)
     );
-    // Sealing the key for another server changes neither the index of the roots nor that of the settings.
+    // Sealing the key for another server does not change the roots index or the config index.
     let mut sealed = first.clone();
     sealed.roots[0].keys.push(v1::SealedKey::default());
     assert_eq!(
@@ -124,7 +125,7 @@ fn the_ca_is_replaced_only_at_its_index_and_indexes_follow_changes() {
 }
 
 #[test]
-fn an_invalid_ca_is_refused() {
+fn invalid_ca_is_rejected() {
     let mut catalog = Catalog::new();
     let two = ca(vec![root("a", true), root("b", true)], "{}");
     let none = ca(vec![root("a", false)], "{}");
@@ -155,7 +156,7 @@ fn an_invalid_ca_is_refused() {
 }
 
 #[test]
-fn snapshots_keep_it_and_views_have_no_keys() {
+fn ca_keys_are_included_in_snapshots_but_not_in_views() {
     let mut catalog = Catalog::new();
     apply(&mut catalog, 1, set(0, ca(vec![root("a", true)], "{}")));
     let mut bytes = Vec::new();
@@ -201,7 +202,7 @@ fn snapshots_keep_it_and_views_have_no_keys() {
 }
 
 #[test]
-fn an_agent_of_format_4_gets_its_view_without_the_field_that_it_does_not_know() {
+fn ca_view_omits_fields_unknown_to_older_agent() {
     use weft_proto::schema::RecordSchema;
 
     let mut catalog = Catalog::new();

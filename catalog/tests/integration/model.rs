@@ -1,5 +1,5 @@
-//! Random commands against the catalog, compared with a simple model; also checks the guarantees about indexes, topics,
-//! determinism and snapshots. A failure prints its seed.
+//! Model-based tests that run random commands against the catalog and a simple reference model. They also check the
+//! invariants for indexes, topics, determinism and snapshots. Failures print the seed.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -13,7 +13,7 @@ use crate::commands::{CommandRng, deregister, kv, register, session, stamped_wit
 
 type Answers = Vec<(String, u64, String, TopicSet)>;
 
-/// The results of all queries, each with its index, its rows as text and its topics.
+/// Runs every query, and returns the index, formatted rows and topics of each result.
 fn every_answer(state: &CatalogState) -> Answers {
     let mut answers = Vec::new();
     macro_rules! ask {
@@ -148,7 +148,7 @@ impl<T: Debug> MapRows for weft_catalog::IndexedResult<T> {
     }
 }
 
-/// Rows as users see them: without the fields that only a renewal changes.
+/// Strips the session renewal fields, which users cannot see, from formatted rows.
 fn shown(rows: &str) -> String {
     let mut text = String::new();
     for part in rows.split(", ") {
@@ -162,7 +162,7 @@ fn shown(rows: &str) -> String {
 }
 
 #[test]
-fn a_changed_answer_has_a_higher_index_and_a_touched_topic() {
+fn changed_query_result_bumps_index_and_wakes_watchers() {
     let mut changes = 0;
     for seed in 1..=40_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -213,7 +213,7 @@ fn bytes_of(state: &CatalogState) -> Vec<u8> {
 }
 
 #[test]
-fn the_same_log_gives_the_same_state_and_a_snapshot_gives_it_back() {
+fn replicas_are_deterministic_and_round_trip_through_snapshot() {
     for seed in 1..=40_u64 {
         let mut one = Catalog::new();
         let mut two = Catalog::new();
@@ -223,7 +223,7 @@ fn the_same_log_gives_the_same_state_and_a_snapshot_gives_it_back() {
             let outcome = one.apply(LogIndex(index), &command).unwrap();
             assert_eq!(two.apply(LogIndex(index), &command).unwrap(), outcome);
             if index % 50 == 0 {
-                // One replica continues from a snapshot of the other.
+                // Restore the second replica from the first replica's snapshot.
                 let bytes = bytes_of(one.state());
                 assert_eq!(bytes, bytes_of(two.state()), "seed {seed}");
                 two = Catalog::read_snapshot(&mut &bytes[..]).unwrap();
@@ -241,7 +241,7 @@ fn the_same_log_gives_the_same_state_and_a_snapshot_gives_it_back() {
     }
 }
 
-/// A simple model of keys and sessions, based on maps.
+/// A simple map-based reference model of KV entries and sessions.
 #[derive(Default)]
 struct Model {
     keys: BTreeMap<Vec<u8>, v1::KvEntry>,
@@ -340,7 +340,7 @@ impl Model {
 }
 
 #[test]
-fn keys_and_sessions_do_what_a_map_would_do() {
+fn kv_and_sessions_match_reference_model() {
     let mut acquired = 0;
     let mut delayed = 0;
     for seed in 1..=60_u64 {
@@ -440,7 +440,7 @@ fn apply(catalog: &mut Catalog, index: u64, at_millis: u64, command: Command) ->
 }
 
 #[test]
-fn nodes_services_and_checks_do_what_a_map_would_do() {
+fn nodes_services_and_checks_match_reference_model() {
     for seed in 1..=60_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0xa076_1d64_78bd_642f));
         let mut catalog = Catalog::new();

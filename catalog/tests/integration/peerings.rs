@@ -1,4 +1,4 @@
-//! Two clusters: what one exports is imported by the other, and leaves it again.
+//! Tests for exporting services from one cluster, and importing and removing them in a peered cluster.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ struct World {
 }
 
 impl World {
-    /// `ok`, `not applied`, or the reason id of the refusal.
+    /// Applies a command. Returns `ok`, `not applied`, or the reason ID if the command is rejected.
     fn apply(&mut self, command: Command) -> String {
         match self.catalog.apply_next(0, command).result {
             Some(Refusal(refusal)) => refusal.reason,
@@ -98,7 +98,7 @@ fn application(name: &str) -> v1::Service {
     service(name, "", &serde_json::Value::Null)
 }
 
-/// East exports all its services to west, and `old` to north only.
+/// Creates the cluster `east`, which exports all registered services to `west`, and the service `old` only to `north`.
 fn east() -> World {
     let mut east = World::default();
     east.register(application("Web"), "passing");
@@ -146,7 +146,7 @@ fn peering(id: &str) -> v1::Peering {
     }
 }
 
-/// West has imported everything from `east`.
+/// Creates the cluster `west`, with all of `east`'s exports imported.
 fn west_of(east: &World) -> World {
     let mut west = World::default();
     assert_eq!(west.change(Change::Put(peering("p1"))), "ok");
@@ -159,7 +159,7 @@ fn west_of(east: &World) -> World {
 }
 
 #[test]
-fn applications_are_exported_with_one_check_and_no_secret() {
+fn exported_instance_has_single_aggregated_check_and_no_secrets() {
     let east = east();
     let names = |peer: &str| Vec::from_iter(exported_services(east.state(), peer)).join(" ");
     assert_eq!(names("west"), "db web");
@@ -172,7 +172,7 @@ fn applications_are_exported_with_one_check_and_no_secret() {
     let [check] = &instance.checks[..] else {
         panic!("{instance:?}");
     };
-    // The sidecar proxy is not healthy.
+    // The aggregated status is `warning` because the sidecar proxy's check is in that state.
     assert_eq!((&*check.status, &*check.output), ("warning", ""));
     let entries = web.entries.iter();
     let entries: BTreeMap<_, _> = entries.map(|entry| (&*entry.kind, &*entry.json)).collect();
@@ -187,7 +187,7 @@ fn applications_are_exported_with_one_check_and_no_secret() {
 }
 
 #[test]
-fn an_import_is_what_the_peer_exports() {
+fn imported_services_match_peer_exports() {
     let east = east();
     let west = west_of(&east);
     let names = exported_services(east.state(), "west");
@@ -201,12 +201,12 @@ fn an_import_is_what_the_peer_exports() {
     let state = west.state().imported("EAST");
     let read = state.read(&trace);
     assert_eq!(read.health_service("web").rows.len(), 1);
-    // Only `web` has a sidecar proxy. Its virtual address in east means nothing here.
+    // Only `web` has a sidecar proxy. The virtual IP that `east` assigned to `web` is not imported.
     assert_eq!(read.connect_instances("web").rows.len(), 1);
     assert_eq!(read.connect_instances("db").rows.len(), 0);
     assert_eq!(read.virtual_address("web").rows, None);
     assert_eq!(read.protocol("web").rows, "http");
-    // The services of the peer are not ours.
+    // Imported services do not appear in the local catalog.
     let ours = west.state().read(&trace);
     assert_eq!(ours.service_instances("web").rows.len(), 0);
     let counts = west.state().counts();
@@ -214,7 +214,7 @@ fn an_import_is_what_the_peer_exports() {
 }
 
 #[test]
-fn only_changed_rows_get_a_new_index_and_wake_readers() {
+fn import_bumps_index_and_wakes_watchers_only_for_changed_rows() {
     let mut east = east();
     let mut west = west_of(&east);
     let index = |west: &World, name: &str| {
@@ -245,7 +245,7 @@ fn only_changed_rows_get_a_new_index_and_wake_readers() {
     let imported = imported_services(west.state(), "east");
     assert_eq!(Vec::from_iter(imported.keys()), ["db"]);
 
-    // The whole peering ends.
+    // Remove the peering itself.
     let (_, topics) = index(&west, "db");
     assert_eq!(west.change(Change::Remove("east".to_owned())), "ok");
     let touched = west.touched();
@@ -256,7 +256,7 @@ fn only_changed_rows_get_a_new_index_and_wake_readers() {
 }
 
 #[test]
-fn an_invalid_import_changes_nothing() {
+fn invalid_import_leaves_state_unchanged() {
     let east = east();
     let mut west = west_of(&east);
     let before = imported_services(west.state(), "east");
@@ -307,13 +307,13 @@ fn an_invalid_import_changes_nothing() {
         assert_eq!(west.change(change), reason);
         assert_eq!(imported_services(west.state(), "east"), before);
     }
-    // The peering begins again: earlier imports do not belong to it.
+    // Recreating the peering with a new ID discards the earlier imports.
     assert_eq!(west.change(Change::Put(peering("p2"))), "ok");
     assert_eq!(imported_services(west.state(), "east"), BTreeMap::new());
 }
 
 #[test]
-fn a_record_is_replaced_only_if_it_is_the_expected_one() {
+fn peering_compare_and_set_requires_current_index() {
     let mut west = World::default();
     let mut put = |cas_index, id: &str| {
         let result = west.apply(Command::Peering(v1::PeeringCommand {
@@ -332,7 +332,7 @@ fn a_record_is_replaced_only_if_it_is_the_expected_one() {
 }
 
 #[test]
-fn snapshots_carry_peerings_and_imports() {
+fn snapshot_preserves_peerings_and_imports() {
     let west = west_of(&east());
     let mut bytes = Vec::new();
     snapshot::write(west.state(), &mut bytes).unwrap();
@@ -342,7 +342,7 @@ fn snapshots_carry_peerings_and_imports() {
         imported_services(restored.state(), "east"),
         imported_services(west.state(), "east")
     );
-    // States without peerings have the hash of older versions, also after a removal of nothing.
+    // Removing a nonexistent peering must not affect the state hash, which must stay compatible with older versions.
     let mut never = World::default();
     assert_eq!(never.change(Change::Remove("east".to_owned())), "ok");
     let mut other = World::default();

@@ -1,4 +1,4 @@
-//! Prepared queries in the replicated state: names, sessions, lookup, bounds, snapshots.
+//! Tests for prepared queries in the replicated state, covering names, sessions, lookup, size limits and snapshots.
 
 use weft_catalog::prepared_query::{QUERY_BYTES_MAX, QUERY_RENAMED_REASON, select};
 use weft_catalog::{Catalog, ReadTrace, snapshot};
@@ -25,7 +25,7 @@ impl Log {
         }))
     }
 
-    /// Changes a query, with a permission that was checked for the name `judged`.
+    /// Updates or deletes a query as if permissions had been checked against the name `judged`.
     fn judged(&mut self, verb: Verb, id: &str, judged: &str) -> Result<(), v1::Refusal> {
         self.apply(Command::PreparedQuery(v1::PreparedQueryCommand {
             verb: verb.into(),
@@ -51,7 +51,7 @@ impl Log {
         rows.iter().map(|query| query.id.clone()).collect()
     }
 
-    /// The id of the query that a name refers to.
+    /// Returns the ID of the query that `name` resolves to.
     fn called(&self, name: &str) -> Option<String> {
         let trace = ReadTrace::off();
         let found = self.catalog.state().read(&trace).find_prepared_query(name);
@@ -79,7 +79,7 @@ fn template(id: &str, name: &str) -> v1::PreparedQuery {
 }
 
 #[test]
-fn a_command_authorized_for_another_name_changes_nothing() {
+fn command_authorized_for_different_query_name_is_rejected() {
     let mut log = Log::default();
     log.run(Verb::Create, query("q1", "mine")).unwrap();
     for verb in [Verb::Update, Verb::Delete] {
@@ -97,7 +97,7 @@ fn a_command_authorized_for_another_name_changes_nothing() {
 }
 
 #[test]
-fn a_name_means_one_query_and_is_no_ones_id() {
+fn query_name_must_not_collide_with_existing_name_or_id() {
     let mut log = Log::default();
     log.run(Verb::Create, query("q1", "web")).unwrap();
     let taken = "name 'WEB' aliases an existing query name";
@@ -125,7 +125,7 @@ fn a_name_means_one_query_and_is_no_ones_id() {
     let second = "a query template with an empty name already exists";
     log.refused(Verb::Create, template("t2", ""), "query.name.taken", second);
 
-    // Renaming a query frees its old name; the create index stays.
+    // Renaming a query frees its old name and preserves its create index.
     log.run(Verb::Update, query("q1", "db")).unwrap();
     log.run(Verb::Create, query("q2", "web")).unwrap();
     let trace = ReadTrace::off();
@@ -144,7 +144,7 @@ fn a_name_means_one_query_and_is_no_ones_id() {
 }
 
 #[test]
-fn a_name_means_id_then_exact_name_then_the_longest_template() {
+fn lookup_prefers_id_then_exact_name_then_longest_template_prefix() {
     let mut log = Log::default();
     for (id, name) in [("t0", ""), ("t1", "geo-"), ("t2", "geo-db-"), ("tä", "ä")] {
         log.run(Verb::Create, template(id, name)).unwrap();
@@ -209,7 +209,7 @@ fn web(tags: &[&str]) -> v1::Service {
 }
 
 #[test]
-fn the_healthy_with_the_right_tags_and_metadata_are_selected() {
+fn select_filters_instances_by_health_tags_and_metadata() {
     let mut log = Log::default();
     register(&mut log, "n1", web(&["a"]), &[("c1", "passing")]);
     register(&mut log, "n2", web(&["A", "b"]), &[("c1", "warning")]);
@@ -263,7 +263,7 @@ fn the_healthy_with_the_right_tags_and_metadata_are_selected() {
 }
 
 #[test]
-fn a_query_goes_with_its_session_and_is_part_of_a_snapshot() {
+fn query_is_deleted_with_its_session_after_snapshot_restore() {
     let mut log = Log::default();
     register(&mut log, "n1", web(&[]), &[]);
     let bound = |id: &str, session: &str| v1::PreparedQuery {
@@ -286,7 +286,7 @@ fn a_query_goes_with_its_session_and_is_part_of_a_snapshot() {
         log.run(Verb::Create, bound(id, session)).unwrap();
     }
     log.run(Verb::Create, template("t", "geo-")).unwrap();
-    // The query is bound to another session now.
+    // Rebind the query to a different session.
     log.run(Verb::Update, bound("q2", "s2")).unwrap();
 
     let mut bytes = Vec::new();
@@ -308,7 +308,7 @@ fn a_query_goes_with_its_session_and_is_part_of_a_snapshot() {
 }
 
 #[test]
-fn a_query_that_is_too_large_is_refused() {
+fn oversized_query_is_rejected() {
     let mut log = Log::default();
     let mut large = query("q", "q");
     large.tags = vec!["x".repeat(QUERY_BYTES_MAX)];

@@ -1,4 +1,4 @@
-//! The guarantees that the catalog gives to its callers, one test each.
+//! Tests for the guarantees that the catalog provides to its callers, one test per guarantee.
 
 use std::future::Future;
 use std::pin::pin;
@@ -137,7 +137,7 @@ const YES: outcome::Result = outcome::Result::Applied(true);
 const NO: outcome::Result = outcome::Result::Applied(false);
 
 #[test]
-fn a_write_without_effect_wakes_no_watcher() {
+fn noop_write_does_not_wake_watchers() {
     let mut log = Log::new();
     log.register("n1", "passing");
     log.kv(KvVerb::Set, "a", "x", "");
@@ -161,7 +161,7 @@ fn a_write_without_effect_wakes_no_watcher() {
         id: "none".into(),
     }));
     let (_, touched) = log.catalog.publish();
-    // `N1` is spelled differently, so this is a change of the node.
+    // `N1` differs from `n1` in case, so registering it counts as a change to the node.
     assert!(touched.touches(&WatchTopic::Node("n1".into())));
     assert_eq!(indexes(&log)[3], before[3]);
     log.register("N1", "passing");
@@ -169,7 +169,7 @@ fn a_write_without_effect_wakes_no_watcher() {
 }
 
 #[test]
-fn several_checks_of_a_node_in_one_command_reach_its_instances() {
+fn batched_node_check_updates_propagate_to_instances() {
     let checks = |status: &str| {
         ["a", "b"].map(|id| v1::Check {
             node: "n1".into(),
@@ -178,7 +178,7 @@ fn several_checks_of_a_node_in_one_command_reach_its_instances() {
             ..v1::Check::default()
         })
     };
-    // Whether watchers of `web` are woken, and the statuses that they read.
+    // Returns whether watchers of `web` are woken, and the check statuses that they would read.
     let published = |log: &mut Log| {
         let (state, touched) = log.catalog.publish();
         let trace = ReadTrace::off();
@@ -223,7 +223,7 @@ fn several_checks_of_a_node_in_one_command_reach_its_instances() {
 }
 
 #[test]
-fn a_check_that_turns_critical_ends_the_session_and_delays_the_lock() {
+fn critical_check_invalidates_session_and_starts_lock_delay() {
     for (behavior, left) in [("release", Some(String::new())), ("delete", None)] {
         let mut log = Log::new();
         log.register("n1", "passing");
@@ -255,7 +255,7 @@ fn a_check_that_turns_critical_ends_the_session_and_delays_the_lock() {
 }
 
 #[test]
-fn an_expiry_holds_only_for_its_epoch_and_its_term() {
+fn session_expiry_requires_current_epoch_and_term() {
     let mut log = Log::new();
     log.register("n1", "passing");
     log.session("s1", "", 10_000);
@@ -311,7 +311,7 @@ fn an_expiry_holds_only_for_its_epoch_and_its_term() {
 }
 
 #[test]
-fn time_never_runs_back() {
+fn cluster_time_never_decreases() {
     let mut log = Log::new();
     log.kv(KvVerb::Set, "a", "", "");
     log.now = 5;
@@ -320,7 +320,7 @@ fn time_never_runs_back() {
 }
 
 #[test]
-fn refusals_have_consuls_texts() {
+fn error_messages_match_consul() {
     let mut log = Log::new();
     let check = v1::Check {
         id: "c".into(),
@@ -370,7 +370,7 @@ fn refusals_have_consuls_texts() {
 }
 
 #[test]
-fn a_name_is_taken_over_only_from_a_node_that_is_not_alive() {
+fn node_name_can_be_taken_over_only_from_failed_node() {
     let mut log = Log::new();
     let register = |id: &str, address: &str, status: &str| {
         let node = v1::Node {
@@ -406,7 +406,7 @@ fn a_name_is_taken_over_only_from_a_node_that_is_not_alive() {
 }
 
 #[test]
-fn a_transaction_happens_wholly_or_not_at_all() {
+fn transaction_is_atomic() {
     let mut log = Log::new();
     log.kv(KvVerb::Set, "held", "", "");
     log.catalog.publish();
@@ -484,7 +484,7 @@ fn a_transaction_happens_wholly_or_not_at_all() {
 }
 
 #[test]
-fn a_replica_that_computed_something_else_stops() {
+fn apply_fails_on_state_hash_mismatch_or_unknown_command() {
     let mut log = Log::new();
     log.kv(KvVerb::Set, "a", "x", "");
     let at_index = log.catalog.state().index().get();
@@ -512,7 +512,7 @@ fn a_replica_that_computed_something_else_stops() {
 }
 
 #[test]
-fn a_restore_swaps_everything_and_no_index_runs_back() {
+fn restore_replaces_state_without_decreasing_indexes() {
     let mut old = Log::new();
     old.register("n1", "passing");
     old.session("s1", "", 10_000);
@@ -542,7 +542,7 @@ fn a_restore_swaps_everything_and_no_index_runs_back() {
             outcome::Result::Unit(_)
         ));
     }
-    // A replica that joins later continues from a snapshot.
+    // Simulate a replica that joins mid-restore and starts from a snapshot.
     log.catalog = Catalog::read_snapshot(&mut &log.bytes()[..]).unwrap();
     log.catalog.publish();
     let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit {
@@ -572,7 +572,7 @@ fn a_restore_swaps_everything_and_no_index_runs_back() {
 }
 
 #[test]
-fn a_restore_does_not_take_the_index_to_the_end_of_all_numbers() {
+fn restore_rejects_archive_with_excessive_index() {
     let mut made_up = Log::new();
     made_up.kv(KvVerb::Set, "color", "red", "");
     let absurd = LogIndex(weft_catalog::RESTORED_INDEX_MAX + 1);
@@ -608,7 +608,7 @@ fn a_restore_does_not_take_the_index_to_the_end_of_all_numbers() {
 }
 
 #[test]
-fn a_damaged_restore_changes_nothing() {
+fn restore_with_bad_checksum_leaves_state_unchanged() {
     let mut log = Log::new();
     log.kv(KvVerb::Set, "mine", "", "");
     let begin = v1::RestoreBegin {
@@ -633,7 +633,7 @@ fn a_damaged_restore_changes_nothing() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_of_a_snapshot_is_found() {
+fn snapshot_reader_detects_every_bit_flip_and_truncation() {
     let mut log = Log::new();
     log.register("n1", "passing");
     log.kv(KvVerb::Set, "key", "value", "");
@@ -682,7 +682,7 @@ fn block_on(future: impl Future<Output = ()>) {
 }
 
 #[test]
-fn no_wake_up_is_lost_between_reading_and_waiting() {
+fn no_wakeup_is_lost_between_read_and_wait() {
     const ROUNDS: u64 = 3_000;
     let hub = WatchHub::new();
     let published = Mutex::new(Catalog::new().publish().0);
@@ -725,7 +725,7 @@ fn no_wake_up_is_lost_between_reading_and_waiting() {
 }
 
 #[test]
-fn a_write_wakes_its_own_prefixes_only() {
+fn kv_write_wakes_only_watchers_of_matching_prefixes() {
     let hub = WatchHub::new();
     let mut log = Log::new();
     let watch = |prefix: &[u8]| {
@@ -754,7 +754,7 @@ fn a_write_wakes_its_own_prefixes_only() {
 }
 
 #[test]
-fn time_that_a_leader_makes_up_ends_no_lock_delay_and_no_session() {
+fn clock_jump_on_leader_change_does_not_expire_lock_delays_or_sessions() {
     let mut log = Log::new();
     log.register("n1", "passing");
     log.session("s1", "release", 10_000);
@@ -767,7 +767,8 @@ fn time_that_a_leader_makes_up_ends_no_lock_delay_and_no_session() {
     }));
     log.now = 12_000;
     log.kv(KvVerb::Set, "b", "", "");
-    // Cluster time advances by an hour that no server counted: 13 s of the lock-delay remain before and after.
+    // Cluster time jumps by an hour at the leader change. The jump is not counted, so the lock-delay still has 13 s
+    // remaining.
     log.now = 3_612_000;
     log.run(Command::LeaderStart(v1::LeaderStart::default()));
     let next = log.catalog.state().next_session_deadline().unwrap();

@@ -1,5 +1,5 @@
-//! Compares views with the full state: after any commands, and if a slow agent skips frames, the reads that a view
-//! supports have the same results as on the full state. A failure prints its seed.
+//! Tests that reads on a view return the same results as on the full state, after random commands and when a slow agent
+//! skips frames. Failures print the seed.
 
 use crate::commands::{CommandRng, stamped};
 use crate::corpora::view_pair::{ViewPair, answers};
@@ -52,7 +52,7 @@ fn pairs(
         .collect()
 }
 
-/// The newest cluster version, then random commands.
+/// Returns a command that enables the latest cluster version for index 1, and a random command for later indexes.
 fn command(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     if index > 1 {
         return stamped(rng, index);
@@ -67,7 +67,7 @@ fn command(rng: &mut CommandRng, index: u64) -> v1::Stamped {
 }
 
 #[test]
-fn a_view_answers_what_the_full_state_answers() {
+fn view_reads_match_full_state() {
     let mut skipped = 0;
     let mut deltas = 0;
     for seed in 1..=25_u64 {
@@ -87,14 +87,14 @@ fn a_view_answers_what_the_full_state_answers() {
             for pair in &mut pairs {
                 pair.look(&state, &touched, &expressions);
                 match rng.roll(8) {
-                    // A slow agent: the queued changes are delivered in a later round.
+                    // Simulate a slow agent, which receives the queued changes in a later round.
                     0 | 1 => continue,
-                    // An agent that fell behind: a complete view replaces the queued changes.
+                    // Simulate an agent that fell behind and receives a full view instead of the queued changes.
                     2 => {
                         skipped += pair.queued.len();
                         pair.reset();
                     }
-                    // A restarted agent: continues from its stored view.
+                    // Simulate an agent that restarts and resumes from its persisted view.
                     3 => {
                         pair.drain();
                         let kept = pair.view.view_frame().encode_to_vec();
@@ -114,7 +114,7 @@ fn a_view_answers_what_the_full_state_answers() {
 }
 
 #[test]
-fn a_change_wakes_the_readers_of_the_view() {
+fn view_update_wakes_watchers_of_changed_data() {
     let mut woken = 0;
     for seed in 1..=15_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0x0005_deec_e66d));
@@ -154,7 +154,7 @@ fn a_change_wakes_the_readers_of_the_view() {
 }
 
 #[test]
-fn a_view_of_a_peer_answers_what_is_imported() {
+fn peer_view_reads_match_imported_state() {
     let of_peer = [
         ViewTopic::service("web"),
         ViewTopic::service("DB"),
@@ -200,7 +200,7 @@ fn a_view_of_a_peer_answers_what_is_imported() {
 }
 
 #[test]
-fn a_frame_that_does_not_match_the_view_is_refused() {
+fn mismatched_or_unreadable_frame_is_rejected() {
     let mut catalog = Catalog::new();
     let mut rng = CommandRng(7);
     let expressions = TemplateRegexCache::default();
@@ -236,7 +236,7 @@ fn a_frame_that_does_not_match_the_view_is_refused() {
 }
 
 #[test]
-fn a_big_view_comes_in_parts_and_topics_survive_the_wire() {
+fn large_view_is_split_into_parts_and_topics_round_trip() {
     let mut catalog = Catalog::new();
     for index in 1..=400 {
         let command = crate::commands::big_node(index);
@@ -254,7 +254,8 @@ fn a_big_view_comes_in_parts_and_topics_survive_the_wire() {
     assert_eq!(ViewTopic::from_wire(&long), None);
 }
 
-/// The prepared query `geo`, which is executed with a token; empty: none.
+/// Builds a catalog with the prepared query `geo`, which runs with `token`. Pass an empty string for a query without a
+/// token.
 fn catalog_with_query(token: &str) -> Catalog {
     let mut catalog = Catalog::new();
     let create = v1::PreparedQueryCommand {
@@ -288,9 +289,9 @@ fn token_hash(state: &CatalogState) -> Option<[u8; 32]> {
 }
 
 #[test]
-fn a_view_has_the_hash_of_a_querys_token_and_not_the_secret() {
+fn view_contains_query_token_hash_instead_of_secret() {
     let hash = "9f".repeat(32);
-    // A secret that looks like a hash does not give the rights of the token with that hash.
+    // A secret that looks like a hash must not grant the permissions of the token with that hash.
     for token in ["s3cret", &format!("sha256:{hash}")] {
         let catalog = catalog_with_query(token);
         let pair = view_of_query(&catalog);
@@ -307,7 +308,7 @@ fn a_view_has_the_hash_of_a_querys_token_and_not_the_secret() {
 }
 
 #[test]
-fn a_query_without_a_token_is_sent_as_it_is_stored() {
+fn query_without_token_is_sent_unchanged() {
     let catalog = catalog_with_query("");
     let pair = view_of_query(&catalog);
     pair.check(catalog.state(), "without a token");
@@ -321,7 +322,7 @@ fn a_query_without_a_token_is_sent_as_it_is_stored() {
 }
 
 #[test]
-fn a_stored_view_with_a_secret_is_readable_and_is_replaced() {
+fn legacy_view_with_plain_secret_loads_but_has_stale_fingerprint() {
     let pair = view_of_query(&catalog_with_query("s3cret"));
     let mut older = pair.view.view_frame();
     for row in &mut older.rows {
@@ -329,12 +330,12 @@ fn a_stored_view_with_a_secret_is_readable_and_is_replaced() {
             query.token = "s3cret".into();
         }
     }
-    // The fingerprint is compared with the last part only.
+    // Set `more` to skip the fingerprint check, which only runs on the last part.
     older.more = true;
     let older = CatalogState::default().with_view_frame(older).unwrap().0;
     let stored = older.view_frame();
     let opened = CatalogState::default().with_view_frame(stored).unwrap().0;
     assert_eq!(token_hash(&opened), Some(secret_hash("s3cret")));
-    // The server compares these and sends the view again.
+    // The fingerprints differ, which causes the server to resend the view.
     assert_ne!(opened.view_fingerprint(), pair.slice.fingerprint());
 }

@@ -1,4 +1,4 @@
-//! Reproducible random commands: the same seed gives the same commands.
+//! Generates random commands deterministically from a seed.
 #![allow(
     clippy::unwrap_used,
     dead_code,
@@ -321,7 +321,7 @@ pub fn stamped(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     }
 }
 
-/// As [`stamped`], but every fourth command is about access control.
+/// Like [`stamped`], but every fourth command is an ACL command.
 pub fn stamped_with_acl(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     let stamped = stamped(rng, index);
     if !index.is_multiple_of(4) {
@@ -382,7 +382,7 @@ fn peer_service_change(rng: &mut CommandRng) -> v1::PeerServiceChange {
     }
 }
 
-/// Changes a peering or what is imported from it. Sometimes tombstones are removed instead.
+/// Generates a command that changes a peering or its imported data, or occasionally reaps tombstones.
 pub fn stamped_with_peering(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     let peer = rng.pick(&["east", "west"]).to_owned();
     let peering = |change| v1::PeeringCommand {
@@ -418,7 +418,7 @@ pub fn stamped_with_peering(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     }
 }
 
-/// Registers a node with 2 KiB of metadata.
+/// Builds a command that registers a node with 2 KiB of metadata.
 pub fn big_node(index: u64) -> v1::Stamped {
     let node = v1::Node {
         name: format!("big-{index}"),

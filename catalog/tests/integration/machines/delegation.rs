@@ -1,4 +1,4 @@
-//! A datacenter that shares its ACLs with a machine's own lets that machine find services, and do nothing else.
+//! Tests that a datacenter sharing ACLs with a machine's home datacenter grants the machine only service discovery.
 
 use weft_catalog::acl::MANAGEMENT_POLICY;
 use weft_catalog::acl::identity::rules_text;
@@ -34,7 +34,7 @@ fn delegated_to_dc2() -> v1::DelegatedToken {
 }
 
 #[test]
-fn delegated_token_only_reads() {
+fn delegated_token_grants_only_read_access() {
     let mut delegated = delegated_to_dc2();
     assert_eq!(delegated.secret_hash, hash(1));
     // The receiver does not rely on the sender to remove other permissions.
@@ -57,7 +57,7 @@ fn delegated_token_only_reads() {
 }
 
 #[test]
-fn proof_is_valid_only_between_its_two_datacenters_and_with_shared_acls() {
+fn delegated_token_requires_matching_datacenters_and_shared_acls() {
     let delegated = delegated_to_dc2();
     for (management_secret, origin, target, is_accepted) in [
         (100, "dc1", "dc2", true),

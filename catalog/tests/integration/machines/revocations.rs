@@ -1,4 +1,5 @@
-//! Every credential of a revoked machine stays refused, whatever happens before and after the revocation.
+//! Tests that all credentials of a revoked machine remain rejected, regardless of events before or after the
+//! revocation.
 
 use sha2::{Digest as _, Sha256};
 use weft_catalog::revocation::CertificateRefusal;
@@ -10,7 +11,7 @@ const LEAF_TTL: u64 = 3 * DAY;
 const LATER_GROUP_SECRET: u8 = 201;
 
 impl Fleet {
-    /// Empty servers of the current version, with a mesh CA.
+    /// Creates an empty cluster at the latest cluster version, with a mesh CA.
     pub(super) fn with_mesh(cluster_id: &str) -> Self {
         let mut fleet = Self::at_version(CLUSTER_VERSION_MAX);
         fleet.apply(Command::LeaderStart(v1::LeaderStart {
@@ -35,7 +36,7 @@ impl Fleet {
         fleet
     }
 
-    /// A cluster in which machine 1 runs as `ip-1`.
+    /// Creates a cluster in which machine 1 has joined as `ip-1`.
     pub(super) fn with_member() -> Self {
         let mut fleet = Self::with_mesh("old");
         fleet.create_group_token("group", GROUP_SECRET, 9);
@@ -43,7 +44,8 @@ impl Fleet {
         fleet
     }
 
-    /// Replaces the CA with a copy of the primary datacenter's, which cuts off these identities at these times.
+    /// Replaces the CA with a copy of the primary datacenter's CA. `cut_offs` lists (SPIFFE ID, certificate cut-off
+    /// time) pairs.
     fn copy_primary_ca(&mut self, cut_offs: &[(&str, u64)]) {
         let root = v1::MeshRoot {
             active: true,
@@ -70,7 +72,7 @@ impl Fleet {
         v1::MeshCa::clone(self.state().read(&trace).mesh_ca().rows.unwrap())
     }
 
-    /// Empty servers that replace those of this cluster.
+    /// Creates an empty cluster that simulates replacing all servers of this cluster.
     fn replacement(&self) -> Self {
         let mut fleet = Self::with_mesh("new");
         fleet.now = self.now + MINUTE;
@@ -103,7 +105,7 @@ impl Fleet {
         }))
     }
 
-    /// Lets the leader set the time of a pending cut-off. Returns the services that are cut off.
+    /// Simulates the leader completing a pending certificate cut-off. Returns the services that have an active cut-off.
     fn cut_off_services(&mut self) -> String {
         let row = self.state().revocation("ip-1").unwrap().clone();
         if row.needs_cut_off {
@@ -124,7 +126,7 @@ impl Fleet {
         names.collect::<Vec<_>>().join(" ")
     }
 
-    /// Machine 2 joins as `ip-1`. Returns its grant.
+    /// Joins machine 2 under the name `ip-1` and returns its grant.
     fn start_successor(&mut self) -> v1::MachineGrant {
         self.create_group_token("later", LATER_GROUP_SECRET, 9);
         assert_eq!(self.redeem(LATER_GROUP_SECRET, "ip-1", 2, 2), "ok");
@@ -207,7 +209,7 @@ impl Fleet {
 }
 
 #[test]
-fn one_command_removes_the_node_and_the_token_and_names_all_leaf_certificates() {
+fn revocation_invalidates_node_token_and_leaf_certificates() {
     let mut fleet = Fleet::with_member();
     let grant = fleet.first_grant();
     assert_eq!(fleet.sign_leaf("shop/cart"), "ok");
@@ -236,7 +238,7 @@ fn one_command_removes_the_node_and_the_token_and_names_all_leaf_certificates() 
 }
 
 #[test]
-fn leaf_certificates_of_a_forgotten_machine_are_cut_off_until_they_expire() {
+fn revocation_covers_unexpired_leaf_certificates_of_departed_machine() {
     for (away, expected) in [(DAY, "cache web web-sidecar-proxy"), (4 * DAY, "")] {
         let mut fleet = Fleet::with_member();
         fleet.sign_leaf("cache");
@@ -249,7 +251,7 @@ fn leaf_certificates_of_a_forgotten_machine_are_cut_off_until_they_expire() {
 }
 
 #[test]
-fn records_of_expired_leaf_certificates_are_cleaned_up() {
+fn expired_leaf_certificate_records_are_cleaned_up() {
     let mut fleet = Fleet::with_member();
     let has_record = |fleet: &Fleet| {
         let mut records = fleet.state().records();
@@ -263,7 +265,7 @@ fn records_of_expired_leaf_certificates_are_cleaned_up() {
 }
 
 #[test]
-fn restore_revives_no_token_even_if_it_was_cleaned_up_before_the_revocation() {
+fn restore_does_not_recreate_token_of_revoked_machine() {
     for away in [0, DAY] {
         let mut fleet = Fleet::with_member();
         let grant = fleet.first_grant();
@@ -278,7 +280,7 @@ fn restore_revives_no_token_even_if_it_was_cleaned_up_before_the_revocation() {
 }
 
 #[test]
-fn successor_survives_the_restore_of_any_archive_with_or_without_its_servers() {
+fn machine_reusing_revoked_name_remains_valid_after_restore() {
     let mut fleet = Fleet::with_member();
     let old_grant = fleet.first_grant();
     let before_revocation = fleet.save();
@@ -317,7 +319,7 @@ fn successor_survives_the_restore_of_any_archive_with_or_without_its_servers() {
 }
 
 #[test]
-fn revocation_on_empty_servers_applies_to_the_archive_that_is_restored_afterwards() {
+fn revocation_on_empty_cluster_applies_to_later_restore() {
     let mut old = Fleet::with_member();
     old.sign_leaf("cache");
     let mut fleet = old.replacement();
@@ -329,7 +331,7 @@ fn revocation_on_empty_servers_applies_to_the_archive_that_is_restored_afterward
 }
 
 #[test]
-fn newer_archive_revokes_the_successor_that_an_older_archive_admitted() {
+fn restoring_newer_archive_revokes_machine_allowed_by_older_archive() {
     let mut old = Fleet::with_member();
     old.lock_out(&[]);
     let grant = old.start_successor();
@@ -344,7 +346,7 @@ fn newer_archive_revokes_the_successor_that_an_older_archive_admitted() {
 }
 
 #[test]
-fn only_empty_servers_take_over_join_tokens_and_only_those_for_groups() {
+fn restore_imports_only_group_join_tokens_and_only_into_empty_cluster() {
     let mut old = Fleet::with_member();
     old.create_group_token("spent", 202, 1);
     old.redeem(202, "ip-2", 2, 2);
@@ -385,7 +387,7 @@ fn only_empty_servers_take_over_join_tokens_and_only_those_for_groups() {
 }
 
 #[test]
-fn machine_that_joined_after_an_archive_without_machines_gets_its_token_back() {
+fn grant_restores_token_of_machine_that_joined_after_archive_was_saved() {
     let mut old = Fleet::with_mesh("old");
     let archive = old.save();
     old.create_group_token("group", GROUP_SECRET, 9);
@@ -398,7 +400,7 @@ fn machine_that_joined_after_an_archive_without_machines_gets_its_token_back() {
 }
 
 #[test]
-fn services_of_other_datacenters_stay_cut_off_after_a_repetition_and_a_restore() {
+fn remote_service_revocations_survive_repeated_revoke_and_restore() {
     let mut fleet = Fleet::with_mesh("old");
     let archive = fleet.save();
     let remote = |datacenter: &str| v1::RemoteService {
@@ -419,7 +421,7 @@ fn services_of_other_datacenters_stay_cut_off_after_a_repetition_and_a_restore()
 }
 
 #[test]
-fn restore_in_a_secondary_datacenter_omits_the_tokens_that_the_primary_one_has_deleted() {
+fn secondary_datacenter_restore_skips_tokens_deleted_in_primary() {
     let token = |local, copied| v1::AclToken {
         local,
         copied,
@@ -431,7 +433,8 @@ fn restore_in_a_secondary_datacenter_omits_the_tokens_that_the_primary_one_has_d
     old.create_token(3, token(false, false));
     old.create_token(4, token(true, false));
     let archive = old.save();
-    // Whether the new servers have copied the primary's CA, and their token 1.
+    // Each case is (whether the new cluster has copied the primary's CA, its existing copy of token 1, tokens expected
+    // after the restore).
     for (has_copied_ca, copy, expected) in [
         (true, Some(token(false, false)), &[1, 4][..]),
         (true, Some(token(false, true)), &[1, 3, 4]),
@@ -452,7 +455,7 @@ fn restore_in_a_secondary_datacenter_omits_the_tokens_that_the_primary_one_has_d
 }
 
 #[test]
-fn restore_in_a_secondary_datacenter_keeps_the_later_of_two_cut_offs() {
+fn secondary_datacenter_restore_keeps_latest_certificate_cut_off() {
     let mut old = Fleet::with_mesh("old");
     old.copy_primary_ca(&[("web", 1), ("db", 9), ("cache", 3)]);
     let mut fleet = old.replacement();
@@ -468,7 +471,7 @@ fn restore_in_a_secondary_datacenter_keeps_the_later_of_two_cut_offs() {
 }
 
 #[test]
-fn token_with_a_policy_for_only_this_node_is_an_agent_token() {
+fn token_with_single_node_policy_is_treated_as_agent_token() {
     use v1::AclRuleResource::{Acl, Node};
     let write = |resource: v1::AclRuleResource, label: &str, prefix| v1::AclRule {
         resource: resource.into(),
@@ -519,7 +522,7 @@ fn token_with_a_policy_for_only_this_node_is_an_agent_token() {
 }
 
 #[test]
-fn cluster_below_version_7_keeps_the_earlier_behaviour_and_refuses_newer_archives() {
+fn cluster_below_version_7_uses_legacy_revocation_and_rejects_newer_archive() {
     let mut fleet = Fleet::with_uses(9);
     assert_eq!(fleet.start_first().joined_millis, 0);
     let archive = fleet.save();
@@ -544,7 +547,7 @@ fn cluster_below_version_7_keeps_the_earlier_behaviour_and_refuses_newer_archive
 }
 
 #[test]
-fn further_namespaces_return_with_the_grant() {
+fn grant_restores_additional_read_namespaces() {
     let mut fleet = Fleet::with_member();
     let changes = [("data", None), ("logs", Some("edge"))];
     for (namespace, gateway) in changes {
