@@ -253,7 +253,7 @@ pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedCo
     else {
         return Some(entry.clone());
     };
-    let is_hidden = |source: &IntentionSource| {
+    let is_shadowed = |source: &IntentionSource| {
         let mut others = body.sources.iter();
         others
             .any(|other| other.name == ANY_SERVICE && other.peer.eq_ignore_ascii_case(&source.peer))
@@ -265,7 +265,7 @@ pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedCo
     let written = json["Sources"].as_array_mut()?;
     written.retain_mut(|written| {
         sources.next().is_some_and(|source| {
-            let is_for_all = source.name == EVERY_SERVICE && !is_hidden(source);
+            let is_for_all = source.name == EVERY_SERVICE && !is_shadowed(source);
             if is_for_all {
                 written["Name"] = ANY_SERVICE.into();
             }
@@ -623,7 +623,7 @@ mod tests {
             r#"[{"Name":"web","Peer":"east","Action":"allow"},{"Name":"*","Action":"deny"}]"#,
             1,
         );
-        let ask = |service, peer| {
+        let decide_for = |service, peer| {
             decide(
                 [Some(&peered), None, None],
                 CallingService { service, peer },
@@ -631,11 +631,11 @@ mod tests {
                 0,
             )
         };
-        assert!(ask("web", "east").allowed);
-        assert_eq!(ask("web", "").reason, "intention.deny");
+        assert!(decide_for("web", "east").allowed);
+        assert_eq!(decide_for("web", "").reason, "intention.deny");
         // `*` without a peer only matches services of this cluster.
-        assert_eq!(ask("api", "east").reason, "intention.default_allow");
-        let matched = ask("web", "").matched.unwrap();
+        assert_eq!(decide_for("api", "east").reason, "intention.default_allow");
+        let matched = decide_for("web", "").matched.unwrap();
         assert_eq!(
             (
                 matched.source.as_str(),

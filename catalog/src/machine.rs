@@ -105,7 +105,7 @@ impl CatalogState {
         let excess = self.machines.len().saturating_sub(MACHINE_RECORDS_MAX);
         if due.is_empty() && excess > 0 {
             due.extend(self.machines.values().filter(|record| record.departed));
-            due.sort_by_key(|record| needed_since_millis(record));
+            due.sort_by_key(|record| retention_start_millis(record));
             due.truncate(excess.min(CLEANUP_BATCH_MAX));
         }
         let mut old_tokens = self
@@ -133,7 +133,7 @@ impl CatalogState {
         } else if !record.departed {
             has_passed(absent_since, DEPARTED_AFTER_MILLIS).then_some(CleanupStep::RemoveTokens)
         } else {
-            let since = needed_since_millis(record);
+            let since = retention_start_millis(record);
             (since == 0 || has_passed(since, GRANT_LIFETIME_MILLIS))
                 .then_some(CleanupStep::RemoveRecord)
         }
@@ -162,7 +162,7 @@ impl CatalogState {
         identity: &v1::MachineIdentity,
     ) -> Option<v1::MachineGrant> {
         let allowed = match self.token_of(identity) {
-            Some(token) if has_only_services(token) => Some(allowed_services(token)),
+            Some(token) if is_expressible_as_grant(token) => Some(allowed_services(token)),
             None if identity.accessor_id.is_empty() => None,
             _ => return None,
         };
@@ -192,7 +192,7 @@ impl CatalogState {
 
 /// Returns the start time of the retention period for a departed machine's record, or 0 if the record does not need to
 /// be retained.
-fn needed_since_millis(record: &v1::MachineRecord) -> u64 {
+fn retention_start_millis(record: &v1::MachineRecord) -> u64 {
     if record.identities.is_empty() {
         record.withdrawn_millis
     } else {
@@ -307,7 +307,7 @@ fn templates(allowed: &v1::MachineServices) -> impl Iterator<Item = v1::AclTempl
 
 /// Returns `true` if [`agent_token`] can rebuild the token's permissions from a grant that is small enough for a
 /// certificate.
-fn has_only_services(token: &v1::AclToken) -> bool {
+fn is_expressible_as_grant(token: &v1::AclToken) -> bool {
     let allowed = allowed_services(token);
     let plain = agent_token("", "", &allowed);
     // Sort before comparing, because `plain` lists namespaces last, while `token` may have gateways appended after

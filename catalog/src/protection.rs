@@ -73,15 +73,19 @@ impl CatalogState {
         };
         match &entry.body {
             ConfigEntryBody::Intentions(_) if restricts_all_namespaces(entry) => {
-                let takes_calls =
+                let accepts_inbound =
                     [SIDECARS, Kind::TerminatingGateway.as_str()].contains(&&*proxy.kind);
-                let is_meant = [WILDCARD, ALL_NAMESPACES].contains(&&*entry.name)
+                let applies_to_proxy = [WILDCARD, ALL_NAMESPACES].contains(&&*entry.name)
                     || self.represents(proxy, &entry.name);
-                Vec::from_iter((takes_calls && is_meant).then_some(("the Namespace \"*\"", 6)))
+                Vec::from_iter(
+                    (accepts_inbound && applies_to_proxy).then_some(("the Namespace \"*\"", 6)),
+                )
             }
-            ConfigEntryBody::ProxyDefaults(body) => of_extensions(&body.envoy_extensions, proxy),
+            ConfigEntryBody::ProxyDefaults(body) => {
+                extension_protections(&body.envoy_extensions, proxy)
+            }
             ConfigEntryBody::ServiceDefaults(body) if self.represents(proxy, &entry.name) => {
-                of_extensions(&body.envoy_extensions, proxy)
+                extension_protections(&body.envoy_extensions, proxy)
             }
             ConfigEntryBody::IngressGateway(gateway)
                 if proxy.kind == Kind::IngressGateway.as_str()
@@ -117,7 +121,7 @@ impl CatalogState {
                     let of_services = rule.services.iter().map(|service| &service.filters);
                     of_services.chain([&rule.filters])
                 });
-                filters.flat_map(of_filters).collect()
+                filters.flat_map(filter_protections).collect()
             }
             _ => Vec::new(),
         }
@@ -165,7 +169,7 @@ pub fn restricts_all_namespaces(entry: &ParsedConfigEntry) -> bool {
     }
 }
 
-fn of_extensions(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Protection> {
+fn extension_protections(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Protection> {
     // A terminating gateway acts as the sidecar for its linked services.
     let is_terminating = proxy.kind == Kind::TerminatingGateway.as_str();
     let kind = if is_terminating {
@@ -182,7 +186,7 @@ fn of_extensions(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Prot
         .collect()
 }
 
-fn of_filters(filters: &HttpFilters) -> impl Iterator<Item = Protection> {
+fn filter_protections(filters: &HttpFilters) -> impl Iterator<Item = Protection> {
     [
         filters.authorizer.is_some().then_some(("ExtAuthz", 5)),
         filters.client_networks.is_some().then_some(CLIENT_NETWORKS),

@@ -176,15 +176,15 @@ impl HeaderMatcher {
             return self.invert && !allows;
         }
         let joined = values.join(&b", "[..]);
-        let mut readings = values.iter().copied().chain([joined.as_slice()]);
-        let fits = |value: &[u8]| {
+        let mut interpretations = values.iter().copied().chain([joined.as_slice()]);
+        let satisfies_condition = |value: &[u8]| {
             self.value_matches(value)
                 .map(|wanted| wanted != self.invert)
         };
         if allows {
-            readings.all(|value| fits(value) == Some(true))
+            interpretations.all(|value| satisfies_condition(value) == Some(true))
         } else {
-            readings.any(|value| fits(value) != Some(false))
+            interpretations.any(|value| satisfies_condition(value) != Some(false))
         }
     }
 
@@ -320,7 +320,7 @@ impl HeaderNameMatcher {
 mod tests {
     use super::*;
 
-    fn takes(http: &str, line: &str, fields: &[(&str, &str)]) -> bool {
+    fn route_matches(http: &str, line: &str, fields: &[(&str, &str)]) -> bool {
         let http = HttpMatch::from_json(http).unwrap();
         let (method, target) = line.split_once(' ').unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -415,7 +415,7 @@ mod tests {
         ];
         for (http, line, expected) in cases {
             assert_eq!(
-                takes(http, line, &[("x-debug", "1")]),
+                route_matches(http, line, &[("x-debug", "1")]),
                 expected,
                 "{http} {line}"
             );

@@ -56,7 +56,7 @@ impl OrderedRule {
 
     /// Replaces the rule with a rule that matches the same requests but always responds with an error.
     pub(super) fn refuse(&mut self) {
-        self.order.serves_nothing = true;
+        self.order.has_no_backend = true;
         self.rule = BoundRule {
             source: self.rule.source.clone(),
             matching: self.rule.matching.clone(),
@@ -78,7 +78,7 @@ pub(super) struct RuleOrder {
     parameters: Reverse<usize>,
     /// True if the rule has neither a service nor a redirect. The rule still takes priority over less specific rules,
     /// but sorts after working rules that are equally specific.
-    serves_nothing: bool,
+    has_no_backend: bool,
     route: Arc<str>,
     rule: usize,
     position: usize,
@@ -120,7 +120,7 @@ pub(super) fn ordered_rules(
                 ),
                 headers: Reverse(matching.headers.len()),
                 parameters: Reverse(matching.query.len()),
-                serves_nothing: bound.services.is_empty() && bound.redirect.is_none(),
+                has_no_backend: bound.services.is_empty() && bound.redirect.is_none(),
                 route: name.clone(),
                 rule: at,
                 position,

@@ -96,7 +96,7 @@ impl IngressBinder<'_> {
         for service in &listener.services {
             let is_wildcard = is_wildcard(&service.name);
             let names = if is_wildcard {
-                self.services_without_entry(listener, &service.name)
+                self.unlisted_wildcard_services(listener, &service.name)
             } else {
                 vec![service.name.clone()]
             };
@@ -112,7 +112,7 @@ impl IngressBinder<'_> {
                 }
             }
         }
-        close_other_namespaces(&mut hosts, listener);
+        block_unserved_namespace_hosts(&mut hosts, listener);
         let hosts = hosts
             .into_iter()
             .map(|(host, rules): (HostOrder, _)| BoundHost {
@@ -123,7 +123,11 @@ impl IngressBinder<'_> {
     }
 
     /// Returns the services that match `wildcard` and are not explicitly listed on the listener.
-    fn services_without_entry(&self, listener: &IngressListener, wildcard: &str) -> Vec<String> {
+    fn unlisted_wildcard_services(
+        &self,
+        listener: &IngressListener,
+        wildcard: &str,
+    ) -> Vec<String> {
         let is_listed = |name: &String| {
             let mut listed = listener.services.iter();
             listed.any(|service| service.name.eq_ignore_ascii_case(name))
@@ -217,7 +221,7 @@ fn default_host(service: ServiceName<'_>) -> String {
 ///
 /// For example, if `shop/web` is not served, `web.ingress.*` would match `web.ingress.shop.ns.consul`. This function
 /// adds a host with no rules for each such missing service in the listener's namespaces.
-fn close_other_namespaces(
+fn block_unserved_namespace_hosts(
     hosts: &mut BTreeMap<HostOrder, Vec<BoundRule>>,
     listener: &IngressListener,
 ) {

@@ -96,7 +96,7 @@ impl<'a> GatewayRoute<'a> {
             });
         }
         let protocols = services.iter().map(|name| (name, facts.protocol(name)));
-        let mut unsuitable = protocols.filter(|(_, protocol)| !self.fits(protocol));
+        let mut unsuitable = protocols.filter(|(_, protocol)| !self.is_compatible(protocol));
         unsuitable.next().map(|(name, protocol)| {
             let wanted = match self.body {
                 RouteBody::Http(_) => "http, http2 or grpc",
@@ -113,7 +113,7 @@ impl<'a> GatewayRoute<'a> {
         })
     }
 
-    fn fits(self, protocol: &str) -> bool {
+    fn is_compatible(self, protocol: &str) -> bool {
         match self.body {
             RouteBody::Http(_) => L7.contains(&protocol),
             RouteBody::Tcp(_) => protocol == "tcp",
@@ -137,15 +137,15 @@ impl<'a> GatewayRoute<'a> {
     /// Returns the reason why `listener` rejects the route, or `None` if the route is accepted. `hostname` is the
     /// listener's normalised host name.
     pub(super) fn mismatch(self, listener: &ApiListener, hostname: &str) -> Option<String> {
-        let fits = match self.body {
+        let is_compatible = match self.body {
             // A TCP route with host names needs a TLS passthrough listener, which can route by SNI.
             RouteBody::Tcp(route) => {
                 listener.protocol == PASSTHROUGH
                     || listener.protocol == "tcp" && route.hostnames.is_empty()
             }
-            RouteBody::Http(_) => self.fits(&listener.protocol),
+            RouteBody::Http(_) => self.is_compatible(&listener.protocol),
         };
-        if !fits {
+        if !is_compatible {
             return Some(format!(
                 "listener {:?} has protocol {}",
                 listener.name, listener.protocol

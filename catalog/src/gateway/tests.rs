@@ -48,7 +48,7 @@ fn entries(values: &[Value]) -> Vec<Arc<ParsedConfigEntry>> {
 
 /// Renders a gateway as indented lines: each listener (`name:port protocol hostname tls …`), then its hosts, then each
 /// host's rules.
-fn shown(bound: &BoundGateway) -> Vec<String> {
+fn render_gateway(bound: &BoundGateway) -> Vec<String> {
     let mut out = Vec::new();
     for listener in &bound.listeners {
         let tls = listener.tls.as_ref().map(tls_text).unwrap_or_default();
@@ -98,7 +98,7 @@ fn rule_text(rule: &BoundRule) -> String {
 #[track_caller]
 fn check(gateway: &Value, routes: &[Value], expected: &[&str]) -> BoundGateway {
     let bound = bind(&entry(gateway), &entries(routes), &TestFacts);
-    assert_eq!(shown(&bound), expected, "{gateway}");
+    assert_eq!(render_gateway(&bound), expected, "{gateway}");
     bound
 }
 
@@ -425,7 +425,7 @@ fn route_status_reports_why_route_is_not_served() {
 }
 
 /// Builds the gateway for the property test. Only the `web` and `db` listeners have valid routes.
-fn busy_gateway(with_broken_listener: bool) -> Value {
+fn property_test_gateway(with_broken_listener: bool) -> Value {
     let mut listeners = vec![
         json!({"Name": "web", "Port": 80, "Protocol": "http", "Hostname": "*.example"}),
         json!({"Name": "db", "Port": 5432, "Protocol": "tcp"}),
@@ -482,8 +482,8 @@ fn good_and_broken_routes() -> impl Strategy<Value = (Vec<Value>, Vec<Value>)> {
 proptest! {
     #[test]
     fn invalid_routes_and_listeners_do_not_affect_valid_routes((good, all) in good_and_broken_routes()) {
-        let expected = bind(&entry(&busy_gateway(false)), &entries(&good), &TestFacts);
-        let mut bound = bind(&entry(&busy_gateway(true)), &entries(&all), &TestFacts);
+        let expected = bind(&entry(&property_test_gateway(false)), &entries(&good), &TestFacts);
+        let mut bound = bind(&entry(&property_test_gateway(true)), &entries(&all), &TestFacts);
         bound.listeners.retain(|listener| listener.name != "broken");
         // The rules of invalid routes match every request, so they sort last.
         for listener in &mut bound.listeners {

@@ -191,7 +191,12 @@ mod tests {
     }
 
     /// Evaluates a request against `rules`. `fields` holds the request headers as `name=value` pairs separated by `|`.
-    fn ask(rules: &RequestRules, caller: &str, line: &str, fields: &str) -> (bool, &'static str) {
+    fn decide_request(
+        rules: &RequestRules,
+        caller: &str,
+        line: &str,
+        fields: &str,
+    ) -> (bool, &'static str) {
         let (method, path) = line.split_once(' ').unwrap();
         let fields: Vec<(&str, &str)> = fields
             .split('|')
@@ -249,7 +254,11 @@ mod tests {
             ("", "GET /health", (false, "intention.caller")),
         ];
         for (caller, line, expected) in cases {
-            assert_eq!(ask(&rules, caller, line, ""), expected, "{caller} {line}");
+            assert_eq!(
+                decide_request(&rules, caller, line, ""),
+                expected,
+                "{caller} {line}"
+            );
             let may = rules.may_allow(CallingService::local(caller), DefaultPolicy::Deny);
             assert_eq!(may, !caller.is_empty(), "{caller}");
         }
@@ -293,12 +302,12 @@ mod tests {
             let allowing = rules(&permission("allow", &http));
             let denying = rules(&permission("deny", &http));
             assert_eq!(
-                ask(&allowing, "web", "GET /", fields),
+                decide_request(&allowing, "web", "GET /", fields),
                 *allow,
                 "allow {test} {fields}"
             );
             assert_eq!(
-                ask(&denying, "web", "GET /", fields),
+                decide_request(&denying, "web", "GET /", fields),
                 *deny,
                 "deny {test} {fields}"
             );

@@ -140,7 +140,12 @@ mod tests {
     }
 
     /// Evaluates a request for `path`, and returns the decision's reason followed by the required JWT providers.
-    fn ask(rules: &RequestRules, caller: &str, path: &str, default: DefaultPolicy) -> String {
+    fn describe_verdict(
+        rules: &RequestRules,
+        caller: &str,
+        path: &str,
+        default: DefaultPolicy,
+    ) -> String {
         let request = RequestAttributes {
             method: "GET",
             path,
@@ -216,7 +221,7 @@ mod tests {
             (&wildcard, "api", "/", Allow, "intention.default_allow all"),
             (&wildcard, "", "/", Allow, "intention.caller "),
         ] {
-            let found = ask(rules, caller, path, default);
+            let found = describe_verdict(rules, caller, path, default);
             assert_eq!(found, expected, "{caller} {path} {default:?}");
         }
     }

@@ -17,7 +17,7 @@ use super::{PreparedQueryError, QUERY_BYTES_MAX, error, is_template};
 /// Maximum size of a compiled regular expression in bytes.
 const REGEXP_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of cached regular expressions. Each takes up to 2 MiB, including its memory for matching.
-const KEPT_MAX: usize = 64;
+const CACHED_REGEXES_MAX: usize = 64;
 /// Maximum memory that a regular expression may use while matching, in addition to its own size.
 const MATCHING_BYTES_MAX: usize = 1 << 20;
 
@@ -50,7 +50,7 @@ impl TemplateRegexCache {
         }
         // Compile without the lock: a large expression takes milliseconds, which would block other queries.
         let regexp = compile(text)?;
-        self.lock().keep(text, regexp.clone());
+        self.lock().insert_compiled(text, regexp.clone());
         Ok(regexp)
     }
 
@@ -67,12 +67,12 @@ impl TemplateRegexes {
         Some(regexp.clone())
     }
 
-    fn keep(&mut self, text: &str, regexp: Regex) {
+    fn insert_compiled(&mut self, text: &str, regexp: Regex) {
         self.compiled += 1;
-        if self.by_text.len() >= KEPT_MAX {
-            let eldest = self.by_text.iter().min_by_key(|(_, (used, _))| *used);
-            if let Some(eldest) = eldest.map(|(text, _)| text.clone()) {
-                self.by_text.remove(&eldest);
+        if self.by_text.len() >= CACHED_REGEXES_MAX {
+            let least_recent = self.by_text.iter().min_by_key(|(_, (used, _))| *used);
+            if let Some(least_recent) = least_recent.map(|(text, _)| text.clone()) {
+                self.by_text.remove(&least_recent);
             }
         }
         self.by_text.insert(text.to_owned(), (self.uses, regexp));
@@ -314,34 +314,34 @@ mod tests {
 
     #[test]
     fn empty_tags_are_removed_only_when_option_is_enabled() {
-        let kept = TemplateRegexCache::default();
+        let cache = TemplateRegexCache::default();
         let mut query = template("", "web", "");
         query.tags = vec!["${name.suffix}".to_owned(), "${match(1)}".to_owned()];
-        assert_eq!(render(&query, "v1", &kept).unwrap().tags, ["v1"]);
+        assert_eq!(render(&query, "v1", &cache).unwrap().tags, ["v1"]);
         query.template.as_mut().unwrap().remove_empty_tags = false;
-        assert_eq!(render(&query, "v1", &kept).unwrap().tags, ["v1", ""]);
+        assert_eq!(render(&query, "v1", &cache).unwrap().tags, ["v1", ""]);
     }
 
     #[test]
     fn regex_cache_reuses_entries_and_evicts_least_recently_used() {
-        let kept = TemplateRegexCache::default();
+        let cache = TemplateRegexCache::default();
         let service = |regexp: &str| {
             let query = template("geo-", "${match(1)}", regexp);
-            render(&query, "geo-db", &kept).unwrap().service
+            render(&query, "geo-db", &cache).unwrap().service
         };
         for _ in 0..100 {
             assert_eq!(service("^geo-(.*)$"), "db");
         }
-        assert_eq!(kept.compiled(), 1);
+        assert_eq!(cache.compiled(), 1);
         assert_eq!(service("^geo-(.).*$"), "d", "changed, so another");
-        for n in 0..3 * KEPT_MAX {
+        for n in 0..3 * CACHED_REGEXES_MAX {
             service(&format!("^geo-(.*)|{n}$"));
             service("^geo-(.*)$");
         }
-        let all = u64::try_from(3 * KEPT_MAX).unwrap() + 2;
-        assert_eq!(kept.compiled(), all, "what is used stays");
-        assert_eq!(kept.0.lock().unwrap().by_text.len(), KEPT_MAX);
+        let all = u64::try_from(3 * CACHED_REGEXES_MAX).unwrap() + 2;
+        assert_eq!(cache.compiled(), all, "what is used stays");
+        assert_eq!(cache.0.lock().unwrap().by_text.len(), CACHED_REGEXES_MAX);
         service("^geo-(.).*$");
-        assert_eq!(kept.compiled(), all + 1, "what is not, went");
+        assert_eq!(cache.compiled(), all + 1, "what is not, went");
     }
 }

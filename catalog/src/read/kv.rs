@@ -55,7 +55,7 @@ impl<'a> StateReader<'a> {
         let mut keys: Vec<Bytes> = Vec::new();
         for (key, row) in self.note_prefix(prefix) {
             highest = highest.max(row.modify_index);
-            let cut = cut_at(key, prefix.len(), separator);
+            let cut = truncate_at_separator(key, prefix.len(), separator);
             if keys.last().is_none_or(|last| *last != cut) {
                 keys.push(cut);
             }
@@ -110,7 +110,7 @@ fn rows_with_prefix<'a, V>(
     rows.take_while(move |(key, _)| key.starts_with(prefix))
 }
 
-fn cut_at(key: &Bytes, from: usize, separator: &[u8]) -> Bytes {
+fn truncate_at_separator(key: &Bytes, from: usize, separator: &[u8]) -> Bytes {
     if separator.is_empty() {
         return key.clone();
     }

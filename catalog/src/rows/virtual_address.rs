@@ -10,9 +10,9 @@ use crate::keys::FoldedName;
 use crate::mesh::address::NUMBER_MAX;
 
 /// Minimum cluster version in which a re-registered service receives its previous virtual IP.
-const FORMER_MIN_VERSION: u32 = 6;
+const STABLE_ADDRESS_MIN_VERSION: u32 = 6;
 /// Maximum number of released virtual IPs that are remembered for services without instances.
-const FORMER_MAX: usize = 1_024;
+const RELEASED_ADDRESSES_MAX: usize = 1_024;
 /// Multiplier for packing two values into a [`CatalogState::former_virtual_numbers`] entry, which is stored as
 /// `release_order * RELEASE_STEP + address_offset`.
 const RELEASE_STEP: u64 = NUMBER_MAX + 1;
@@ -54,7 +54,7 @@ fn assign(state: &mut CatalogState, service: &FoldedName) {
 fn release(state: &mut CatalogState, service: &FoldedName, number: u64) {
     state.virtual_numbers.remove(service);
     state.virtual_services.remove(&number);
-    if state.is_view || state.cluster_version() < FORMER_MIN_VERSION {
+    if state.is_view || state.cluster_version() < STABLE_ADDRESS_MIN_VERSION {
         return;
     }
     let former = &mut state.former_virtual_numbers;
@@ -64,7 +64,7 @@ fn release(state: &mut CatalogState, service: &FoldedName, number: u64) {
         .map_or(0, |row| row / RELEASE_STEP + 1)
         % (u64::MAX / RELEASE_STEP);
     former.insert(service.clone(), place * RELEASE_STEP + number);
-    if former.len() > FORMER_MAX
+    if former.len() > RELEASED_ADDRESSES_MAX
         && let Some((oldest, _)) = former.iter().min_by_key(|(_, row)| **row)
     {
         let oldest = oldest.clone();

@@ -54,7 +54,7 @@ impl StateRebuilder {
         }
         let meta = self.meta.ok_or(RestoreError::NoMeta)?;
         let record_number = self.count;
-        let wrong = |what| RestoreError::Record {
+        let invalid_record = |what| RestoreError::Record {
             record: record_number,
             what,
         };
@@ -73,7 +73,7 @@ impl StateRebuilder {
             SnapshotRecord::Service(row) => {
                 let service = row
                     .service
-                    .ok_or_else(|| wrong("an instance without its service"))?;
+                    .ok_or_else(|| invalid_record("an instance without its service"))?;
                 change.put_service(&keys::name(&row.node), service);
             }
             SnapshotRecord::Session(session) => change.put_session(session, true),
@@ -88,7 +88,7 @@ impl StateRebuilder {
             }
             SnapshotRecord::ConfigEntry(row) => {
                 let entry = ParsedConfigEntry::from_row(&row)
-                    .map_err(|_| wrong("a config entry that this version cannot read"))?;
+                    .map_err(|_| invalid_record("a config entry that this version cannot read"))?;
                 change.put_config(entry);
             }
             SnapshotRecord::PreparedQuery(query) => change.put_query(query),
@@ -106,7 +106,9 @@ impl StateRebuilder {
             }
             SnapshotRecord::RequiredVersion(required) => {
                 if required.version > crate::CLUSTER_VERSION_MAX {
-                    return Err(wrong("data of a later version: install a newer weft"));
+                    return Err(invalid_record(
+                        "data of a later version: install a newer weft",
+                    ));
                 }
             }
             SnapshotRecord::Namespace(row) => {
@@ -139,7 +141,7 @@ impl StateRebuilder {
             SnapshotRecord::RestoreChunk(chunk) => {
                 let staging = self.state.staging.as_mut();
                 staging
-                    .ok_or_else(|| wrong("bytes of a restore that is not under way"))?
+                    .ok_or_else(|| invalid_record("bytes of a restore that is not under way"))?
                     .push(&chunk.data);
             }
             SnapshotRecord::End(end) => return Ok(Some(end)),
@@ -147,7 +149,7 @@ impl StateRebuilder {
         Ok(None)
     }
 
-    fn wrong(&self, what: &'static str) -> RestoreError {
+    fn invalid_record(&self, what: &'static str) -> RestoreError {
         RestoreError::Record {
             record: self.count,
             what,
@@ -165,12 +167,12 @@ impl StateRebuilder {
             ref later @ ..,
         ] = meta.tables[..]
         else {
-            return Err(self.wrong("not one index for each table"));
+            return Err(self.invalid_record("not one index for each table"));
         };
         let coordinates = match later {
             [] => 0,
             [coordinates] => *coordinates,
-            _ => return Err(self.wrong("not one index for each table")),
+            _ => return Err(self.invalid_record("not one index for each table")),
         };
         // Mark everything as touched, so that inserting rows does not accumulate individual topics.
         self.touched.touch_everything();
@@ -203,7 +205,7 @@ impl StateRebuilder {
     /// Processes the next record of a peer's imported data.
     fn import(&mut self, row: ImportedRecord) -> Result<(), RestoreError> {
         let record = row.record.and_then(|record| record.record);
-        let record = record.ok_or_else(|| self.wrong("an empty record of a peer"))?;
+        let record = record.ok_or_else(|| self.invalid_record("an empty record of a peer"))?;
         let mut import = self.import.take().unwrap_or_else(|| {
             Box::new(Self {
                 state: CatalogState::empty_import(0),
@@ -231,7 +233,9 @@ impl StateRebuilder {
             what: "a name that is not text",
         };
         match row.table() {
-            IndexTable::Unspecified => return Err(self.wrong("an index of an unknown table")),
+            IndexTable::Unspecified => {
+                return Err(self.invalid_record("an index of an unknown table"));
+            }
             IndexTable::KeyTombstone => drop(self.state.key_tombstones.insert(key, row.index)),
             IndexTable::TreeTombstone => drop(self.state.tree_tombstones.insert(key, row.index)),
             IndexTable::LockDelay => drop(self.state.lock_delays.insert(key, row.index)),

@@ -94,7 +94,7 @@ impl CatalogState {
         scalars.tables.nodes = numbers.nodes;
         scalars.tables.services = numbers.services;
         scalars.tables.coordinates = numbers.coordinates;
-        state.take_indexes(&frame.indexes, &mut touched)?;
+        state.replace_indexes(&frame.indexes, &mut touched)?;
         state.is_view = true;
         state.view_indexes = frame.indexes.into();
         if !more && state.view_fingerprint() != expected {
@@ -158,12 +158,12 @@ impl CatalogState {
             && self.virtual_numbers.is_empty()
     }
 
-    /// Returns a copy of this view that contains the coordinates from `places`, for sorting by distance.
+    /// Returns a copy of this view that contains the coordinates from `coordinate_view`, for sorting by distance.
     #[must_use]
-    pub fn with_coordinates_of(&self, places: &Self) -> Self {
+    pub fn with_coordinates_of(&self, coordinate_view: &Self) -> Self {
         let mut state = self.clone();
-        state.coordinates = places.coordinates.clone();
-        state.scalars.tables.coordinates = places.scalars.tables.coordinates;
+        state.coordinates = coordinate_view.coordinates.clone();
+        state.scalars.tables.coordinates = coordinate_view.scalars.tables.coordinates;
         state
     }
 
@@ -207,7 +207,7 @@ impl CatalogState {
     }
 
     /// Overwrites the indexes that were set while inserting rows with the indexes received from the server.
-    fn take_indexes(
+    fn replace_indexes(
         &mut self,
         indexes: &[IndexRow],
         touched: &mut TouchedTopics,
@@ -225,7 +225,7 @@ impl CatalogState {
             let name = std::str::from_utf8(&row.key).map(FoldedName::from);
             let name = name.map_err(|_| ViewError::Row("a name that is not text"))?;
             let known = self.view_indexes.contains(row);
-            let topic = self.take_index(row, name)?;
+            let topic = self.insert_index_row(row, name)?;
             match topic {
                 _ if known => {}
                 WatchTopic::Table(table) => touched.table(table),
@@ -235,7 +235,11 @@ impl CatalogState {
         Ok(())
     }
 
-    fn take_index(&mut self, row: &IndexRow, name: FoldedName) -> Result<WatchTopic, ViewError> {
+    fn insert_index_row(
+        &mut self,
+        row: &IndexRow,
+        name: FoldedName,
+    ) -> Result<WatchTopic, ViewError> {
         let index = row.index;
         Ok(match row.table() {
             IndexTable::NodeScope => {

@@ -42,7 +42,7 @@ impl ViewRows {
         let known = self.by_key.get(&key);
         let digest = match known.filter(|known| known.row.is_same_row(&row)) {
             Some(known) => known.digest,
-            None => row.known_to(schema).digest(&key),
+            None => row.reduced_to_schema(schema).digest(&key),
         };
         let sum = &mut self.sums[key.0 as usize];
         *sum = sum
@@ -121,7 +121,7 @@ impl ViewRow {
     }
 
     /// Returns the row without the fields that are unknown to agents using `schema`.
-    pub(super) fn known_to(&self, schema: &RecordSchema) -> Self {
+    pub(super) fn reduced_to_schema(&self, schema: &RecordSchema) -> Self {
         fn known<M: prost::Message + Default>(
             schema: &RecordSchema,
             name: &str,

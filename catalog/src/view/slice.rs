@@ -110,7 +110,7 @@ impl ViewSlice {
                 rows: before.map(|before| before.rows.clone()).unwrap_or_default(),
                 ..Self::default()
             },
-            none: FoldedName::from(""),
+            empty_name: FoldedName::from(""),
         };
         match topic {
             // Address lookups depend on the whole nodes and services tables, but the view only needs the matching rows.
@@ -163,7 +163,7 @@ impl ViewSlice {
             match change.after {
                 Some(after) => frame
                     .rows
-                    .push(after.row.known_to(&self.schema).record(key)),
+                    .push(after.row.reduced_to_schema(&self.schema).record(key)),
                 None => frame.gone.push(RemovedViewRow {
                     kind: key.0.into(),
                     first: key.1.to_string(),
@@ -185,7 +185,7 @@ impl ViewSlice {
         let mut frame = self.frame(true);
         let mut size = 0;
         for (key, counted) in &self.rows.by_key {
-            let record = counted.row.known_to(&self.schema).record(key);
+            let record = counted.row.reduced_to_schema(&self.schema).record(key);
             let bytes = record.encoded_len();
             if size + bytes > VIEW_PART_BYTES && size > 0 {
                 frame.more = true;
@@ -203,7 +203,7 @@ impl ViewSlice {
 
     /// Updates row reference counts from the diff between `before` and `now`. Rows of added entries are acquired, and
     /// rows of removed entries are released.
-    fn follow<K: Ord, V: PartialEq, Rows: IntoIterator<Item = (ViewRowKey, ViewRow)>>(
+    fn update_references<K: Ord, V: PartialEq, Rows: IntoIterator<Item = (ViewRowKey, ViewRow)>>(
         &mut self,
         before: &OrdMap<K, V>,
         now: &OrdMap<K, V>,
@@ -248,7 +248,7 @@ struct ViewRowCollector<'a> {
     sources: ViewSources,
     slice: ViewSlice,
     /// An empty name, used as the second component of single-component keys.
-    none: FoldedName,
+    empty_name: FoldedName,
 }
 
 impl ViewRowCollector<'_> {
@@ -329,7 +329,7 @@ impl ViewRowCollector<'_> {
     fn replace_sources(&mut self, before: &ViewSources) {
         let now = &self.sources;
         let slice = &mut self.slice;
-        let none = &self.none;
+        let empty_name = &self.empty_name;
         let schema = slice.schema.clone();
         let empty = InstanceGroup::new();
         let ended = before
@@ -339,25 +339,25 @@ impl ViewRowCollector<'_> {
         for topic in now.groups.keys().chain(ended) {
             let [before, now] =
                 [before, now].map(|sources| sources.groups.get(topic).unwrap_or(&empty));
-            slice.follow(before, now, |key, row| {
+            slice.update_references(before, now, |key, row| {
                 if schema.has_namespace(&row.service.namespace) {
-                    instance_rows(key, row, none)
+                    instance_rows(key, row, empty_name)
                 } else {
                     Vec::new()
                 }
             });
         }
-        let named = |kind, name: &FoldedName| ViewRowKey(kind, name.clone(), none.clone());
-        slice.follow(&before.nodes, &now.nodes, |name, row| {
+        let named = |kind, name: &FoldedName| ViewRowKey(kind, name.clone(), empty_name.clone());
+        slice.update_references(&before.nodes, &now.nodes, |name, row| {
             [(named(RowKind::Node, name), ViewRow::Node(row.clone()))]
         });
-        slice.follow(&before.coordinates, &now.coordinates, |name, row| {
+        slice.update_references(&before.coordinates, &now.coordinates, |name, row| {
             [(
                 named(RowKind::Coordinate, name),
                 ViewRow::Coordinate(row.clone()),
             )]
         });
-        slice.follow(&before.services, &now.services, |key, row| {
+        slice.update_references(&before.services, &now.services, |key, row| {
             [service_row(key, row)]
         });
         for key in &before.single_rows {
@@ -472,8 +472,11 @@ impl ViewRowCollector<'_> {
             }
             self.node(name);
         }
-        let none = || FoldedName::from("");
-        for (address, node, id) in state.service_addresses.range((ip, none(), none())..) {
+        let empty_name = || FoldedName::from("");
+        for (address, node, id) in state
+            .service_addresses
+            .range((ip, empty_name(), empty_name())..)
+        {
             if *address != ip {
                 break;
             }
@@ -517,8 +520,8 @@ impl ViewRowCollector<'_> {
     }
 
     fn put_one(&mut self, kind: RowKind, name: &FoldedName, row: ViewRow) {
-        let none = self.none.clone();
-        self.put(kind, name, &none, row);
+        let empty_name = self.empty_name.clone();
+        self.put(kind, name, &empty_name, row);
     }
 
     fn put(&mut self, kind: RowKind, first: &FoldedName, second: &FoldedName, row: ViewRow) {
@@ -546,7 +549,7 @@ impl ViewRowCollector<'_> {
 fn instance_rows(
     key: &NamePair,
     row: &InstanceRow,
-    none: &FoldedName,
+    empty_name: &FoldedName,
 ) -> Vec<(ViewRowKey, ViewRow)> {
     let of_node = |kind, second| ViewRowKey(kind, key.0.clone(), second);
     let checks = row.checks.iter().map(|check| {
@@ -556,7 +559,7 @@ fn instance_rows(
         )
     });
     let node = (
-        of_node(RowKind::Node, none.clone()),
+        of_node(RowKind::Node, empty_name.clone()),
         ViewRow::Node(row.node.clone()),
     );
     checks

@@ -39,7 +39,7 @@ impl Log {
 
     /// Asserts that writing the entry is rejected with the given reason and message, and leaves the state unchanged.
     #[track_caller]
-    fn refused(&mut self, text: &str, reason: &str, expected: &str) {
+    fn assert_rejected(&mut self, text: &str, reason: &str, expected: &str) {
         let before = self.entries();
         let refusal = self.set(text).unwrap_err();
         assert_eq!(
@@ -271,19 +271,19 @@ fn entry_change_wakes_only_affected_watchers() {
 #[test]
 fn discovery_chain_requires_consistent_protocol() {
     let mut log = Log::default();
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-router","Name":"web"}"#,
         "config.chain.protocol",
         r#"discovery chain "web" uses a protocol "tcp" that does not permit advanced routing or splitting behavior"#,
     );
     log.ok(&defaults("web", "http"));
     log.ok(&defaults("h2", "http2"));
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":50},{"Weight":50,"Service":"h2"}]}"#,
         "config.chain.inconsistent",
         r#"discovery chain "web" uses inconsistent protocols; service "h2" has "http2" which is not "http""#,
     );
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-router","Name":"web","Routes":[{"Destination":{"Service":"plain"}}]}"#,
         "config.chain.inconsistent",
         r#"service "plain" has "tcp" which is not "http""#,
@@ -292,12 +292,12 @@ fn discovery_chain_requires_consistent_protocol() {
     log.ok(
         r#"{"Kind":"service-router","Name":"web","Routes":[{"Destination":{"Service":"Api"}}]}"#,
     );
-    log.refused(
+    log.assert_rejected(
         &defaults("api", "grpc"),
         "config.chain.inconsistent",
         r#"discovery chain "web""#,
     );
-    log.refused(
+    log.assert_rejected(
         &defaults("web", "tcp"),
         "config.chain.protocol",
         "does not permit",
@@ -314,7 +314,7 @@ fn protocol_falls_back_to_proxy_defaults() {
     let mut log = Log::default();
     log.ok(r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
     log.ok(r#"{"Kind":"service-router","Name":"web"}"#);
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"proxy-defaults","Config":{"protocol":"tcp"}}"#,
         "config.chain.protocol",
         r#"discovery chain "web""#,
@@ -333,14 +333,14 @@ fn protocol_falls_back_to_proxy_defaults() {
 fn referenced_subsets_cannot_be_removed() {
     let mut log = Log::default();
     log.ok(&defaults("web", "http"));
-    log.refused(
+    log.assert_rejected(
         WEB_SPLIT,
         "config.chain.subset",
         r#"service "web" does not have a subset named "v1""#,
     );
     log.ok(WEB_SUBSETS);
     log.ok(WEB_SPLIT);
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-resolver","Name":"web","Subsets":{"v1":{}}}"#,
         "config.chain.subset",
         r#"subset named "v2""#,
@@ -351,12 +351,12 @@ fn referenced_subsets_cannot_be_removed() {
     );
     log.delete(Kind::ServiceSplitter, "web").unwrap();
     log.delete(Kind::ServiceResolver, "web").unwrap();
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-resolver","Name":"a","Redirect":{"Service":"b","ServiceSubset":"v1"}}"#,
         "config.chain.subset",
         r#"service "b""#,
     );
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"service-resolver","Name":"a","Failover":{"*":{"Service":"b","ServiceSubset":"v1"}}}"#,
         "config.chain.subset",
         r#"service "b""#,
@@ -372,7 +372,7 @@ fn circular_redirects_and_splits_are_rejected() {
     };
     log.ok(&redirect("a", "b"));
     log.ok(&redirect("b", "c"));
-    log.refused(
+    log.assert_rejected(
         &redirect("c", "a"),
         "config.chain.circular",
         "detected circular resolver redirect: [a -> b -> c -> a]",
@@ -385,7 +385,7 @@ fn circular_redirects_and_splits_are_rejected() {
         )
     };
     log.ok(&split("x", "y"));
-    log.refused(
+    log.assert_rejected(
         &split("y", "x"),
         "config.chain.circular",
         "among splitters: [x -> y -> x]",
@@ -414,8 +414,8 @@ fn discovery_chain_exceeding_length_limit_is_rejected() {
         log.ok(&split(at));
     }
     let expected = "in a row: route to the final service directly";
-    log.refused(&redirect(32), "config.chain.too_long", expected);
-    log.refused(&split(32), "config.chain.too_long", expected);
+    log.assert_rejected(&redirect(32), "config.chain.too_long", expected);
+    log.assert_rejected(&split(32), "config.chain.too_long", expected);
     log.ok(&redirect(40));
 }
 
@@ -432,7 +432,7 @@ fn write_affecting_too_many_discovery_chains_is_rejected() {
     for at in 0..100 {
         log.ok(&router(at));
     }
-    log.refused(
+    log.assert_rejected(
         r#"{"Kind":"proxy-defaults","Config":{"protocol":"grpc"}}"#,
         "config.chain.too_wide",
         "route fewer services through it",
@@ -446,20 +446,20 @@ fn write_affecting_too_many_discovery_chains_is_rejected() {
 fn gateways_and_intentions_must_match_service_protocol() {
     let mut log = Log::default();
     let ingress = r#"{"Kind":"ingress-gateway","Name":"in","Listeners":[{"Port":80,"Protocol":"http","Services":[{"Name":"web"}]}]}"#;
-    log.refused(
+    log.assert_rejected(
         ingress,
         "config.ingress.protocol",
         r#"service "web" has protocol "tcp", which does not match defined listener protocol "http""#,
     );
     let intentions = r#"{"Kind":"service-intentions","Name":"web","Sources":[{"Name":"api","Permissions":[{"Action":"allow","HTTP":{"PathExact":"/"}}]}]}"#;
-    log.refused(
+    log.assert_rejected(
         intentions,
         "config.intentions.protocol",
         "need protocol http, http2 or grpc",
     );
     log.ok(&defaults("web", "http"));
     log.ok(ingress);
-    log.refused(
+    log.assert_rejected(
         &defaults("web", "grpc"),
         "config.ingress.protocol",
         "listener protocol",
@@ -470,14 +470,14 @@ fn gateways_and_intentions_must_match_service_protocol() {
     );
     log.ok(intentions);
     log.delete(Kind::IngressGateway, "in").unwrap();
-    log.refused(
+    log.assert_rejected(
         &defaults("web", "tcp"),
         "config.intentions.protocol",
         "service-intentions \"web\"",
     );
 
     let tokens = r#"{"Kind":"service-intentions","Name":"db","JWT":{"Providers":[{"Name":"okta"}]},"Sources":[{"Name":"web","Action":"allow"}]}"#;
-    log.refused(tokens, "config.jwt_provider.missing", "okta");
+    log.assert_rejected(tokens, "config.jwt_provider.missing", "okta");
     log.ok(r#"{"Kind":"jwt-provider","Name":"okta","JSONWebKeySet":{"Local":{"JWKS":"x"}}}"#);
     log.ok(tokens);
     assert_eq!(
@@ -486,7 +486,7 @@ fn gateways_and_intentions_must_match_service_protocol() {
     );
 
     let permissive = r#"{"Kind":"service-defaults","Name":"old","MutualTLSMode":"permissive"}"#;
-    log.refused(
+    log.assert_rejected(
         permissive,
         "config.mutual_tls.permissive",
         "AllowEnablingPermissiveMutualTLS=false",
@@ -531,7 +531,7 @@ fn write_is_rejected_when_entry_count_limit_is_reached() {
     for at in 0..CONFIG_ENTRIES_MAX {
         log.ok(&format!(r#"{{"Kind":"service-defaults","Name":"s{at}"}}"#));
     }
-    log.refused(
+    log.assert_rejected(
         &defaults("one-more", "tcp"),
         "config.too_many",
         "delete those no longer needed",
@@ -554,7 +554,7 @@ fn write_is_rejected_when_entries_exceed_total_size_limit() {
     for at in 0..fit {
         log.ok(&large(&format!("s{at}"), "x"));
     }
-    log.refused(
+    log.assert_rejected(
         &large("one-more", "x"),
         "config.too_many_bytes",
         "delete those no longer needed",
@@ -562,7 +562,7 @@ fn write_is_rejected_when_entries_exceed_total_size_limit() {
     log.ok(&large("s1", "y"));
     log.delete(Kind::ServiceDefaults, "s0").unwrap();
     log.ok(&large("one-more", "x"));
-    log.refused(&large("s0", "x"), "config.too_many_bytes", "bytes");
+    log.assert_rejected(&large("s0", "x"), "config.too_many_bytes", "bytes");
 }
 
 #[test]

@@ -40,7 +40,7 @@ impl World {
         }))
     }
 
-    fn seen(&self) -> (u64, Vec<(String, f64)>) {
+    fn stored_heights(&self) -> (u64, Vec<(String, f64)>) {
         let trace = ReadTrace::off();
         let answer = self.catalog.state().read(&trace).coordinates();
         let row = |row: &v1::Coordinate| {
@@ -72,11 +72,11 @@ fn at(height: f64) -> Coordinate {
 #[test]
 fn coordinate_update_skips_unknown_nodes_and_leaves_other_indexes_unchanged() {
     let mut world = World::new();
-    assert_eq!(world.seen(), (1, Vec::new()));
+    assert_eq!(world.stored_heights(), (1, Vec::new()));
     let before = world.indexes();
     let index = world.report(&[("n1", 0.1), ("n2", 0.2), ("nobody", 0.3)]);
     let rows = vec![("n1".to_owned(), 0.1), ("N2".to_owned(), 0.2)];
-    assert_eq!(world.seen(), (index, rows.clone()));
+    assert_eq!(world.stored_heights(), (index, rows.clone()));
     assert_eq!(world.indexes(), before);
     let (_, touched) = world.catalog.publish();
     let tables: Vec<_> = touched.tables().collect();
@@ -84,7 +84,7 @@ fn coordinate_update_skips_unknown_nodes_and_leaves_other_indexes_unchanged() {
     assert_eq!(touched.rows().next(), None, "no watcher of a row wakes");
     // Reporting the same coordinate again is a no-op and wakes no watchers.
     world.report(&[("n1", 0.1)]);
-    assert_eq!(world.seen(), (index, rows));
+    assert_eq!(world.stored_heights(), (index, rows));
     let (_, touched) = world.catalog.publish();
     assert!(touched.is_empty());
 }
@@ -98,7 +98,10 @@ fn deregistering_node_removes_its_coordinate() {
         node: "N1".into(),
         ..Default::default()
     }));
-    assert_eq!(world.seen(), (index, vec![("N2".to_owned(), 0.2)]));
+    assert_eq!(
+        world.stored_heights(),
+        (index, vec![("N2".to_owned(), 0.2)])
+    );
     let (_, touched) = world.catalog.publish();
     assert!(touched.touches(&WatchTopic::Table(TableTopic::Coordinates)));
     let trace = ReadTrace::on();
@@ -117,5 +120,5 @@ fn snapshot_preserves_coordinates_and_index() {
     let restored = Catalog::read_snapshot(&mut bytes.as_slice()).unwrap();
     assert_eq!(restored.state().hash(), world.catalog.state().hash());
     let copy = World { catalog: restored };
-    assert_eq!(copy.seen(), world.seen());
+    assert_eq!(copy.stored_heights(), world.stored_heights());
 }

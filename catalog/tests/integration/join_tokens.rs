@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    fn make(&mut self, id: &str, secret: u8, node: &str) -> String {
+    fn create_token(&mut self, id: &str, secret: u8, node: &str) -> String {
         self.apply(Op::Create(v1::JoinTokenCreate {
             read_namespaces: Vec::new(),
             gateways: Default::default(),
@@ -62,8 +62,8 @@ fn join_token_is_redeemable_once_by_named_node_before_expiry() {
         now: HOUR,
         ..World::default()
     };
-    assert_eq!(world.make("t1", 1, "web-1"), "ok");
-    assert_eq!(world.make("t1", 9, "web-1"), "join_token.exists");
+    assert_eq!(world.create_token("t1", 1, "web-1"), "ok");
+    assert_eq!(world.create_token("t1", 9, "web-1"), "join_token.exists");
     assert_eq!(world.redeem(2, "web-1", 7), "join_token.unknown");
     assert_eq!(world.redeem(1, "web-2", 7), "join_token.node");
     assert_eq!(world.redeem(1, "WEB-1", 7), "ok");
@@ -72,7 +72,7 @@ fn join_token_is_redeemable_once_by_named_node_before_expiry() {
     // rejected, because it indicates a stolen token.
     assert_eq!(world.redeem(1, "web-1", 7), "ok");
     assert_eq!(world.redeem(1, "web-1", 8), "join_token.used");
-    assert_eq!(world.make("t2", 2, "web-2"), "ok");
+    assert_eq!(world.create_token("t2", 2, "web-2"), "ok");
     world.now += HOUR;
     assert_eq!(world.redeem(2, "web-2", 7), "join_token.expired");
     assert_eq!(world.redeem(1, "web-1", 7), "join_token.expired");
@@ -81,17 +81,17 @@ fn join_token_is_redeemable_once_by_named_node_before_expiry() {
 #[test]
 fn join_tokens_support_revocation_cleanup_and_count_limit() {
     let mut world = World::default();
-    assert_eq!(world.make("t1", 1, "a"), "ok");
+    assert_eq!(world.create_token("t1", 1, "a"), "ok");
     assert_eq!(world.apply(Op::Revoke("T1".into())), "ok");
     assert_eq!(world.apply(Op::Revoke("t1".into())), "join_token.unknown");
     assert_eq!(world.redeem(1, "a", 7), "join_token.unknown");
     // Before cluster version 6, the limit is 4,096 tokens.
     for number in 0..4_096 {
-        assert_eq!(world.make(&format!("n{number}"), 3, "a"), "ok");
+        assert_eq!(world.create_token(&format!("n{number}"), 3, "a"), "ok");
     }
-    assert_eq!(world.make("more", 4, "a"), "join_token.too_many");
+    assert_eq!(world.create_token("more", 4, "a"), "join_token.too_many");
     world.now += 26 * HOUR;
-    assert_eq!(world.make("more", 4, "a"), "ok");
+    assert_eq!(world.create_token("more", 4, "a"), "ok");
     assert_eq!(world.ids(), [("more".to_owned(), false)]);
 }
 
@@ -105,13 +105,13 @@ fn used_and_expired_tokens_do_not_count_towards_limit() {
         .catalog
         .apply_accepted(Command::ClusterVersion(v1::ClusterVersion { version: 6 }));
     for number in 0..JOIN_TOKENS_MAX {
-        assert_eq!(world.make(&format!("n{number}"), 3, "a"), "ok");
+        assert_eq!(world.create_token(&format!("n{number}"), 3, "a"), "ok");
     }
-    assert_eq!(world.make("more", 4, "a"), "join_token.too_many");
+    assert_eq!(world.create_token("more", 4, "a"), "join_token.too_many");
     assert_eq!(world.redeem(3, "a", 7), "ok");
-    assert_eq!(world.make("more", 4, "a"), "ok");
+    assert_eq!(world.create_token("more", 4, "a"), "ok");
     world.now += HOUR;
-    assert_eq!(world.make("last", 5, "a"), "ok");
+    assert_eq!(world.create_token("last", 5, "a"), "ok");
     assert_eq!(world.catalog.state().open_join_tokens(), 1);
 }
 
@@ -146,9 +146,9 @@ fn create_with_invalid_fields_is_rejected() {
 #[test]
 fn snapshot_preserves_join_tokens() {
     let mut world = World::default();
-    world.make("t1", 1, "web-1");
+    world.create_token("t1", 1, "web-1");
     world.redeem(1, "web-1", 7);
-    world.make("t2", 2, "web-2");
+    world.create_token("t2", 2, "web-2");
     let mut bytes = Vec::new();
     snapshot::write(world.catalog.state(), &mut bytes).unwrap();
     let restored = Catalog::read_snapshot(&mut &bytes[..]).unwrap();

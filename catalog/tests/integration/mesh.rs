@@ -376,7 +376,7 @@ fn destination_has_virtual_ip_only_while_linked_to_gateway() {
 #[test]
 fn reregistered_service_regains_virtual_ip_unless_evicted() {
     /// Registers and deregisters a service, and returns the virtual IP that it was assigned.
-    fn visit(world: &mut World, name: &str) -> std::net::Ipv4Addr {
+    fn register_and_deregister(world: &mut World, name: &str) -> std::net::Ipv4Addr {
         world.register("n1", (name, "native", ""));
         let address = world
             .catalog
@@ -390,20 +390,20 @@ fn reregistered_service_regains_virtual_ip_unless_evicted() {
     let mut world = World::default();
     world.apply(Command::ClusterVersion(v1::ClusterVersion { version: 5 }));
     assert_ne!(
-        visit(&mut world, "db"),
-        visit(&mut world, "db"),
+        register_and_deregister(&mut world, "db"),
+        register_and_deregister(&mut world, "db"),
         "as on older servers"
     );
     world.apply(Command::ClusterVersion(v1::ClusterVersion { version: 6 }));
-    let [db, once] = ["db", "once"].map(|name| visit(&mut world, name));
+    let [db, once] = ["db", "once"].map(|name| register_and_deregister(&mut world, name));
     let mut bytes = Vec::new();
     snapshot::write(world.catalog.state(), &mut bytes).unwrap();
     world.catalog = Catalog::read_snapshot(&mut &bytes[..]).unwrap();
     for round in 0..2 {
         for job in 0..600 {
-            assert!(visit(&mut world, &format!("job-{round}-{job}")) > once);
+            assert!(register_and_deregister(&mut world, &format!("job-{round}-{job}")) > once);
         }
-        assert_eq!(visit(&mut world, "db"), db);
+        assert_eq!(register_and_deregister(&mut world, "db"), db);
     }
-    assert_ne!(visit(&mut world, "once"), once);
+    assert_ne!(register_and_deregister(&mut world, "once"), once);
 }

@@ -11,124 +11,124 @@ use weft_proto::v1::{self, outcome, stamped::Command};
 
 use crate::commands::{CommandRng, deregister, kv, register, session, stamped_with_acl};
 
-type Answers = Vec<(String, u64, String, TopicSet)>;
+type RecordedQueryResults = Vec<(String, u64, String, TopicSet)>;
 
 /// Runs every query, and returns the index, formatted rows and topics of each result.
-fn every_answer(state: &CatalogState) -> Answers {
+fn run_all_queries(state: &CatalogState) -> RecordedQueryResults {
     let mut answers = Vec::new();
-    macro_rules! ask {
+    macro_rules! record_query {
         ($name:expr, $query:expr) => {{
             let trace = ReadTrace::on();
             let (index, rows) = {
                 let reader = state.read(&trace);
                 let answer = $query(&reader);
-                (answer.index.get(), shown(&answer.rows))
+                (answer.index.get(), strip_renewal_fields(&answer.rows))
             };
             answers.push(($name.to_string(), index, rows, trace.into_topics()));
         }};
     }
     type R<'a, 'b> = &'a weft_catalog::StateReader<'b>;
-    ask!("nodes", |r: R<'_, '_>| r.nodes().map_rows());
-    ask!("services", |r: R<'_, '_>| r.services().map_rows());
+    record_query!("nodes", |r: R<'_, '_>| r.nodes().map_rows());
+    record_query!("services", |r: R<'_, '_>| r.services().map_rows());
     let is_n1 = |node: &v1::Node| node.address == "10.0.0.1";
-    ask!("on n1", |r: R<'_, '_>| r.services_on(is_n1).map_rows());
-    ask!("all_instances", |r: R<'_, '_>| r.all_instances().map_rows());
-    ask!("sessions", |r: R<'_, '_>| r.sessions().map_rows());
+    record_query!("on n1", |r: R<'_, '_>| r.services_on(is_n1).map_rows());
+    record_query!("all_instances", |r: R<'_, '_>| r.all_instances().map_rows());
+    record_query!("sessions", |r: R<'_, '_>| r.sessions().map_rows());
     for kind in [Kind::ServiceDefaults, Kind::Mesh] {
-        ask!(format!("config {kind}"), |r: R<'_, '_>| r
+        record_query!(format!("config {kind}"), |r: R<'_, '_>| r
             .config_entries(kind)
             .map_rows());
     }
     for name in ["web", "db", "nothing"] {
-        ask!(format!("config {name}"), |r: R<'_, '_>| r
+        record_query!(format!("config {name}"), |r: R<'_, '_>| r
             .config_entry(Kind::ServiceDefaults, name)
             .map_rows());
     }
-    ask!("autopilot", |r: R<'_, '_>| r.autopilot().map_rows());
-    ask!("address/node", |r: R<'_, '_>| r
+    record_query!("autopilot", |r: R<'_, '_>| r.autopilot().map_rows());
+    record_query!("address/node", |r: R<'_, '_>| r
         .nodes_by_address([10, 0, 0, 1].into())
         .map_rows());
-    ask!("address/service", |r: R<'_, '_>| r
+    record_query!("address/service", |r: R<'_, '_>| r
         .services_by_address([10, 0, 0, 9].into())
         .map_rows());
     for id in ["id-1", "id-2", "id-3"] {
-        ask!(format!("node_by_id {id}"), |r: R<'_, '_>| r
+        record_query!(format!("node_by_id {id}"), |r: R<'_, '_>| r
             .node_by_id(id)
             .map_rows());
     }
     for node in ["n1", "n2", "n3", "n4"] {
-        ask!(format!("node {node}"), |r: R<'_, '_>| r
+        record_query!(format!("node {node}"), |r: R<'_, '_>| r
             .node(node)
             .map_rows());
-        ask!(format!("node_services {node}"), |r: R<'_, '_>| r
+        record_query!(format!("node_services {node}"), |r: R<'_, '_>| r
             .node_services(node)
             .map_rows());
-        ask!(format!("checks_of_node {node}"), |r: R<'_, '_>| r
+        record_query!(format!("checks_of_node {node}"), |r: R<'_, '_>| r
             .checks_of_node(node)
             .map_rows());
-        ask!(format!("sessions_of_node {node}"), |r: R<'_, '_>| r
+        record_query!(format!("sessions_of_node {node}"), |r: R<'_, '_>| r
             .sessions_of_node(node)
             .map_rows());
     }
     for name in ["web", "db", "nothing"] {
-        ask!(format!("instances {name}"), |r: R<'_, '_>| r
+        record_query!(format!("instances {name}"), |r: R<'_, '_>| r
             .service_instances(name)
             .map_rows());
-        ask!(format!("health {name}"), |r: R<'_, '_>| r
+        record_query!(format!("health {name}"), |r: R<'_, '_>| r
             .health_service(name)
             .map_rows());
-        ask!(format!("checks {name}"), |r: R<'_, '_>| r
+        record_query!(format!("checks {name}"), |r: R<'_, '_>| r
             .checks_of_service(name)
             .map_rows());
-        ask!(format!("connect {name}"), |r: R<'_, '_>| r
+        record_query!(format!("connect {name}"), |r: R<'_, '_>| r
             .connect_instances(name)
             .map_rows());
-        ask!(format!("ingress {name}"), |r: R<'_, '_>| r
+        record_query!(format!("ingress {name}"), |r: R<'_, '_>| r
             .ingress_instances(name)
             .map_rows());
-        ask!(format!("gateway {name}"), |r: R<'_, '_>| r
+        record_query!(format!("gateway {name}"), |r: R<'_, '_>| r
             .gateway_services(name)
             .map_rows());
     }
     for status in ["any", "passing", "warning", "critical"] {
-        ask!(format!("state {status}"), |r: R<'_, '_>| r
+        record_query!(format!("state {status}"), |r: R<'_, '_>| r
             .checks_in_state(status)
             .map_rows());
     }
     for id in ["id0", "id1", "id2", "id3"] {
-        ask!(format!("session {id}"), |r: R<'_, '_>| r
+        record_query!(format!("session {id}"), |r: R<'_, '_>| r
             .session(id)
             .map_rows());
     }
-    ask!("acl tokens", |r: R<'_, '_>| r.acl_tokens().map_rows());
-    ask!("acl policies", |r: R<'_, '_>| r.acl_policies().map_rows());
-    ask!("acl roles", |r: R<'_, '_>| r.acl_roles().map_rows());
-    ask!("acl methods", |r: R<'_, '_>| r
+    record_query!("acl tokens", |r: R<'_, '_>| r.acl_tokens().map_rows());
+    record_query!("acl policies", |r: R<'_, '_>| r.acl_policies().map_rows());
+    record_query!("acl roles", |r: R<'_, '_>| r.acl_roles().map_rows());
+    record_query!("acl methods", |r: R<'_, '_>| r
         .acl_auth_methods()
         .map_rows());
-    ask!("acl rules", |r: R<'_, '_>| r.acl_binding_rules().map_rows());
+    record_query!("acl rules", |r: R<'_, '_>| r.acl_binding_rules().map_rows());
     for name in ["a", "b"] {
-        ask!(format!("acl policy {name}"), |r: R<'_, '_>| r
+        record_query!(format!("acl policy {name}"), |r: R<'_, '_>| r
             .acl_policy_by_name(name)
             .map_rows());
-        ask!(format!("acl role {name}"), |r: R<'_, '_>| r
+        record_query!(format!("acl role {name}"), |r: R<'_, '_>| r
             .acl_role_by_name(name)
             .map_rows());
     }
     for secret in 0..4_u8 {
-        ask!(format!("acl secret {secret}"), |r: R<'_, '_>| r
+        record_query!(format!("acl secret {secret}"), |r: R<'_, '_>| r
             .acl_token_by_hash(&[secret; 32])
             .map_rows());
     }
     for key in ["a", "a/b", "a/b/c", "ab", "b", "b/x", "", "zz"] {
         let key = key.as_bytes();
-        ask!(format!("kv_get {key:?}"), |r: R<'_, '_>| r
+        record_query!(format!("kv_get {key:?}"), |r: R<'_, '_>| r
             .kv_get(key)
             .map_rows());
-        ask!(format!("kv_list {key:?}"), |r: R<'_, '_>| r
+        record_query!(format!("kv_list {key:?}"), |r: R<'_, '_>| r
             .kv_list(key)
             .map_rows());
-        ask!(format!("kv_keys {key:?}"), |r: R<'_, '_>| r
+        record_query!(format!("kv_keys {key:?}"), |r: R<'_, '_>| r
             .kv_keys(key, b"/")
             .map_rows());
     }
@@ -149,7 +149,7 @@ impl<T: Debug> MapRows for weft_catalog::IndexedResult<T> {
 }
 
 /// Strips the session renewal fields, which users cannot see, from formatted rows.
-fn shown(rows: &str) -> String {
+fn strip_renewal_fields(rows: &str) -> String {
     let mut text = String::new();
     for part in rows.split(", ") {
         if !part.starts_with("renewed_at_millis") && !part.starts_with("renewal_epoch") {
@@ -167,12 +167,12 @@ fn changed_query_result_bumps_index_and_wakes_watchers() {
     for seed in 1..=40_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut catalog = Catalog::new();
-        let mut before = every_answer(catalog.state());
+        let mut before = run_all_queries(catalog.state());
         for index in 1..=120 {
             let command = stamped_with_acl(&mut rng, index);
             catalog.apply(LogIndex(index), &command).unwrap();
             let (state, touched) = catalog.publish();
-            let after = every_answer(&state);
+            let after = run_all_queries(&state);
             for (was, is) in before.iter().zip(&after) {
                 assert!(
                     is.1 >= was.1,
@@ -229,8 +229,8 @@ fn replicas_are_deterministic_and_round_trip_through_snapshot() {
                 two = Catalog::read_snapshot(&mut &bytes[..]).unwrap();
                 assert_eq!(two.state().hash(), one.state().hash());
                 assert_eq!(
-                    every_answer(two.state()),
-                    every_answer(one.state()),
+                    run_all_queries(two.state()),
+                    run_all_queries(one.state()),
                     "seed {seed}"
                 );
                 let deadlines =

@@ -25,17 +25,22 @@ impl Log {
         }))
     }
 
-    /// Updates or deletes a query as if permissions had been checked against the name `judged`.
-    fn judged(&mut self, verb: Verb, id: &str, judged: &str) -> Result<(), v1::Refusal> {
+    /// Updates or deletes a query as if permissions had been checked against the name `authorized_as`.
+    fn authorized_as(
+        &mut self,
+        verb: Verb,
+        id: &str,
+        authorized_as: &str,
+    ) -> Result<(), v1::Refusal> {
         self.apply(Command::PreparedQuery(v1::PreparedQueryCommand {
             verb: verb.into(),
             query: Some(query(id, "other")),
-            judged_name: Some(judged.to_owned()),
+            judged_name: Some(authorized_as.to_owned()),
         }))
     }
 
     #[track_caller]
-    fn refused(&mut self, verb: Verb, query: v1::PreparedQuery, reason: &str, text: &str) {
+    fn assert_rejected(&mut self, verb: Verb, query: v1::PreparedQuery, reason: &str, text: &str) {
         let before = self.ids();
         let refusal = self.run(verb, query).unwrap_err();
         assert_eq!(
@@ -52,7 +57,7 @@ impl Log {
     }
 
     /// Returns the ID of the query that `name` resolves to.
-    fn called(&self, name: &str) -> Option<String> {
+    fn resolve_name(&self, name: &str) -> Option<String> {
         let trace = ReadTrace::off();
         let found = self.catalog.state().read(&trace).find_prepared_query(name);
         found.map(|query| query.id.clone())
@@ -83,16 +88,16 @@ fn command_authorized_for_different_query_name_is_rejected() {
     let mut log = Log::default();
     log.run(Verb::Create, query("q1", "mine")).unwrap();
     for verb in [Verb::Update, Verb::Delete] {
-        for judged in ["", "Mine", "theirs"] {
-            let refusal = log.judged(verb, "q1", judged).unwrap_err();
+        for authorized_as in ["", "Mine", "theirs"] {
+            let refusal = log.authorized_as(verb, "q1", authorized_as).unwrap_err();
             assert_eq!(refusal.reason, QUERY_RENAMED_REASON);
-            assert_eq!(log.called("mine").as_deref(), Some("q1"));
+            assert_eq!(log.resolve_name("mine").as_deref(), Some("q1"));
         }
-        let refusal = log.judged(verb, "q9", "").unwrap_err();
+        let refusal = log.authorized_as(verb, "q9", "").unwrap_err();
         assert_eq!(refusal.reason, "query.unknown");
     }
-    log.judged(Verb::Update, "q1", "mine").unwrap();
-    log.judged(Verb::Delete, "q1", "other").unwrap();
+    log.authorized_as(Verb::Update, "q1", "mine").unwrap();
+    log.authorized_as(Verb::Delete, "q1", "other").unwrap();
     assert_eq!(log.ids(), [""; 0]);
 }
 
@@ -101,17 +106,17 @@ fn query_name_must_not_collide_with_existing_name_or_id() {
     let mut log = Log::default();
     log.run(Verb::Create, query("q1", "web")).unwrap();
     let taken = "name 'WEB' aliases an existing query name";
-    log.refused(Verb::Create, query("q2", "WEB"), "query.name.taken", taken);
-    log.refused(
+    log.assert_rejected(Verb::Create, query("q2", "WEB"), "query.name.taken", taken);
+    log.assert_rejected(
         Verb::Create,
         template("q2", "WEB"),
         "query.name.taken",
         taken,
     );
     let is_id = "name 'q1' aliases an existing query ID";
-    log.refused(Verb::Create, query("q2", "q1"), "query.name.is_id", is_id);
+    log.assert_rejected(Verb::Create, query("q2", "q1"), "query.name.is_id", is_id);
     let exists = "Prepared query 'q1' exists already";
-    log.refused(
+    log.assert_rejected(
         Verb::Create,
         query("q1", "other"),
         "query.id.exists",
@@ -119,11 +124,11 @@ fn query_name_must_not_collide_with_existing_name_or_id() {
     );
     for verb in [Verb::Update, Verb::Delete] {
         let text = "Cannot modify non-existent prepared query: 'q9'";
-        log.refused(verb, query("q9", "x"), "query.unknown", text);
+        log.assert_rejected(verb, query("q9", "x"), "query.unknown", text);
     }
     log.run(Verb::Create, template("t", "")).unwrap();
     let second = "a query template with an empty name already exists";
-    log.refused(Verb::Create, template("t2", ""), "query.name.taken", second);
+    log.assert_rejected(Verb::Create, template("t2", ""), "query.name.taken", second);
 
     // Renaming a query frees its old name and preserves its create index.
     log.run(Verb::Update, query("q1", "db")).unwrap();
@@ -140,7 +145,7 @@ fn query_name_must_not_collide_with_existing_name_or_id() {
     assert!(row.create_index < row.modify_index, "{row:?}");
     log.run(Verb::Delete, query("q2", "")).unwrap();
     log.run(Verb::Create, query("q3", "web")).unwrap();
-    assert_eq!(log.called("web").as_deref(), Some("q3"));
+    assert_eq!(log.resolve_name("web").as_deref(), Some("q3"));
 }
 
 #[test]
@@ -162,16 +167,16 @@ fn lookup_prefers_id_then_exact_name_then_longest_template_prefix() {
         ("öx", "t0"),
         ("", "t0"),
     ] {
-        assert_eq!(log.called(name).as_deref(), Some(id), "{name}");
+        assert_eq!(log.resolve_name(name).as_deref(), Some(id), "{name}");
     }
-    assert!(log.called(&"x".repeat(1_024)).is_some());
+    assert!(log.resolve_name(&"x".repeat(1_024)).is_some());
     assert_eq!(
-        log.called(&"x".repeat(1_025)),
+        log.resolve_name(&"x".repeat(1_025)),
         None,
         "filled into a template it would grow without bound"
     );
     log.run(Verb::Delete, query("t0", "")).unwrap();
-    assert_eq!(log.called("geo"), None);
+    assert_eq!(log.resolve_name("geo"), None);
 }
 
 fn register(log: &mut Log, node: &str, service: v1::Service, checks: &[(&str, &str)]) {
@@ -271,7 +276,7 @@ fn query_is_deleted_with_its_session_after_snapshot_restore() {
         ..query(id, "")
     };
     let text = "invalid session \"s1\"";
-    log.refused(Verb::Create, bound("q1", "s1"), "query.session", text);
+    log.assert_rejected(Verb::Create, bound("q1", "s1"), "query.session", text);
     for id in ["s1", "s2"] {
         log.apply(Command::SessionCreate(v1::SessionCreate {
             session: Some(v1::Session {
@@ -294,7 +299,7 @@ fn query_is_deleted_with_its_session_after_snapshot_restore() {
     let restored = Catalog::read_snapshot(&mut bytes.as_slice()).unwrap();
     assert_eq!(restored.state().hash(), log.catalog.state().hash());
     log.catalog = restored;
-    assert_eq!(log.called("geo-x").as_deref(), Some("t"));
+    assert_eq!(log.resolve_name("geo-x").as_deref(), Some("t"));
 
     let destroy = |id: &str| Command::SessionDestroy(v1::SessionDestroy { id: id.to_owned() });
     log.apply(destroy("s1")).unwrap();

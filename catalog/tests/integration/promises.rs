@@ -573,15 +573,15 @@ fn restore_replaces_state_without_decreasing_indexes() {
 
 #[test]
 fn restore_rejects_archive_with_excessive_index() {
-    let mut made_up = Log::new();
-    made_up.kv(KvVerb::Set, "color", "red", "");
+    let mut forged = Log::new();
+    forged.kv(KvVerb::Set, "color", "red", "");
     let absurd = LogIndex(weft_catalog::RESTORED_INDEX_MAX + 1);
     let stamped = v1::Stamped {
         command: Some(Command::Kv(kv(KvVerb::Set, "a", "b", "", 0))),
         ..v1::Stamped::default()
     };
-    made_up.catalog.apply(absurd, &stamped).unwrap();
-    let bytes = made_up.bytes();
+    forged.catalog.apply(absurd, &stamped).unwrap();
+    let bytes = forged.bytes();
 
     let mut log = Log::new();
     log.kv(KvVerb::Set, "mine", "", "");

@@ -83,7 +83,7 @@ impl Fleet {
         self.catalog.state()
     }
 
-    fn lock_out(&mut self, accessor_ids: &[&str]) {
+    fn revoke_with_credentials(&mut self, accessor_ids: &[&str]) {
         self.now += MINUTE;
         let command = v1::RevokeNode {
             node: "IP-1".into(),
@@ -213,7 +213,7 @@ fn revocation_invalidates_node_token_and_leaf_certificates() {
     let mut fleet = Fleet::with_member();
     let grant = fleet.first_grant();
     assert_eq!(fleet.sign_leaf("shop/cart"), "ok");
-    fleet.lock_out(&[]);
+    fleet.revoke_with_credentials(&[]);
 
     assert_eq!((fleet.token(1), fleet.has_node()), (None, false));
     assert_eq!(fleet.refusal(1, &grant), Some(CertificateRefusal::Revoked));
@@ -245,7 +245,7 @@ fn revocation_covers_unexpired_leaf_certificates_of_departed_machine() {
         fleet.depart_for(11 * MINUTE);
         fleet.depart_for(away);
         assert_eq!((fleet.token(1), fleet.state().machine_records()), (None, 0));
-        fleet.lock_out(&[]);
+        fleet.revoke_with_credentials(&[]);
         assert_eq!(fleet.cut_off_services(), expected);
     }
 }
@@ -271,7 +271,7 @@ fn restore_does_not_recreate_token_of_revoked_machine() {
         let grant = fleet.first_grant();
         let archive = fleet.save();
         fleet.depart_for(away);
-        fleet.lock_out(&[]);
+        fleet.revoke_with_credentials(&[]);
         assert_eq!(fleet.restore(&archive), "ok");
         assert_eq!((fleet.token(1), fleet.has_node()), (None, false));
         assert_eq!(fleet.renew(1, &grant), "join.revoked");
@@ -284,7 +284,7 @@ fn machine_reusing_revoked_name_remains_valid_after_restore() {
     let mut fleet = Fleet::with_member();
     let old_grant = fleet.first_grant();
     let before_revocation = fleet.save();
-    fleet.lock_out(&[]);
+    fleet.revoke_with_credentials(&[]);
     let before_successor = fleet.save();
     assert_eq!(
         fleet.join("ip-1", 3),
@@ -323,7 +323,7 @@ fn revocation_on_empty_cluster_applies_to_later_restore() {
     let mut old = Fleet::with_member();
     old.sign_leaf("cache");
     let mut fleet = old.replacement();
-    fleet.lock_out(&[]);
+    fleet.revoke_with_credentials(&[]);
     assert_eq!(fleet.cut_off_services(), "");
     assert_eq!(fleet.restore(&old.save()), "ok");
     assert_eq!((fleet.token(1), fleet.has_node()), (None, false));
@@ -333,10 +333,10 @@ fn revocation_on_empty_cluster_applies_to_later_restore() {
 #[test]
 fn restoring_newer_archive_revokes_machine_allowed_by_older_archive() {
     let mut old = Fleet::with_member();
-    old.lock_out(&[]);
+    old.revoke_with_credentials(&[]);
     let grant = old.start_successor();
     let older = old.save();
-    old.lock_out(&[]);
+    old.revoke_with_credentials(&[]);
     let mut fleet = old.replacement();
     fleet.restore(&older);
     assert_eq!(fleet.refusal(2, &grant), None);
@@ -414,7 +414,7 @@ fn remote_service_revocations_survive_repeated_revoke_and_restore() {
         ..Default::default()
     }));
     assert_eq!(fleet.cut_off_services(), "web@dc2 web@dc3");
-    fleet.lock_out(&[]);
+    fleet.revoke_with_credentials(&[]);
     assert!(fleet.state().revocation("ip-1").unwrap().needs_cut_off);
     fleet.restore(&archive);
     assert_eq!(fleet.cut_off_services(), "web@dc2 web@dc3");
@@ -513,7 +513,7 @@ fn token_with_single_node_policy_is_treated_as_agent_token() {
     );
 
     let archive = fleet.save();
-    fleet.lock_out(&["a1"]);
+    fleet.revoke_with_credentials(&["a1"]);
     fleet.restore(&archive);
     let kept: Vec<_> = (1..=5)
         .filter(|number| fleet.token(*number).is_some())
