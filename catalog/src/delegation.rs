@@ -1,7 +1,9 @@
-//! Lets a machine find services in another datacenter, although its ACL token exists only in its own (ADR 70).
+//! Token delegation, which lets a machine discover services in a remote datacenter even though its ACL token is local
+//! (ADR 70).
 //!
-//! The server that connects the machine to the other datacenter states what the token may read. The other datacenter accepts
-//! that statement only with a proof that both share their ACLs, so an independent datacenter keeps its own rules.
+//! The server that connects the machine to the remote datacenter declares the token's read permissions. The remote
+//! datacenter accepts them only with proof that both datacenters share their ACLs, so an independent datacenter still
+//! enforces its own rules.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -12,8 +14,9 @@ use crate::keys::{self, FoldedName};
 use crate::state::{AclLink, CatalogState};
 
 impl CatalogState {
-    /// What the datacenter `origin`, which has this state, delegates to `target` for the machine with this name and key.
-    /// `None`: the machine has no token from a join token, or there is no global management token to derive the proof from.
+    /// Builds the delegated token that the local datacenter `origin` sends to `target` for the machine with this node
+    /// name and key. Returns `None` if the machine has no ACL token issued through a join token, or if there is no
+    /// global management token to derive the proof from.
     #[must_use]
     pub fn delegate_token(
         &self,
@@ -23,13 +26,13 @@ impl CatalogState {
         target: &str,
     ) -> Option<v1::DelegatedToken> {
         let identities = &self.machine(node)?.identities;
-        // Machines that joined before cluster version 6 have no recorded key.
+        // Fall back to the newest identity, because machines that joined before cluster version 6 have no recorded key.
         let identity = identities
             .iter()
             .rfind(|identity| identity.key_hash == key_hash)
             .or(identities.last())?;
         let token = self.acl.tokens.get(&*keys::fold(&identity.accessor_id))?;
-        // The oldest one is the most likely to have been replicated.
+        // Use the oldest management token, because it is the most likely to have been replicated.
         let shared = self
             .global_management_tokens()
             .min_by_key(|token| token.created_millis)?;
@@ -42,7 +45,8 @@ impl CatalogState {
         })
     }
 
-    /// The permissions of a token that `origin` has delegated to `target`, which has this state. `None`: the proof is wrong.
+    /// Resolves the permissions of a token that `origin` has delegated to the local datacenter `target`. Returns `None`
+    /// if the proof is invalid.
     #[must_use]
     pub fn resolve_delegated(
         &self,
@@ -55,7 +59,7 @@ impl CatalogState {
             .tokens
             .get(&*keys::fold(&delegated.proof_accessor_id))
             .filter(|token| is_global_management(token))?;
-        // Comparing hashes of the proofs keeps the duration independent of the expected bytes.
+        // Compare hashes of the proofs, so that timing does not reveal the expected bytes.
         let expected = Sha256::digest(proof(shared, origin, target));
         (expected == Sha256::digest(&delegated.proof)).then(|| v1::AclResolvedToken {
             accessor_id: delegated.accessor_id.clone(),
@@ -91,7 +95,8 @@ fn is_global_management(token: &v1::AclToken) -> bool {
     !token.local && token.policy_ids.iter().any(|id| id == MANAGEMENT_POLICY)
 }
 
-/// Contains both datacenters, so that a third one which receives a proof cannot use it elsewhere.
+/// Computes the proof that two datacenters share a management token. The proof includes both datacenter names, so that
+/// a recipient cannot replay it to another datacenter.
 fn proof(shared: &v1::AclToken, origin: &str, target: &str) -> Bytes {
     let mut hasher = Sha256::new();
     hasher.update(format!("weft delegation {origin:?} {target:?}"));
@@ -99,8 +104,8 @@ fn proof(shared: &v1::AclToken, origin: &str, target: &str) -> Bytes {
     hasher.finalize().to_vec().into()
 }
 
-/// The part of `rules` that decides which nodes, services and queries may be read. Rules that a wider one covers are
-/// omitted, because the result has to fit into the greeting of a connection.
+/// Reduces `rules` to read permissions for nodes, services and prepared queries. Rules covered by a broader rule are
+/// omitted, because the result must fit in the connection handshake.
 fn discovery_rules(rules: Vec<v1::AclRule>) -> Vec<v1::AclRule> {
     let mut reads: Vec<v1::AclRule> = Vec::new();
     for mut rule in rules {

@@ -1,7 +1,7 @@
-//! The incremental state hash: each table keeps the sum of its rows' digests.
+//! The incremental state hash: each table maintains the sum of its rows' digests.
 //!
-//! Owns: the digest of a row, and [`HashedTable`], which updates its sum with every change.
-//! Never: protects against attackers; the hash detects replicas whose states differ by a defect.
+//! [`HashedTable`] updates the sum on every change. The hash detects replicas that have diverged because of a bug, and
+//! is not cryptographically secure.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use weft_proto::v1;
 
 use crate::keys::{NamePair, NameTriple};
 
-/// A fast 64-bit hash that multiplies each word to 128 bits and combines both halves.
+/// A fast 64-bit hasher. Each word is mixed in with a 128-bit multiplication, and the two halves of the product are
+/// XORed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WordHasher {
     hash: u64,
-    /// Length of all byte strings so far.
+    /// Total length of the byte strings hashed so far.
     bytes: usize,
 }
 
@@ -60,7 +61,7 @@ impl WordHasher {
     }
 }
 
-/// A type whose content is part of the state hash.
+/// A type that contributes to the state hash.
 pub(crate) trait DigestContent {
     fn digest(&self, fold: &mut WordHasher);
 }
@@ -105,7 +106,8 @@ impl DigestContent for (Arc<str>, u64) {
     }
 }
 
-// Not encoded to protobuf first: KV entries change most often, and this avoids copying the value.
+// Hash the fields directly instead of encoding to protobuf. KV entries change most often, and this avoids copying the
+// value.
 impl DigestContent for Arc<v1::KvEntry> {
     fn digest(&self, fold: &mut WordHasher) {
         fold.bytes(&self.value);
@@ -152,7 +154,7 @@ digest_encoded!(
     v1::Peering
 );
 
-/// The digest of one row, which is added to its table's sum.
+/// Returns the digest of one row, which is added to its table's sum.
 pub(crate) fn row<K: DigestContent, V: DigestContent>(key: &K, value: &V) -> u64 {
     hash_row(key, value).finish()
 }
@@ -225,12 +227,12 @@ impl<K: Ord + Clone + DigestContent, V: Clone + DigestContent> HashedTable<K, V>
 }
 
 impl<K, V> HashedTable<K, V> {
-    /// The sum of the rows' digests.
+    /// Returns the sum of the rows' digests.
     pub(crate) fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// Size of the keys and the encoded rows.
+    /// Returns the total size of the keys and encoded rows in bytes.
     pub(crate) fn encoded_bytes(&self) -> usize {
         self.bytes
     }

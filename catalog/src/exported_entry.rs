@@ -1,8 +1,8 @@
-//! Routers, splitters and resolvers as a peer gets them: other people run that cluster.
+//! Redacts routers, splitters and resolvers before they are exported to a peer, which another party operates.
 //!
-//! Owns: what is left out: metadata, values of headers and query parameters, and the names of services that the peer does
-//! not get.
-//! Never: lets a route to such a service fall through to the next one; it leads to a name that does not exist.
+//! Removes metadata, header and query parameter values, and the names of services that are not exported to the peer. A
+//! route to an unexported service is redirected to a nonexistent name, so that its requests do not fall through to the
+//! next route.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::keys;
 use crate::peering::row_without_indexes;
 
 const PRIVATE_KEYS: [&str; 3] = ["Meta", "RequestHeaders", "ResponseHeaders"];
-/// Keys of a header or query match that contain no value.
+/// Fields of a header or query match that do not reveal the value being matched.
 const PUBLIC_MATCH_KEYS: [&str; 4] = ["Name", "Present", "Invert", "IgnoreCase"];
 
-/// `None`: what is left is no valid entry.
+/// Returns the redacted entry to export to a peer, or `None` if the redacted entry is no longer valid.
 pub(crate) fn for_peer(
     entry: &ParsedConfigEntry,
     exported: &BTreeSet<Arc<str>>,
@@ -54,7 +54,8 @@ fn compares_values(route: &Value) -> bool {
         .any(|key| !PUBLIC_MATCH_KEYS.contains(&key.as_str()))
 }
 
-/// `hidden`: number of names replaced so far. Each gets its own, because the splits of an entry must differ.
+/// Recursively removes private fields and replaces unexported service names with placeholders. `hidden` counts the
+/// replacements and makes each placeholder unique, because a splitter must not contain duplicate destinations.
 fn remove_private(value: &mut Value, is_public: &impl Fn(&str) -> bool, hidden: &mut u32) {
     match value {
         Value::Array(items) => items
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_gets_no_private_name_and_no_header_value() {
+    fn exported_entry_omits_private_service_names_and_header_values() {
         let headers = json!({"Set": {"x-api-key": "private"}});
         let path = |prefix: &str| json!({"HTTP": {"PathPrefix": prefix}});
         for entry in [

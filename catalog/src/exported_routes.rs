@@ -1,11 +1,11 @@
-//! Exported services whose calls may lead to other services.
+//! Handles exported services that route traffic to other services.
 //!
-//! Requests are routed in the service's own cluster, by its mesh gateways: the peer neither sees the routes nor needs their
-//! targets. A gateway cannot name the caller of a TCP connection to the target, so there the peer follows redirects and
-//! failover itself, and their targets are exported with the service (ADR 49).
+//! L7 requests are routed by the mesh gateways of the exporting cluster, so the peer needs neither the routes nor their
+//! targets. For TCP, a gateway cannot pass the caller's identity to the target. The peer therefore follows redirects
+//! and failover itself, and their targets are exported together with the service (ADR 49).
 //!
-//! Owns: which services are routed by gateways, and how a peer learns that.
-//! Never: resolves a chain.
+//! This module decides which services the gateways route, and marks them for the peer. It does not resolve discovery
+//! chains.
 
 use std::sync::Arc;
 
@@ -17,20 +17,20 @@ use crate::config_entry::service::L7;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{CatalogState, ReadTrace};
 
-/// The service as which mesh gateways route requests, whatever their registered name is. Called proxies believe what it says
-/// about the caller.
+/// Service identity that mesh gateways use when routing requests, regardless of their registered name. Destination
+/// proxies trust the caller identity that this service forwards.
 pub const ROUTING_GATEWAY: &str = "mesh-gateway";
-/// Key of `Meta` in the imported `service-defaults` of a routed service.
+/// `Meta` key in an imported service's `service-defaults` that marks the service as routed by the peer's gateways.
 const ROUTED: &str = "weft-routed-by-gateways";
-/// Its value if the service can answer while it has no healthy instance.
+/// Value of the `ROUTED` key if the service can serve requests even without a healthy instance.
 const ALWAYS: &str = "always";
-/// Maximum number of services that one resolver leads to, with those behind them.
+/// Maximum number of redirect and failover targets collected for one resolver, including transitive targets.
 const TARGETS_MAX: usize = 128;
 
-/// Reads a config entry, if it exists.
+/// Callback that looks up a config entry by kind and name.
 pub type EntryLookup<'a> = dyn FnMut(Kind, &str) -> Option<Arc<ParsedConfigEntry>> + 'a;
 
-/// Whether mesh gateways route the requests of peers to a service with this protocol.
+/// Returns `true` if mesh gateways route peer requests for `service`, given its `protocol`.
 pub fn is_routed(service: &str, protocol: &str, entry: &mut EntryLookup<'_>) -> bool {
     L7.contains(&protocol)
         && (entry(Kind::ServiceRouter, service).is_some()
@@ -38,7 +38,7 @@ pub fn is_routed(service: &str, protocol: &str, entry: &mut EntryLookup<'_>) -> 
             || !resolver_targets(service, entry).is_empty())
 }
 
-/// The other services of this cluster to which redirects and failover lead from `service`, in lower case.
+/// Returns the lowercase names of the other local services that `service` can reach through redirects and failover.
 pub fn resolver_targets(service: &str, entry: &mut EntryLookup<'_>) -> Vec<String> {
     let mut found = vec![service.to_ascii_lowercase()];
     let mut next = 0;
@@ -70,7 +70,8 @@ pub fn resolver_targets(service: &str, entry: &mut EntryLookup<'_>) -> Vec<Strin
     found.split_off(1)
 }
 
-/// The services that are exported because calls to the exported `service` lead to them.
+/// Returns the redirect and failover targets that must be exported together with `service`. Empty for L7 services,
+/// which gateways route.
 pub(crate) fn followed_by_peers(state: &CatalogState, service: &str) -> Vec<String> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
@@ -83,7 +84,8 @@ pub(crate) fn followed_by_peers(state: &CatalogState, service: &str) -> Vec<Stri
     }
 }
 
-/// Replaces the router, splitter and resolver of an exported service by a mark, if gateways apply them.
+/// If gateways route the exported service, removes its router, splitter and resolver, and sets the `ROUTED` marker in
+/// its `service-defaults`.
 pub fn leave_routes_to_gateways(state: &CatalogState, service: &mut v1::PeerService) {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
@@ -103,8 +105,9 @@ pub fn leave_routes_to_gateways(state: &CatalogState, service: &mut v1::PeerServ
     }
 }
 
-/// Whether an imported service with these `service-defaults` can be called through the peer's gateways now; `None`: they do
-/// not route it, and callers choose its instances.
+/// Returns whether an imported service with these `service-defaults` is currently available through the peer's
+/// gateways. Returns `None` if the gateways do not route the service, in which case callers select an instance
+/// themselves.
 #[must_use]
 pub fn is_routed_service_available(
     defaults: &ParsedConfigEntry,
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_targets_in_this_datacenter_make_gateways_route_a_service() {
+    fn gateways_route_only_l7_services_with_local_resolver_targets() {
         let targets = [
             json!({"Service": "C"}),
             json!({"Service": "d", "Peer": "east"}),

@@ -1,7 +1,7 @@
-//! The permissions of one token.
+//! Evaluates the permissions of a single ACL token.
 //!
-//! Owns: [`TokenAuthorizer`], which applies the token's rules and, where there are none, the default policy.
-//! Never: checks whether the token has expired or still exists.
+//! [`TokenAuthorizer`] applies the token's rules and falls back to the default policy if no rule matches. It does not
+//! check whether the token has expired or still exists.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use super::{AclAccess, AclDecision, AclDefaults, AclResource, Authorizer};
 
 /// The permissions of one token, compiled from the rules of all its policies, roles and identities.
 pub struct TokenAuthorizer {
-    /// Without the rules of the sources in `shared`.
+    /// The resolved token. The rules of large policies are moved out of the token into `shared`.
     token: Arc<v1::AclResolvedToken>,
-    /// By position among the token's sources.
+    /// Large policies shared with other tokens, each paired with its index in the token's `sources`.
     shared: Vec<(usize, Arc<SharedPolicy>)>,
     defaults: AclDefaults,
     rules: MergedRules,
@@ -25,13 +25,14 @@ pub struct TokenAuthorizer {
 }
 
 impl TokenAuthorizer {
-    /// Compiles the rules of `token`. Decisions then cost no allocation.
+    /// Compiles the rules of `token`, so that later access checks do not allocate.
     #[must_use]
     pub fn new(token: Arc<v1::AclResolvedToken>, defaults: AclDefaults) -> Self {
         Self::with_shared(token, Vec::new(), defaults)
     }
 
-    /// As [`Self::new`], for an authorizer that is kept: its large policies are those in `pool`.
+    /// Like [`Self::new`], but shares large compiled policies with other tokens through `pool`. Intended for long-lived
+    /// authorizers.
     #[must_use]
     pub fn sharing(
         mut token: v1::AclResolvedToken,
@@ -73,7 +74,8 @@ impl TokenAuthorizer {
         }
     }
 
-    /// The token's policies and identities, each with its rules. The `rules` of the sources themselves may be missing.
+    /// Returns the token's policies and identities, each paired with its rules. Use the paired slice rather than the
+    /// source's `rules` field, which is empty for shared policies.
     pub fn sources(&self) -> impl Iterator<Item = (&v1::AclRuleSource, &[v1::AclRule])> {
         self.token.sources.iter().enumerate().map(|(at, source)| {
             let shared = self.shared.iter().find(|(place, _)| *place == at);
@@ -84,7 +86,8 @@ impl TokenAuthorizer {
         })
     }
 
-    /// The rule that decides about a request. `None`: the default policy does, or every token may list keys.
+    /// Returns the rule that decides a request. Returns `None` if the default policy applies, or if the request is a
+    /// key listing that needs no permission.
     pub(super) fn deciding_rule(
         &self,
         resource: AclResource,
@@ -97,14 +100,16 @@ impl TokenAuthorizer {
         self.rules.deciding(resource, name, access)
     }
 
-    /// Whether this is a list of keys that every token may request, because it sees only keys that it may read.
+    /// Returns `true` if the request is a key listing that needs no permission. Such a listing returns only the keys
+    /// that the token may read.
     fn may_everybody_list(&self, resource: AclResource, access: AclAccess) -> bool {
         resource == AclResource::KeyPrefix
             && access != AclAccess::Write
             && !self.defaults.key_list_policy
     }
 
-    /// Tokens, policies and snapshots need a rule: the default policy never permits to change permissions.
+    /// Builds the decision from the matching rule, or from the default policy if there is no rule. The default policy
+    /// never grants the `acl` permission, so access to tokens, policies and snapshots needs an explicit rule.
     fn decision(
         &self,
         resource: AclResource,
@@ -127,7 +132,7 @@ impl Authorizer for TokenAuthorizer {
         if self.may_everybody_list(resource, access) {
             return by_rule(true);
         }
-        // Reading all keys with a prefix is listing them.
+        // Reading all keys under a prefix requires `list` access.
         let access = match (resource, access) {
             (AclResource::KeyPrefix, AclAccess::Read) => AclAccess::List,
             _ => access,
@@ -173,8 +178,8 @@ const fn by_rule(allowed: bool) -> AclDecision {
     }
 }
 
-/// Hash of everything that decisions depend on. It is cryptographic, because cached responses are shared between tokens
-/// with the same fingerprint, and users choose labels. Never 0, which is the fingerprint of disabled ACLs.
+/// Hashes all inputs that affect access decisions. The hash is cryptographic because tokens with the same fingerprint
+/// share cached responses, and rule labels are user-controlled. Never returns 0, which is reserved for disabled ACLs.
 fn fingerprint(rules: &MergedRules, defaults: AclDefaults) -> u64 {
     let mut hasher = Sha256::new();
     hasher.update([u8::from(defaults.allow), u8::from(defaults.key_list_policy)]);

@@ -1,8 +1,7 @@
-//! The rows that every cluster with access control has: two policies and the anonymous token.
+//! The two built-in policies and the anonymous token, which exist in every cluster that has ACLs enabled.
 //!
-//! Owns: their ids, names and rules.
-//! Never: changes with a new version: these rows are computed by each replica, and all replicas must agree. Different
-//! rules need a higher cluster version.
+//! Each replica computes these rows locally, and all replicas must agree. The ids, names and rules defined here must
+//! therefore only change together with a new cluster version.
 
 use bytes::Bytes;
 use weft_proto::v1::{AclPolicy, AclRule, AclRuleAccess, AclRuleResource, AclToken};
@@ -12,19 +11,19 @@ use super::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, MANAGEMENT_POLICY, READ_ONLY_POLICY, secret_hash,
 };
 
-/// Id and first name of each built-in policy. Operators may rename them.
+/// Id and initial name of each built-in policy. Operators may rename the policies.
 pub(crate) const POLICIES: [(&str, &str); 2] = [
     (MANAGEMENT_POLICY, "global-management"),
     (READ_ONLY_POLICY, "builtin/global-read-only"),
 ];
 
-/// First name of the built-in policy with this id; `None` for all other policies.
+/// Returns the initial name of the built-in policy with this id, or `None` if the policy is not built in.
 pub(crate) fn policy_name(id: &str) -> Option<&'static str> {
     let policy = POLICIES.iter().find(|(known, _)| *known == id);
     policy.map(|(_, name)| *name)
 }
 
-/// The built-in policies, without indexes.
+/// Returns the built-in policies, with their create and modify indexes unset.
 pub(crate) fn policies() -> [AclPolicy; 2] {
     let [management, read_only] = POLICIES;
     [
@@ -53,7 +52,7 @@ fn policy((id, name): (&str, &str), description: &str, access: AclRuleAccess) ->
     }
 }
 
-/// The anonymous token, without time and indexes.
+/// Returns the anonymous token, with its creation time and indexes unset.
 pub(crate) fn anonymous_token() -> AclToken {
     AclToken {
         accessor_id: ANONYMOUS_ACCESSOR.to_owned(),

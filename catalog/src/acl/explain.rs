@@ -1,7 +1,7 @@
-//! Explains a decision to operators: `weft acl why`.
+//! Explains ACL decisions for `weft acl why`.
 //!
-//! Owns: the order in which rules are presented, and their sources.
-//! Never: decides: [`TokenAuthorizer::explain`] looks for the source of the rule that already decided.
+//! Lists the matching rules in order of precedence, each with its source. [`TokenAuthorizer::explain`] does not make
+//! the decision itself; it finds the source of the rule that the authorizer selected.
 
 use std::cmp::Reverse;
 
@@ -13,31 +13,31 @@ use super::merged_rules::{
 };
 use super::{AclAccess, AclResource, Authorizer as _, TokenAuthorizer, rule_text};
 
-/// Why a request is allowed or denied.
+/// Explanation of why a request is allowed or denied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DecisionPath {
     pub allowed: bool,
-    /// No rule applies, so the default policy decided.
+    /// True if no rule matched and the default policy was applied.
     pub by_default: bool,
-    /// The rule that decided. `None` with `by_default`, and for lists of keys, which every token may request unless
-    /// `acl.enable_key_list_policy` is set.
+    /// The rule that decided the request. `None` if `by_default` is true. Also `None` for key listings, which need no
+    /// permission unless `acl.enable_key_list_policy` is set.
     pub deciding: Option<MatchedRule>,
-    /// The other rules about the same name, those that take precedence first.
+    /// The remaining rules that match the requested name, highest precedence first.
     pub others: Vec<MatchedRule>,
 }
 
-/// A rule that applies to a request, and where the token has it from.
+/// A rule that matches a request, together with the policy or identity that it comes from.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MatchedRule {
-    /// For example `policy "kv-ro"`.
+    /// The policy or identity that contains the rule, for example `policy "kv-ro"`.
     pub source: String,
-    /// Name of the role with this source; empty: the token itself.
+    /// Name of the role that provides `source`. Empty if the source is attached directly to the token.
     pub role: String,
     pub rule: v1::AclRule,
 }
 
 impl MatchedRule {
-    /// The rule in one line, for example `key_prefix "app/" { policy = "read" }`.
+    /// Formats the rule as a single line, for example `key_prefix "app/" { policy = "read" }`.
     #[must_use]
     pub fn text(&self) -> String {
         rule_text::one_line(&self.rule)
@@ -45,7 +45,8 @@ impl MatchedRule {
 }
 
 impl TokenAuthorizer {
-    /// Why a request is allowed or denied: the rule that decided, with its source, and those that lost against it.
+    /// Explains why a request is allowed or denied. Returns the deciding rule with its source, and the matching rules
+    /// that it overrides.
     #[must_use]
     pub fn explain(&self, resource: AclResource, name: &[u8], access: AclAccess) -> DecisionPath {
         let decision = self.allows(resource, name, access);
@@ -64,7 +65,7 @@ impl TokenAuthorizer {
         }
     }
 
-    /// The rules of all sources that apply to a request, those that take precedence first.
+    /// Returns the rules from all sources that match a request, highest precedence first.
     fn rules_about(
         &self,
         resource: AclResource,
@@ -76,7 +77,8 @@ impl TokenAuthorizer {
             .sources()
             .flat_map(|(source, rules)| rules.iter().map(move |rule| (source, rule)))
             .filter(|(_, rule)| {
-                // A rule for all services in `default` can deny those of another namespace.
+                // Always include the deciding rule: a rule for all services in `default` can also deny access to
+                // services in other namespaces.
                 let has_decided = resource.has_namespaces()
                     && deciding.is_some_and(|deciding| is_part_of(rule, deciding, resource));
                 has_decided || applies(rule, resource, name, access)
@@ -95,7 +97,7 @@ impl TokenAuthorizer {
     }
 }
 
-/// Whether a rule is considered for a request.
+/// Returns `true` if `rule` is relevant to the request.
 fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAccess) -> bool {
     let Some((about, prefix, label)) = subject(rule) else {
         return false;
@@ -116,7 +118,7 @@ fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAc
         }
         _ => about == resource,
     };
-    // Rules about single names also decide about requests for many of them.
+    // A request that covers many names is also affected by the rules for the individual names.
     let is_included = match (resource, access) {
         (AclResource::KeyPrefix, AclAccess::Write) => label.starts_with(name),
         (AclResource::Intention, _) => name == b"*",
@@ -125,7 +127,8 @@ fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAc
     is_related && (is_included || name == label || (prefix && name.starts_with(label)))
 }
 
-/// Orders rules: those about the resource itself, exact labels, long labels, strong access.
+/// Returns the sort key for rule precedence. The criteria are, in order: the rule is for the requested resource kind,
+/// its label is exact, its label is longer, its access level is stronger.
 fn precedence(
     rule: &v1::AclRule,
     resource: AclResource,
@@ -139,7 +142,7 @@ fn precedence(
     (is_own, !rule.prefix, rule.label.len(), intentions, access)
 }
 
-/// Whether the merged rule `deciding` has its label and access from `rule`.
+/// Returns `true` if `rule` supplied the label and access level of the merged rule `deciding`.
 fn is_part_of(rule: &v1::AclRule, deciding: LabelRule<'_>, resource: AclResource) -> bool {
     let access = match resource {
         AclResource::Intention => intention_access(given_access(rule), rule.intentions()),

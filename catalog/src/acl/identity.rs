@@ -1,8 +1,9 @@
-//! The rules that identities and templated policies stand for.
+//! Expands service identities, node identities and templated policies into ACL rules.
 //!
-//! Owns: the templates and their rules, and the text of rules.
-//! Never: checks whether a name is valid; the HTTP API does before it stores an identity.
-//! Source: Consul docs, "ACL policies", "Service identities", "Node identities", "Templated policies".
+//! Also defines the templates and renders rules as text. Names are not validated here; the HTTP API validates them
+//! before it stores an identity.
+//!
+//! See the Consul docs: "ACL policies", "Service identities", "Node identities", "Templated policies".
 
 use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
@@ -12,7 +13,7 @@ use super::{AclResource, rule_text};
 /// A templated policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TemplateInfo {
-    /// For example `builtin/service`.
+    /// Name of the template, for example `builtin/service`.
     pub name: &'static str,
     /// Id of the template in Consul.
     pub id: &'static str,
@@ -31,7 +32,7 @@ const NAME_SCHEMA: &str = r#"{
   "required": ["name"]
 }"#;
 
-/// Templated policy that allows to read the services of a namespace.
+/// Name of the templated policy that grants read access to the services in a namespace.
 pub const NAMESPACE_READ_TEMPLATE: &str = "builtin/namespace-read";
 
 /// All templated policies.
@@ -169,8 +170,8 @@ namespace "{{.Name}}" {
     },
 ];
 
-/// The rules of a service identity: the service registers itself and its sidecar proxy, and finds all others in its
-/// namespace and in `default`. `name` is qualified.
+/// Returns the rules of a service identity. They allow the service to register itself and its sidecar proxy, and to
+/// discover all services in its namespace and in `default`. `name` is the namespace-qualified service name.
 #[must_use]
 pub fn service_rules(name: &str) -> Vec<AclRule> {
     let own = [
@@ -182,7 +183,8 @@ pub fn service_rules(name: &str) -> Vec<AclRule> {
     own.into_iter().chain(read_siblings(name)).collect()
 }
 
-/// A rule about services in `default`, moved to the namespace of `name`, with its name as the label.
+/// Retargets a service rule from the `default` namespace to the service `name`, by setting the rule's namespace and
+/// label.
 fn rule_about(name: ServiceName<'_>, rule: AclRule) -> AclRule {
     let label = name.name().to_owned();
     if name.is_in_default() {
@@ -198,7 +200,8 @@ fn rule_about(name: ServiceName<'_>, rule: AclRule) -> AclRule {
     }
 }
 
-/// The rule that grants what `rule` would if the label of a service could be a qualified name.
+/// Converts a service rule with a `namespace/name` label into the equivalent namespaced rule. Other rules are returned
+/// unchanged.
 #[must_use]
 pub fn in_namespace_of_label(rule: AclRule) -> AclRule {
     if rule.resource() != AclRuleResource::Service || !rule.label.contains('/') {
@@ -217,7 +220,8 @@ pub fn in_namespace_of_label(rule: AclRule) -> AclRule {
     )
 }
 
-/// What a management token has besides the stored rules of its policy, which cannot change.
+/// Returns a rule that grants write access to services and intentions in all namespaces. Management tokens receive this
+/// rule in addition to the stored rules of their policy, which are immutable.
 pub(crate) fn write_all_namespaces() -> AclRule {
     let mut rule = rule_for_all(AclRuleResource::Service, AclRuleAccess::Write);
     rule.set_intentions(AclRuleAccess::Write);
@@ -231,13 +235,14 @@ fn write_service(name: &str) -> AclRule {
     )
 }
 
-/// Reads all services in the namespace of `name`, unless that is `default`.
+/// Returns a rule that grants read access to all services in the namespace of `name`, or `None` if that namespace is
+/// `default`.
 fn read_siblings(name: &str) -> Option<AclRule> {
     let all = Some(ServiceName::parse(name).sibling("")).filter(|all| !all.is_in_default())?;
     Some(rule_about(all, read_all(AclRuleResource::Service)))
 }
 
-/// The rules of a node identity: the agent registers its node, and finds all services.
+/// Returns the rules of a node identity. They allow the agent to register its node and to discover all services.
 #[must_use]
 pub fn node_rules(name: &str) -> Vec<AclRule> {
     vec![
@@ -246,7 +251,7 @@ pub fn node_rules(name: &str) -> Vec<AclRule> {
     ]
 }
 
-/// The rules of a templated policy. `None`: there is no such template, or its variable is missing.
+/// Returns the rules of a templated policy, or `None` if the template is unknown or its required variable is missing.
 #[must_use]
 pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule>> {
     use AclRuleResource as Resource;
@@ -293,13 +298,13 @@ pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule
     })
 }
 
-/// The rules as HCL, in the form in which Consul shows them: each begins with a line break.
+/// Renders the rules as HCL in Consul's format, with a line break before each rule.
 #[must_use]
 pub fn rules_text(rules: &[AclRule]) -> String {
     rule_text::blocks(rules)
 }
 
-/// A rule about every name of a kind of resource, or about a resource without names.
+/// Builds a rule that matches every resource of the given kind. Also works for kinds that have no labels.
 pub(super) fn rule_for_all(resource: AclRuleResource, access: AclRuleAccess) -> AclRule {
     let has_label = AclResource::of_rule(resource).is_some_and(AclResource::has_label);
     AclRule {

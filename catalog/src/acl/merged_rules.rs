@@ -1,8 +1,9 @@
-//! The rules of all sources of a token, merged and arranged for fast lookups.
+//! The rules from all of a token's policies and identities, merged and indexed for fast lookups.
 //!
-//! Owns: which rule decides: an exact label before prefixes, the longest prefix first, and the strongest access within
-//! one label. Blocks of namespaces are tried in the same order, until one has a rule for the name.
-//! Never: allocates during a lookup; health reads make one for each row.
+//! An exact label takes precedence over prefixes, and a longer prefix over a shorter prefix. For the same label, the
+//! strongest access level wins. Namespace blocks are tried in the same order until a block has a rule for the name.
+//!
+//! Lookups must not allocate, because health queries perform a lookup for each row.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,28 +18,28 @@ use crate::keys;
 
 /// Number of [`AclResource`] variants.
 const RESOURCES: usize = AclResource::Identity as usize + 1;
-/// Name that stands for all services in intentions.
+/// Wildcard that matches all services in intentions.
 const ALL_SERVICES: &[u8] = b"*";
 
-/// The rules of a token. Large policies have tables of their own, which all tokens with them share.
+/// The compiled rules of a token. Each large policy is a separate layer, shared by all tokens that use the policy.
 pub(super) struct MergedRules {
     pub(super) layers: Vec<Arc<RuleTables>>,
-    /// The blocks of all layers, those that take precedence first.
+    /// The namespace blocks of all layers, highest precedence first.
     blocks: Vec<NamespaceBlock>,
-    /// The default policy is to allow.
+    /// True if the default policy is `allow`.
     allows_by_default: bool,
 }
 
-/// The head of a block `namespace` or `namespace_prefix`. Blocks that take precedence are sorted last.
+/// The header of a `namespace` or `namespace_prefix` block. Blocks with higher precedence sort last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NamespaceBlock {
     is_exact: bool,
-    /// Folded.
+    /// The namespace name or prefix, in lowercase.
     label: Box<str>,
 }
 
 impl NamespaceBlock {
-    /// The block that a rule is in; `None`: it is about `default` alone.
+    /// Returns the namespace block that contains `rule`, or `None` if the rule applies only to the `default` namespace.
     pub(super) fn of(rule: &v1::AclRule) -> Option<Self> {
         (rule.resource() == v1::AclRuleResource::NamespacedService).then(|| Self {
             is_exact: !rule.namespace_prefix,
@@ -56,21 +57,21 @@ impl NamespaceBlock {
     }
 }
 
-/// Some rules by resource, merged among themselves.
+/// A set of merged rules, with one table per resource kind.
 pub(super) struct RuleTables {
     tables: [LabelRules; RESOURCES],
-    /// The rules about services in blocks of namespaces.
+    /// The service rules of each namespace block.
     namespaced: BTreeMap<NamespaceBlock, LabelRules>,
     /// SHA-256 of the tables.
     pub(super) digest: [u8; 32],
 }
 
-/// The rules about one kind of resource.
+/// The rules for one resource kind, indexed by label.
 #[derive(Default)]
 struct LabelRules {
-    /// Sorted by label.
+    /// Exact-match rules, sorted by label.
     exact: Vec<StoredRule>,
-    /// Sorted by label.
+    /// Prefix rules, sorted by label.
     prefixes: Vec<StoredRule>,
     /// The distinct lengths of `prefixes` in bytes, longest first.
     prefix_lengths: Vec<usize>,
@@ -83,35 +84,36 @@ struct StoredRule {
     intentions: AclRuleAccess,
 }
 
-/// The access that all sources of a token together give to one label.
+/// The effective access level for one label, merged across all of a token's policies and identities.
 #[derive(Clone, Copy)]
 pub(super) struct LabelRule<'a> {
     pub(super) label: &'a [u8],
-    /// The label is a prefix.
+    /// True if the label is a prefix rather than an exact name.
     pub(super) prefix: bool,
     pub(super) access: AclRuleAccess,
     pub(super) block: Option<&'a NamespaceBlock>,
 }
 
-/// The rules of a token about one kind of resource.
+/// A view of a token's rules for one resource kind, across all layers.
 #[derive(Clone, Copy)]
 pub(super) struct ResourceRules<'a> {
     layers: &'a [Arc<RuleTables>],
     table: usize,
-    /// `None`: the rules outside all blocks.
+    /// The namespace block to search, or `None` to search the top-level rules.
     block: Option<&'a NamespaceBlock>,
     is_about_intentions: bool,
 }
 
 impl RuleTables {
     pub(super) fn new<'a>(rules: impl Iterator<Item = &'a v1::AclRule>) -> Self {
-        // By resource, kind of label, and label: so the rules of each table are added in order.
+        // The map is sorted by resource, label kind and label, so the rules are later pushed to each table in sorted
+        // order.
         let mut merged: BTreeMap<_, (AclRuleAccess, AclRuleAccess)> = BTreeMap::new();
         for rule in rules {
             let Some(subject) = subject(rule) else {
                 continue;
             };
-            // The order of the variants is that of their strength.
+            // The access variants are declared from weakest to strongest, so `max` selects the strongest.
             let (access, intentions) = merged
                 .entry((NamespaceBlock::of(rule), subject))
                 .or_default();
@@ -168,7 +170,7 @@ impl MergedRules {
         }
     }
 
-    /// The rule that decides about `access` to `name`. `None`: the default policy does.
+    /// Returns the rule that decides `access` to `name`, or `None` if the default policy applies.
     pub(super) fn deciding(
         &self,
         resource: AclResource,
@@ -189,7 +191,8 @@ impl MergedRules {
         }
     }
 
-    /// The rule that decides whether there is any name in the namespace with this access; `*`: in any namespace.
+    /// Returns the rule that decides whether `access` is granted to at least one name in `namespace`. Pass `*` to
+    /// search all namespaces.
     pub(super) fn any_in(
         &self,
         namespace: &str,
@@ -206,7 +209,8 @@ impl MergedRules {
         gives.or_else(|| self.any_in(DEFAULT_NAMESPACE, resource, access))
     }
 
-    /// The rule that decides whether all names in the namespace have this access; `*`: in all namespaces.
+    /// Returns the rule that decides whether `access` is granted to every name in `namespace`. Pass `*` to check all
+    /// namespaces.
     pub(super) fn all_in(
         &self,
         namespace: &str,
@@ -217,13 +221,13 @@ impl MergedRules {
         let mut refusals = everywhere
             .take_while(|_| namespace == WILDCARD)
             .filter_map(|rules| rules.all(access));
-        // Only the block for all prefixes covers the namespace `*`.
+        // If `namespace` is `*`, only a `namespace_prefix ""` block matches it.
         refusals
             .find(|rule| !rule.gives(access))
             .or_else(|| self.first_in(namespace, resource, access, |rules| rules.all(access)))
     }
 
-    /// The first rule that `find` returns for the rules that apply in a namespace, in the order of their precedence.
+    /// Calls `find` on each rule set that applies in `namespace`, in order of precedence, and returns the first match.
     fn first_in<'a>(
         &'a self,
         namespace: &str,
@@ -241,14 +245,15 @@ impl MergedRules {
         if !resource.has_namespaces() || is_default(namespace) {
             return find(outside).or_else(|| in_blocks(DEFAULT_NAMESPACE));
         }
-        // A token that is kept from all services must not get those of a new namespace by the default policy.
+        // Fall back to a top-level rule that denies this access to all services. Otherwise the default policy would
+        // give such a token access to the services of any new namespace.
         in_blocks(namespace).or_else(|| {
             let for_all = outside.get(b"", true);
             for_all.filter(|rule| self.allows_by_default && !rule.gives(access))
         })
     }
 
-    /// The rules about a kind of resource in each block.
+    /// Returns the rules for a resource kind in each namespace block.
     fn in_blocks(&self, resource: AclResource) -> impl Iterator<Item = ResourceRules<'_>> {
         let blocks = self.blocks.iter();
         blocks
@@ -259,7 +264,7 @@ impl MergedRules {
             })
     }
 
-    /// The rules about a kind of resource outside all blocks.
+    /// Returns the top-level rules for a resource kind, excluding the rules in namespace blocks.
     pub(super) fn about(&self, resource: AclResource) -> ResourceRules<'_> {
         let has_rule = || {
             self.layers
@@ -282,7 +287,7 @@ impl MergedRules {
 }
 
 impl LabelRules {
-    /// Adds a rule. Rules of one kind must be added in the order of their labels.
+    /// Adds a rule. Exact rules and prefix rules must each be added in ascending label order.
     fn push(&mut self, rule: StoredRule) {
         if !rule.prefix {
             self.exact.push(rule);
@@ -326,7 +331,7 @@ impl<'a> ResourceRules<'a> {
             })
     }
 
-    /// The rules of all layers with this label, merged.
+    /// Returns the rule for this label, merged across all layers.
     fn get(self, label: &[u8], prefix: bool) -> Option<LabelRule<'a>> {
         let mut rules = self.tables().filter_map(|table| table.get(label, prefix));
         let first = rules.next()?;
@@ -346,7 +351,7 @@ impl<'a> ResourceRules<'a> {
         })
     }
 
-    /// The rule for one name: the exact one, or that of the longest prefix.
+    /// Returns the exact-match rule for `name`, falling back to the rule with the longest matching prefix.
     fn find(self, name: &[u8]) -> Option<LabelRule<'a>> {
         self.get(name, false).or_else(|| self.longest_prefix(name))
     }
@@ -356,8 +361,8 @@ impl<'a> ResourceRules<'a> {
         self.get(&found.max_by_key(|rule| rule.label.len())?.label, true)
     }
 
-    /// The rule that decides about deleting every key with a prefix. This needs write access to the prefix, and no rule
-    /// below it may forbid writing.
+    /// Returns the rule that decides a recursive delete of `prefix`. The delete requires write access to the prefix,
+    /// and no rule under the prefix may deny writes.
     fn find_for_tree(self, prefix: &[u8]) -> Option<LabelRule<'a>> {
         let covering = self.longest_prefix(prefix);
         if covering.is_some_and(|rule| !rule.gives(AclAccess::Write)) {
@@ -368,19 +373,19 @@ impl<'a> ResourceRules<'a> {
             .or(covering)
     }
 
-    /// The rule that decides whether there is any name with this access.
+    /// Returns the rule that decides whether `access` is granted to at least one name.
     fn any(self, access: AclAccess) -> Option<LabelRule<'a>> {
         let gives = self.below(b"").find(|rule| rule.gives(access));
         gives.or_else(|| self.get(b"", true))
     }
 
-    /// The rule that decides whether all names have this access.
+    /// Returns the rule that decides whether `access` is granted to every name.
     fn all(self, access: AclAccess) -> Option<LabelRule<'a>> {
         let refuses = self.below(b"").find(|rule| !rule.gives(access));
         refuses.or_else(|| self.get(b"", true))
     }
 
-    /// The rules whose label begins with `prefix`.
+    /// Returns the rules with a label that starts with `prefix`.
     pub(super) fn below(self, prefix: &[u8]) -> impl Iterator<Item = LabelRule<'a>> {
         let stored = self
             .tables()
@@ -392,7 +397,7 @@ impl<'a> ResourceRules<'a> {
 }
 
 impl LabelRule<'_> {
-    /// Whether the rule allows this access.
+    /// Returns `true` if the rule grants `access`.
     pub(super) const fn gives(self, access: AclAccess) -> bool {
         match self.access {
             AclRuleAccess::Write => true,
@@ -403,7 +408,7 @@ impl LabelRule<'_> {
     }
 }
 
-/// The namespace of a requested name, and the name within it.
+/// Splits a requested name into its namespace and its unqualified name.
 pub(super) fn split_name(resource: AclResource, name: &[u8]) -> (&str, &[u8]) {
     let qualified = Some(name).filter(|name| resource.has_namespaces() && name.contains(&b'/'));
     match qualified.and_then(|name| str::from_utf8(name).ok()) {
@@ -415,8 +420,8 @@ pub(super) fn split_name(resource: AclResource, name: &[u8]) -> (&str, &[u8]) {
     }
 }
 
-/// What a rule is about: the resource, whether the label is a prefix, and the label, folded like the names that it is
-/// compared with. A rule without a label applies to every name. `None`: a kind of rule that this version does not know.
+/// Returns the target of a rule as `(resource, is_prefix, label)`, or `None` if the rule kind is unknown to this
+/// version. The label is lowercased for case-insensitive resources. A rule without a label matches every name.
 pub(super) fn subject(rule: &v1::AclRule) -> Option<(AclResource, bool, Cow<'_, str>)> {
     let resource = AclResource::of_rule(rule.resource())?;
     Some(if !resource.has_label() {
@@ -428,7 +433,7 @@ pub(super) fn subject(rule: &v1::AclRule) -> Option<(AclResource, bool, Cow<'_, 
     })
 }
 
-/// The access that a rule gives. A level that this version does not know is none.
+/// Returns the access level that a rule grants. A level that is unknown to this version is treated as `Deny`.
 pub(super) fn given_access(rule: &v1::AclRule) -> AclRuleAccess {
     match rule.access() {
         AclRuleAccess::Unspecified => AclRuleAccess::Deny,
@@ -436,7 +441,8 @@ pub(super) fn given_access(rule: &v1::AclRule) -> AclRuleAccess {
     }
 }
 
-/// The access to a service's intentions, from its access to the service unless it is given.
+/// Returns the access level for a service's intentions. If `intentions` is unspecified, the level is derived from the
+/// access to the service.
 pub(super) const fn intention_access(
     service: AclRuleAccess,
     intentions: AclRuleAccess,

@@ -1,10 +1,9 @@
-//! Access control: decides what a token may do, by the rules of its policies and identities.
+//! Access control: evaluates a request against the rules of a token's policies and identities.
 //!
-//! Owns: resources, access levels, and decisions ([`TokenAuthorizer`]); the rules of identities, templates and built-in
-//! policies.
-//! Never: looks up a token, which `CatalogState::resolve_token` does; parses the text of rules; checks whether a token
-//! has expired.
-//! Source: Consul docs, "ACL rules".
+//! Defines resources, access levels, the [`TokenAuthorizer`], and the rules of identities, templates and built-in
+//! policies. Token lookup (`CatalogState::resolve_token`), expiry checks and rule parsing happen elsewhere.
+//!
+//! See the Consul docs, "ACL rules".
 
 mod authorizer;
 pub(crate) mod built_in;
@@ -26,7 +25,7 @@ pub use authorizer::TokenAuthorizer;
 pub use explain::{DecisionPath, MatchedRule};
 pub use policy_pool::PolicyPool;
 
-/// Accessor id of the anonymous token, which requests without a token use.
+/// Accessor id of the anonymous token, which is used for requests that carry no token.
 pub const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
 /// Secret of the anonymous token.
 pub const ANONYMOUS_SECRET: &str = "anonymous";
@@ -50,20 +49,21 @@ pub enum AclResource {
     /// The local API of an agent.
     Agent,
     Event,
-    /// The cluster's operation: Raft, autopilot and similar.
+    /// Cluster operations, such as Raft and autopilot.
     Operator,
     /// Gossip encryption keys.
     Keyring,
     /// Tokens, policies and roles. Snapshots need write access, because they contain all of these.
     Acl,
     Query,
-    /// The intentions of a destination service. `*` stands for all services of a namespace, and `*/*` for those of all.
+    /// The intentions of a destination service. `*` matches all services in a namespace, and `*/*` matches all services
+    /// in all namespaces.
     Intention,
     /// Mesh configuration.
     Mesh,
     /// Peerings with other clusters.
     Peering,
-    /// Workload identities. Rules may name them, but nothing in weft needs them.
+    /// Workload identities. Accepted in rules, but no operation in weft requires this permission.
     Identity,
 }
 
@@ -71,13 +71,13 @@ pub enum AclResource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AclAccess {
     Read,
-    /// Reads several keys at once, by prefix.
+    /// Permission to read multiple keys by prefix.
     List,
     Write,
 }
 
 impl AclAccess {
-    /// As written in ACL rules and messages.
+    /// Returns the name of the access level as used in ACL rules and messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -89,7 +89,7 @@ impl AclAccess {
 }
 
 impl AclResource {
-    /// As written in ACL rules and messages.
+    /// Returns the name of the resource as used in ACL rules and messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -110,7 +110,7 @@ impl AclResource {
         }
     }
 
-    /// The resource that a kind of rule is about. `None`: a kind that this version does not know.
+    /// Returns the resource that a rule kind applies to, or `None` if the kind is unknown to this version.
     const fn of_rule(kind: AclRuleResource) -> Option<Self> {
         Some(match kind {
             AclRuleResource::Unspecified => return None,
@@ -130,13 +130,13 @@ impl AclResource {
         })
     }
 
-    /// Whether names are compared without regard to case. `Web` and `web` are one service in the catalog, so a rule
-    /// about one must apply to the other.
+    /// Returns `true` if names of this resource are case-insensitive. The catalog treats `Web` and `web` as the same
+    /// service, so a rule must match both spellings.
     const fn ignores_case(self) -> bool {
         !matches!(self, Self::Key | Self::KeyPrefix | Self::Event)
     }
 
-    /// The name as it is compared with the labels of rules.
+    /// Normalizes `name` for comparison with rule labels, by lowercasing it if the resource is case-insensitive.
     fn fold_name(self, name: &[u8]) -> Cow<'_, [u8]> {
         if self.ignores_case() && name.iter().any(u8::is_ascii_uppercase) {
             Cow::Owned(name.to_ascii_lowercase())
@@ -145,13 +145,13 @@ impl AclResource {
         }
     }
 
-    /// Whether resources of this kind can be in another namespace than `default`.
+    /// Returns `true` if resources of this kind can exist outside the `default` namespace.
     #[must_use]
     pub const fn has_namespaces(self) -> bool {
         matches!(self, Self::Service | Self::Intention)
     }
 
-    /// Whether rules about this resource name what they apply to.
+    /// Returns `true` if rules for this resource have a label, as in `service "web"`.
     const fn has_label(self) -> bool {
         !matches!(
             self,
@@ -160,54 +160,60 @@ impl AclResource {
     }
 }
 
-/// Whether access is allowed, with a stable reason id.
+/// The result of an access check, with a stable reason id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AclDecision {
     pub allowed: bool,
     /// Stable reason id for `weft explain`: `acl.disabled`, `acl.rule` or `acl.default_policy`.
     pub reason: &'static str,
-    /// No rule applies, so the default policy decided.
+    /// True if no rule matched and the default policy was applied.
     pub by_default: bool,
 }
 
 /// The permissions of a resolved token.
 pub trait Authorizer: Send + Sync {
-    /// Whether `access` to `name` of kind `resource` is allowed. `name` is empty for resources without names.
+    /// Checks whether `access` to the resource `name` of kind `resource` is allowed. `name` is empty for resources
+    /// without names.
     fn allows(&self, resource: AclResource, name: &[u8], access: AclAccess) -> AclDecision;
 
-    /// Whether `access` to at least one resource of this kind is allowed, in any namespace.
+    /// Returns `true` if `access` is allowed to at least one resource of this kind, in any namespace.
     fn allows_any(&self, resource: AclResource, access: AclAccess) -> bool {
         self.allows_any_in(WILDCARD, resource, access)
     }
 
-    /// Whether `access` to at least one resource of this kind in `namespace` is allowed; `*`: in any.
+    /// Returns `true` if `access` is allowed to at least one resource of this kind in `namespace`. Pass `*` to search
+    /// all namespaces.
     fn allows_any_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool;
 
-    /// Whether `access` to every resource of this kind in `default` is allowed.
+    /// Returns `true` if `access` is allowed to every resource of this kind in the `default` namespace.
     fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool {
         self.allows_all_in(DEFAULT_NAMESPACE, resource, access)
     }
 
-    /// Whether `access` to every resource of this kind in `namespace` is allowed; `*`: in all, also in future ones.
+    /// Returns `true` if `access` is allowed to every resource of this kind in `namespace`. Pass `*` to check all
+    /// namespaces, including namespaces that are created later.
     fn allows_all_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool;
 
-    /// Whether services or nodes that are imported from peers may be read. Their names are the peer's, so no rule names them.
+    /// Returns `true` if the token may read services or nodes imported from peers. The peer chooses their names, so
+    /// rules for individual names do not apply.
     fn reads_imported(&self, resource: AclResource) -> bool {
         self.allows_any(AclResource::Service, AclAccess::Write)
             || self.allows_all(resource, AclAccess::Read)
     }
 
-    /// Whether some, and whether all, of the keys with this prefix may be read, whichever exist.
+    /// Returns `(any, all)`: whether the token may read at least one key under the prefix, and whether it may read
+    /// every such key. The result does not depend on which keys exist.
     fn reads_keys_below(&self, _prefix: &[u8]) -> (bool, bool) {
         let key = AclResource::Key;
         let read = AclAccess::Read;
         (self.allows_any(key, read), self.allows_all(key, read))
     }
 
-    /// Equal for authorizers with identical permissions; part of the cache key of response bodies.
+    /// Returns a hash that is equal for authorizers with identical permissions. Used in the cache key of response
+    /// bodies.
     fn fingerprint(&self) -> u64;
 
-    /// The token behind it; `None` if ACLs are disabled.
+    /// Returns the underlying token, or `None` if ACLs are disabled.
     fn token(&self) -> Option<&v1::AclResolvedToken>;
 }
 
@@ -241,19 +247,19 @@ impl Authorizer for AllowAll {
     }
 }
 
-/// The settings that decide where no rule does.
+/// Default ACL settings, which apply when no rule matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AclDefaults {
-    /// Allow what no rule is about (`acl.default_policy`).
+    /// Whether to allow requests that match no rule (`acl.default_policy`).
     pub allow: bool,
-    /// Listing keys needs the right `list` (`acl.enable_key_list_policy`). Otherwise every token may list, and
-    /// sees only the keys that it may read.
+    /// Whether listing keys requires the `list` permission (`acl.enable_key_list_policy`). If false, every token may
+    /// list keys, and the result contains only the keys that the token may read.
     pub key_list_policy: bool,
 }
 
-/// SHA-256 of a token's secret, by which the state knows the token.
+/// Returns the SHA-256 hash of a token's secret, which the catalog uses to look up the token.
 ///
-/// Secrets are random UUIDs, so the hash needs no salt, and looking it up in varying time reveals nothing useful.
+/// Secrets are random UUIDs, so the hash needs no salt and the lookup does not need to be constant-time.
 #[must_use]
 pub fn secret_hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()

@@ -1,7 +1,6 @@
-//! Large policies, compiled once for all tokens that have them.
+//! A pool of large compiled policies, shared between tokens.
 //!
-//! Owns: finding the compiled form of equal rules, for as long as a token uses it.
-//! Never: decides about a request.
+//! Identical rules are compiled only once, and remain in the pool for as long as a token uses them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -12,16 +11,17 @@ use weft_proto::v1;
 
 use super::merged_rules::RuleTables;
 
-/// Lowest number of rules of a shared policy. Smaller ones are merged for each token, which makes its lookups faster.
+/// Minimum number of rules for a policy to be shared. Smaller policies are merged into each token's tables, which makes
+/// lookups faster.
 pub(super) const SHARED_RULES_MIN: usize = 32;
 
-/// The rules of a policy as they were written, and compiled.
+/// The rules of a policy, in both their original and their compiled form.
 pub(super) struct SharedPolicy {
     pub(super) rules: Vec<v1::AclRule>,
     pub(super) tables: Arc<RuleTables>,
 }
 
-/// The large policies of the tokens in use, by the hash of their rules.
+/// The large policies currently used by tokens, keyed by the hash of their rules.
 #[derive(Default)]
 pub struct PolicyPool(Mutex<BTreeMap<[u8; 32], Weak<SharedPolicy>>>);
 

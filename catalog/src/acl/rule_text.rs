@@ -1,7 +1,4 @@
-//! Rules as text, in the form in which Consul writes them.
-//!
-//! Owns: the HCL form of a rule.
-//! Never: parses rules; `weft-config` does.
+//! Renders ACL rules as HCL in Consul's format. Parsing is implemented in `weft-config`.
 
 use weft_base::hcl_string;
 use weft_proto::v1::{self, AclRuleAccess};
@@ -11,13 +8,13 @@ use super::AclResource;
 /// White space after the opening brace, between two attributes, and before the closing brace.
 type BlockSpacing = [&'static str; 3];
 
-/// The rules as HCL, one block below the other.
+/// Renders the rules as a sequence of multi-line HCL blocks.
 pub(super) fn blocks(rules: &[v1::AclRule]) -> String {
     let texts = rules.iter().map(|rule| text(rule, ["\n\t", "\n\t", "\n"]));
     texts.map(|text| format!("\n{text}")).collect()
 }
 
-/// One rule as HCL in a single line.
+/// Renders a rule as a single line of HCL.
 pub(super) fn one_line(rule: &v1::AclRule) -> String {
     text(rule, [" ", ", ", " "])
 }

@@ -1,4 +1,4 @@
-//! Decisions as tables of cases: rules, a request, and the expected result.
+//! Table-driven tests of ACL decisions. Each case has rules, a request and the expected result.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ const DENY_LISTS: AclDefaults = AclDefaults {
     key_list_policy: true,
 };
 
-/// Rules without blocks: `service_prefix web- read`, `service web read intentions=write`, `operator write`. `-` is the
-/// empty label.
+/// Parses a rule from a shorthand such as `service_prefix web- read`, `service web read intentions=write` or `operator
+/// write`. `-` represents the empty label.
 fn rule(text: &str) -> AclRule {
     let words: Vec<&str> = text.split(' ').collect();
     let access = |word: &str| match word {
@@ -52,7 +52,7 @@ fn rule(text: &str) -> AclRule {
     rule
 }
 
-/// A token with each rule from a policy of its own: `policy "0"`, `policy "1"`, …
+/// Builds a token with one policy per rule. The policies are named `policy "0"`, `policy "1"`, and so on.
 fn token(rules: &[&str]) -> Arc<v1::AclResolvedToken> {
     let source = |(number, text): (usize, &&str)| v1::AclRuleSource {
         name: format!("policy \"{number}\""),
@@ -70,7 +70,7 @@ fn authorizer(rules: &[&str], defaults: AclDefaults) -> TokenAuthorizer {
     TokenAuthorizer::new(token(rules), defaults)
 }
 
-/// A request such as `service:read web`. `tree` is the resource of all keys with a prefix.
+/// Parses a request such as `service:read web`. The resource name `tree` maps to `AclResource::KeyPrefix`.
 fn request(text: &str) -> (AclResource, &[u8], AclAccess) {
     let (what, name) = text.split_once(' ').unwrap_or((text, ""));
     let (resource, access) = what.split_once(':').unwrap();
@@ -96,8 +96,8 @@ fn request(text: &str) -> (AclResource, &[u8], AclAccess) {
     (resource, name.as_bytes(), access)
 }
 
-/// Checks requests against rules. Expected is `yes`, `no`, or `default` if no rule decides; and that the explanation
-/// agrees with the decision.
+/// Evaluates each request against `rules` and asserts the expected result: `yes`, `no`, or `default` if no rule
+/// matches. Also asserts that the explanation agrees with the decision.
 fn check(rules: &[&str], requests: &[(&str, &str)]) {
     for defaults in [DENY, ALLOW] {
         let authorizer = authorizer(rules, defaults);
@@ -123,7 +123,7 @@ fn check(rules: &[&str], requests: &[(&str, &str)]) {
 }
 
 #[test]
-fn with_acls_off_everything_is_allowed_with_that_reason() {
+fn disabled_acls_allow_all_access_with_acl_disabled_reason() {
     for access in [AclAccess::Read, AclAccess::List, AclAccess::Write] {
         let decision = AllowAll.allows(AclResource::Operator, b"", access);
         assert_eq!(
@@ -141,7 +141,7 @@ fn with_acls_off_everything_is_allowed_with_that_reason() {
 }
 
 #[test]
-fn an_exact_label_beats_prefixes_and_the_longest_prefix_wins() {
+fn exact_match_or_longest_prefix_takes_precedence() {
     check(
         &[
             "key_prefix - read",
@@ -165,7 +165,7 @@ fn an_exact_label_beats_prefixes_and_the_longest_prefix_wins() {
 }
 
 #[test]
-fn within_one_label_deny_beats_write_beats_list_beats_read() {
+fn strongest_access_level_wins_for_same_label() {
     for (rules, read, list, write) in [
         (["key a read", "key a list"], "yes", "yes", "no"),
         (["key a write", "key a list"], "yes", "yes", "yes"),
@@ -185,7 +185,7 @@ fn within_one_label_deny_beats_write_beats_list_beats_read() {
 }
 
 #[test]
-fn without_a_matching_rule_the_default_policy_decides() {
+fn default_policy_applies_when_no_rule_matches() {
     check(
         &["service web write", "node_prefix db- read"],
         &[
@@ -199,7 +199,7 @@ fn without_a_matching_rule_the_default_policy_decides() {
 }
 
 #[test]
-fn mesh_and_peering_follow_operator_unless_they_have_their_own_rule() {
+fn mesh_and_peering_permissions_fall_back_to_operator_rule() {
     check(
         &["operator write"],
         &[("mesh:write", "yes"), ("peering:write", "yes")],
@@ -216,7 +216,7 @@ fn mesh_and_peering_follow_operator_unless_they_have_their_own_rule() {
 }
 
 #[test]
-fn the_right_on_a_service_gives_that_on_its_intentions() {
+fn intention_permission_is_derived_from_service_rule() {
     check(
         &[
             "service web write",
@@ -234,7 +234,7 @@ fn the_right_on_a_service_gives_that_on_its_intentions() {
             ("service:read other", "yes"),
         ],
     );
-    // A right that one policy gives explicitly counts, whatever another policy says about the service.
+    // An explicit `intentions` permission applies even if another policy denies access to the service.
     check(
         &["service web deny", "service web read intentions=read"],
         &[("intention:read web", "yes"), ("service:read web", "no")],
@@ -242,7 +242,7 @@ fn the_right_on_a_service_gives_that_on_its_intentions() {
 }
 
 #[test]
-fn an_intention_for_all_services_is_written_with_rights_on_all_and_read_with_one() {
+fn writing_wildcard_intention_requires_permission_on_all_services() {
     check(
         &["service web read intentions=write"],
         &[
@@ -261,7 +261,7 @@ fn an_intention_for_all_services_is_written_with_rights_on_all_and_read_with_one
 }
 
 #[test]
-fn a_tree_is_deleted_only_if_no_rule_below_forbids_writing() {
+fn recursive_delete_is_denied_when_nested_rule_forbids_write() {
     check(
         &["key_prefix app/ write", "key app/locked read"],
         &[
@@ -279,7 +279,7 @@ fn a_tree_is_deleted_only_if_no_rule_below_forbids_writing() {
         &["key_prefix - read", "key_prefix app/ write"],
         &[("tree:write app/", "yes"), ("tree:write ", "no")],
     );
-    // A stronger rule for the same label makes up for the weaker one.
+    // A `write` rule overrides a `read` rule for the same label.
     check(
         &["key_prefix app/ write", "key app/a read", "key app/a write"],
         &[("tree:write app/", "yes")],
@@ -287,7 +287,7 @@ fn a_tree_is_deleted_only_if_no_rule_below_forbids_writing() {
 }
 
 #[test]
-fn with_the_key_list_policy_lists_need_a_right_of_their_own() {
+fn key_list_policy_requires_list_permission() {
     let rules = [
         "key_prefix a/ read",
         "key_prefix b/ list",
@@ -303,7 +303,7 @@ fn with_the_key_list_policy_lists_need_a_right_of_their_own() {
 }
 
 #[test]
-fn any_and_all_services() {
+fn allows_any_and_allows_all_evaluate_service_rules() {
     let cases: [(&[&str], &str, &str); 6] = [
         (&[], "default", "default"),
         (&["service web write"], "yes", "default"),
@@ -326,7 +326,7 @@ fn any_and_all_services() {
 }
 
 #[test]
-fn rules_of_a_newer_version_open_nothing() {
+fn unknown_access_level_or_resource_grants_no_access() {
     let mut unknown_access = rule("service web read");
     unknown_access.access = 99;
     let mut unknown_resource = rule("service web write");
@@ -344,7 +344,7 @@ fn rules_of_a_newer_version_open_nothing() {
 }
 
 #[test]
-fn an_explanation_names_the_deciding_rule_first_and_then_the_others() {
+fn explanation_lists_deciding_rule_and_overridden_rules() {
     let authorizer = authorizer(
         &[
             "service_prefix - read",
@@ -360,7 +360,7 @@ fn an_explanation_names_the_deciding_rule_first_and_then_the_others() {
     assert_eq!(deciding.text(), r#"service "web" { policy = "deny" }"#);
     let others: Vec<_> = path.others.iter().map(|rule| &*rule.source).collect();
     assert_eq!(others, ["policy \"1\"", "policy \"0\""]);
-    // The rule about the operator also decides about the mesh.
+    // Without a `mesh` rule, the `operator` rule decides mesh requests.
     let path = self::authorizer(&["operator read"], DENY).explain(
         AclResource::Mesh,
         b"",
@@ -370,7 +370,7 @@ fn an_explanation_names_the_deciding_rule_first_and_then_the_others() {
 }
 
 #[test]
-fn a_fingerprint_depends_on_permissions_and_not_on_their_source() {
+fn fingerprint_depends_only_on_effective_permissions() {
     let fingerprint = |rules: &[&str], defaults| authorizer(rules, defaults).fingerprint();
     let first = fingerprint(&["service web read", "node a write"], DENY);
     let same = fingerprint(&["node a write", "node a read", "service web read"], DENY);
@@ -387,7 +387,7 @@ fn a_fingerprint_depends_on_permissions_and_not_on_their_source() {
 }
 
 #[test]
-fn templates_show_the_rules_that_they_give() {
+fn template_text_matches_generated_rules() {
     for info in TEMPLATES {
         let rules = template_rules(info.name, "web").unwrap();
         assert_eq!(
@@ -401,7 +401,7 @@ fn templates_show_the_rules_that_they_give() {
 }
 
 #[test]
-fn labels_are_quoted_in_texts() {
+fn labels_are_escaped_in_rendered_rules() {
     let mut odd = rule("service a read intentions=write");
     odd.label = "a\"b\\".into();
     assert_eq!(
@@ -411,7 +411,7 @@ fn labels_are_quoted_in_texts() {
 }
 
 #[test]
-fn names_that_are_one_to_the_catalog_have_one_rule() {
+fn service_rules_ignore_case_but_key_rules_do_not() {
     check(
         &[
             "service Secret deny",
@@ -429,7 +429,7 @@ fn names_that_are_one_to_the_catalog_have_one_rule() {
 }
 
 #[test]
-fn the_default_policy_never_opens_the_tokens() {
+fn default_policy_never_grants_acl_permission() {
     for defaults in [DENY, ALLOW] {
         let unused = authorizer(&[], defaults);
         for access in [AclAccess::Read, AclAccess::Write] {
@@ -440,7 +440,7 @@ fn the_default_policy_never_opens_the_tokens() {
     }
 }
 
-/// A token whose policies are large enough to be shared.
+/// Builds a token with policies that are large enough to be shared.
 fn with_large_policies(rules: &[&str]) -> v1::AclResolvedToken {
     let mut token = Arc::unwrap_or_clone(token(rules));
     for source in &mut token.sources {
@@ -452,7 +452,7 @@ fn with_large_policies(rules: &[&str]) -> v1::AclResolvedToken {
 }
 
 #[test]
-fn tokens_with_the_same_large_policy_share_its_memory() {
+fn tokens_with_same_large_policy_share_allocation() {
     let pool = PolicyPool::default();
     let [first, second] = [(); 2]
         .map(|()| TokenAuthorizer::sharing(with_large_policies(&["key a read"]), DENY, &pool));
@@ -462,7 +462,7 @@ fn tokens_with_the_same_large_policy_share_its_memory() {
 
 proptest::proptest! {
     #[test]
-    fn shared_policies_decide_as_merged_ones(
+    fn shared_and_merged_policies_produce_same_decisions(
         rules in proptest::collection::vec(
             "(key|service)(_prefix)? (-|a|ab|b) (read|write|deny)|service(_prefix)? (-|a) read intentions=(write|deny)|(operator|mesh) (read|write|deny)",
             0..7,

@@ -1,7 +1,7 @@
-//! The state of an `acme-certificate`: the leader replaces it with compare-and-set.
+//! Applies the leader's compare-and-set updates to the state of an `acme-certificate` entry.
 //!
-//! Owns: that this never changes the entry itself, so that writes of users do not conflict with renewals.
-//! Never: sees a private key in clear text; the leader seals all keys before proposing.
+//! The config entry itself is not modified, so user writes do not conflict with renewals. The leader encrypts all
+//! private keys before proposing the command.
 
 use std::sync::Arc;
 

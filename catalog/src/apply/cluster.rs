@@ -1,7 +1,7 @@
-//! Rows about the cluster itself: version, server keys, autopilot settings, and the removal of tombstones.
+//! Applies cluster-level commands from operators and the leader: the cluster version, server keys, autopilot settings
+//! and tombstone garbage collection.
 //!
-//! Owns: what operators and leaders write about the cluster.
-//! Never: removes tombstones beyond the requested index.
+//! Tombstones are only removed up to the requested index.
 
 use std::sync::Arc;
 
@@ -17,14 +17,15 @@ use crate::rows::StateChange;
 use crate::state::CatalogState;
 use crate::topics::TableTopic;
 
-/// Removes tombstones and deletion indexes up to an index, and lock-delays that have passed. From now on, reads of
-/// missing rows return at least that index, so that no index decreases.
+/// Removes expired lock-delays, and the tombstones and deletion indexes up to the requested index. Later reads of
+/// missing rows return at least that index, so query indexes never decrease.
 pub(crate) fn reap(
     change: &mut StateChange<'_>,
     now: UnixMillis,
     command: &v1::TombstoneReap,
 ) -> CatalogCommandResult {
-    // A row that is created later must get a higher index than the one returned while it was missing.
+    // Stay below the current index, so that a row created later has a higher index than reads returned while the row
+    // was missing.
     let up_to = command.up_to_index.min(change.index.saturating_sub(1));
     remove_tombstones(change.state, up_to);
     let imports = change.state.peerings.imports.iter();
@@ -60,8 +61,8 @@ fn remove_tombstones(state: &mut CatalogState, up_to: u64) {
     remove_stale_mesh_scopes(state);
 }
 
-/// Removes the indexes of mesh scopes without rows, once `reaped` covers them. These indexes are not part of the state
-/// hash, so they must not influence any result here.
+/// Removes the index of each mesh scope that has no rows, if that index is at most `reaped`. These indexes are not part
+/// of the state hash, so they must not affect the result of the command.
 fn remove_stale_mesh_scopes(state: &mut CatalogState) {
     let reaped = state.scalars.reaped;
     let is_there = |key: &NamePair| {
@@ -158,7 +159,7 @@ pub(crate) fn server_key(
     Ok(unit())
 }
 
-/// Replaces autopilot's settings; with `cas` only if their modify index is the expected one.
+/// Replaces the autopilot configuration. If `cas` is set, the current modify index must match the expected index.
 pub(crate) fn autopilot(
     change: &mut StateChange<'_>,
     command: &v1::AutopilotConfig,
@@ -186,7 +187,7 @@ pub(crate) fn autopilot(
     Ok(applied(true))
 }
 
-/// Replaces the record of the cluster's CA, if its modify index is the one in `wanted`.
+/// Replaces the cluster CA record if its current modify index equals `wanted.modify_index`.
 pub(crate) fn ca(change: &mut StateChange<'_>, wanted: &v1::ClusterCa) -> CatalogCommandResult {
     let current = change.state.cluster_ca().map_or(0, |ca| ca.modify_index);
     if wanted.modify_index != current {

@@ -1,9 +1,9 @@
-//! Config entries: set, compare-and-set and delete.
+//! Applies set, compare-and-set and delete commands to config entries.
 //!
-//! Owns: the results of these commands, and that no change breaks other config entries.
-//! Never: validates an entry by itself. That happens before proposing, where patterns and filters can be compiled
-//! without all replicas having to agree on the result.
-//! Source: Consul HTTP API, "Config".
+//! Rejects changes that would break other config entries. An individual entry is validated before the command is
+//! proposed, so that replicas do not have to agree on the result of compiling patterns and filters.
+//!
+//! See the Consul HTTP API, "Config".
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ pub(crate) fn command(
     apply(change, command, true)
 }
 
-/// Applies all changes or none. They are tried on a copy, where each entry is checked among the others as they will be.
+/// Applies a batch of changes atomically. The batch is first applied to a copy of the state, and each entry is
+/// validated against the final state of that copy.
 pub(crate) fn batch(
     change: &mut StateChange<'_>,
     batch: &v1::ConfigEntryBatch,
@@ -46,7 +47,7 @@ pub(crate) fn batch(
             return Ok(applied(false));
         }
     }
-    // One limit for all, which bounds the time of the command.
+    // All entries in the batch share one step budget, which bounds the command's execution time.
     let mut steps = 0;
     for row in batch
         .changes
@@ -76,7 +77,7 @@ fn kind_of(row: &v1::ConfigEntry) -> Result<Kind, v1::Refusal> {
     Kind::parse(&row.kind).map_err(|error| invalid("config.kind", error.to_string()))
 }
 
-/// `checks_others`: refuses a change that breaks other entries.
+/// Applies a single config entry command. If `checks_others` is true, rejects a change that would break other entries.
 fn apply(
     change: &mut StateChange<'_>,
     command: &v1::ConfigEntryCommand,
@@ -171,7 +172,7 @@ fn set(
     }
     let create_index = before.map_or(change.index, |before| before.create_index);
     let mut entry = entry.at(create_index, change.index);
-    // Only the leader changes it, with a command of its own.
+    // Preserve the ACME state, which only the leader changes, using a separate command.
     entry.acme = before.and_then(|before| before.acme.clone());
     let entry = Arc::new(entry);
     let view = ProposedConfig {

@@ -1,7 +1,7 @@
-//! Network coordinates of nodes, as reported by their agents.
+//! Stores the network coordinates that agents report for their nodes.
 //!
-//! Owns: that only nodes in the catalog have a coordinate, and that a change only moves the coordinates' own index.
-//! Never: computes with a coordinate; it is stored as bits.
+//! Only nodes in the catalog have a coordinate, and an update advances only the index of the coordinate table.
+//! Coordinates are stored as raw bits and are never used in calculations here.
 
 use weft_proto::v1;
 
@@ -9,7 +9,8 @@ use crate::keys;
 use crate::refusal::{CatalogCommandResult, unit};
 use crate::rows::StateChange;
 
-/// Stores a batch. Coordinates of unknown nodes are ignored: these nodes have just been deregistered.
+/// Stores a batch of coordinates. Coordinates of unknown nodes are ignored, because such nodes have just been
+/// deregistered.
 pub(crate) fn batch(
     change: &mut StateChange<'_>,
     command: &v1::CoordinateBatch,

@@ -1,7 +1,7 @@
-//! `Deregister`: removes a node, a service or a check, with everything that depends on it.
+//! Applies `Deregister`, which removes a node, service or check together with everything that depends on it.
 //!
-//! Owns: the order of removal, and the compare-and-apply conditions of the leader's reconciliation.
-//! Never: fails if the row is already gone.
+//! Also checks the preconditions that the leader's reconciliation attaches to the command. Deregistering a row that
+//! does not exist is not an error.
 
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
@@ -55,8 +55,8 @@ pub(crate) fn remove_node(change: &mut StateChange<'_>, now: UnixMillis, node: &
     change.drop_node(node);
 }
 
-/// Removes a node after another machine has taken its name. Sessions created after `as_of` belong to the new machine
-/// and stay.
+/// Removes a node after another machine has taken over its name. Sessions created after `as_of` belong to the new
+/// machine and are preserved.
 pub(crate) fn remove_replaced(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -64,7 +64,8 @@ pub(crate) fn remove_replaced(
     as_of: u64,
 ) {
     session::invalidate_older(change, now, node, as_of);
-    // The new machine brings its own gossip check, and its sessions are already bound to that.
+    // Drop the gossip check without invalidating sessions: the new machine registers the same check, and its sessions
+    // already depend on it.
     change.drop_check(node, &SERF_HEALTH.into());
     for service in change.service_ids(node) {
         remove_service(change, now, node, &service);
@@ -88,7 +89,7 @@ pub(crate) fn remove_service(
     change.drop_service(node, id);
 }
 
-/// Removes a check and ends the sessions bound to it.
+/// Removes a check and invalidates the sessions that depend on it.
 pub(crate) fn remove_check(
     change: &mut StateChange<'_>,
     now: UnixMillis,

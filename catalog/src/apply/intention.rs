@@ -1,8 +1,7 @@
-//! Changes of one intention within the entry of its destination.
+//! Adds, replaces or removes a single intention in the config entry of its destination service.
 //!
-//! Owns: which source is replaced, and the order of the sources.
-//! Never: writes JSON from a parsed entry. It joins the stored texts, so that servers of later versions, which know more
-//! keys, compute the same bytes.
+//! The new entry is built by splicing the stored JSON strings, never by serializing a parsed entry. This ensures that
+//! newer servers, which support additional fields, produce the same bytes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +17,7 @@ use crate::keys::{self, NamePairRef};
 use crate::refusal::{CatalogCommandResult, applied, invalid};
 use crate::rows::StateChange;
 
-/// An intention that is replaced by its names keeps these: clients may have stored its id.
+/// Fields that are preserved when an intention is replaced by name, because clients may have stored its id.
 const KEPT_KEYS: [&str; 3] = ["LegacyID", "LegacyCreateTime", "LegacyUpdateTime"];
 
 type Members<'a> = BTreeMap<&'a str, &'a RawValue>;
@@ -58,7 +57,7 @@ pub(crate) fn command(
     )
 }
 
-/// The entry after the change; empty if nothing is left of it.
+/// Returns the entry's JSON after applying `change`, or an empty string if the entry should be deleted.
 fn changed(entry: &str, change: &Change) -> Option<String> {
     let members: Members<'_> = serde_json::from_str(entry).ok()?;
     let mut sources = sources_of(&members)?;
@@ -87,7 +86,7 @@ fn changed(entry: &str, change: &Change) -> Option<String> {
     let Some(old) = members.get("Sources").map(|old| old.get()) else {
         return Some(format!("{},\"Sources\":{list}}}", entry.strip_suffix('}')?));
     };
-    // `old` is a part of `entry`.
+    // `old` is a subslice of `entry`, so the pointer difference is its offset.
     let start = old.as_ptr().addr() - entry.as_ptr().addr();
     Some([&entry[..start], &list, &entry[start + old.len()..]].concat())
 }
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_gives_the_text_of_the_whole_entry() {
+    fn intention_change_produces_json_of_updated_entry() {
         let [all, web, api] =
             ["*", "web", "api"].map(|name| json!({"Name": name, "Action": "allow"}));
         let put = |source: &Value| Change::Put(entry(json!([source])));
@@ -174,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_later_version_and_the_id_stay() {
+    fn intention_update_preserves_unknown_fields_and_legacy_id() {
         let before =
             r#"{"Later":1,"Sources":[{"Name":"api","Later":2},{"Name":"web","LegacyID":"7"}]}"#;
         let put = Change::Put(r#"{"Sources":[{"Name":"web","Action":"deny"}]}"#.to_owned());

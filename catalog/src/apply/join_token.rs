@@ -1,8 +1,10 @@
-//! Join tokens: creating, redeeming and revoking.
+//! Creates, redeems and revokes join tokens.
 //!
-//! Owns: that a token can be used for one node with one public key, or by a limited number of a group, for a limited time.
-//! Never: sees a secret: only hashes are compared. They are hashes of 32 random bytes, so a comparison that takes
-//! varying time reveals nothing useful.
+//! A token is valid for a limited time. It admits either one node with one public key, or a limited number of nodes in
+//! a group.
+//!
+//! Only hashes of secrets are compared. Secrets are 32 random bytes, so the comparison does not need to be
+//! constant-time.
 
 use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
@@ -17,13 +19,14 @@ use crate::rows::StateChange;
 use crate::state::JoinTokenTable;
 use crate::topics::TableTopic;
 
-/// Maximum number of join tokens stored. Used and expired ones make room for new ones.
+/// Maximum number of stored join tokens. Used and expired tokens are evicted to make room for new tokens.
 pub const JOIN_TOKENS_MAX: usize = 65_536;
-/// The limit below [`MACHINES_MIN_VERSION`], towards which used and expired tokens count.
+/// Maximum number of join tokens, including used and expired tokens, while the cluster version is below
+/// [`MACHINES_MIN_VERSION`].
 const VERSION_5_TOKENS_MAX: usize = 4096;
-/// Longest lifetime of a join token for a group: a year.
+/// Maximum TTL of a group join token (one year).
 pub const GROUP_TOKEN_TTL_MILLIS_MAX: u64 = 365 * 24 * 3_600_000;
-/// Longest lifetime of a join token for one node: a week.
+/// Maximum TTL of a single-node join token (one week).
 pub const JOIN_TOKEN_TTL_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
 /// Length of a SHA-256 hash.
 const HASH_BYTES: usize = 32;
@@ -143,7 +146,7 @@ fn redeem_token(
     Ok(unit())
 }
 
-/// The token after this use; `None`: the machine repeats its request.
+/// Redeems a single-node token. Returns the updated token, or `None` if the request is a retry from the same machine.
 fn use_for_node(
     change: &StateChange<'_>,
     now: UnixMillis,
@@ -176,7 +179,7 @@ fn use_for_node(
     Ok(None)
 }
 
-/// The token after this use; `None`: the machine repeats its request.
+/// Redeems a group token. Returns the updated token, or `None` if the request is a retry from the same machine.
 fn use_for_group(
     change: &StateChange<'_>,
     now: UnixMillis,
@@ -198,7 +201,7 @@ fn use_for_group(
         );
         return Err(conflict("join_token.node", text));
     }
-    // A token from before the revocation may be on the disk of the revoked machine.
+    // Reject tokens created before the revocation, because they may still be stored on the revoked machine.
     let predates = |revocation: &v1::RevokedNode| {
         change.state.cluster_version() < CREDENTIALS_MIN_VERSION
             || token.created_millis <= revocation.revoked_millis
@@ -210,7 +213,8 @@ fn use_for_group(
         );
         return Err(conflict("join.revoked", text));
     }
-    // The public key of a member is no secret, so only a machine that has not started yet can repeat its request.
+    // Accept a retry only from a machine that has not started yet. Once a machine is a member, anyone can learn its
+    // public key.
     let joining = change
         .state
         .machine(node)
@@ -262,7 +266,7 @@ fn revoke_token(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult 
     Ok(unit())
 }
 
-/// Removes tokens that are of no use any more. Returns the limit that applies.
+/// Evicts obsolete join tokens and returns the token limit for the current cluster version.
 fn make_room(change: &mut StateChange<'_>, now: UnixMillis) -> usize {
     if change.state.cluster_version() < MACHINES_MIN_VERSION {
         remove_expired_tokens(change, now);
@@ -293,8 +297,8 @@ fn remove_expired_tokens(change: &mut StateChange<'_>, now: UnixMillis) {
     }
 }
 
-/// Takes over the group tokens of an archive that can still be used. Tokens for one node are never restored, because
-/// they may have been used since the archive was saved.
+/// Restores the group tokens in an archive that are still usable. Single-node tokens are never restored, because they
+/// may have been used since the archive was saved.
 pub(super) fn restore_group_tokens(
     tokens: &mut JoinTokenTable,
     archived: &JoinTokenTable,

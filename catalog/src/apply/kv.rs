@@ -1,8 +1,9 @@
-//! Key/value entries: set, compare-and-set, locks and deletion.
+//! Applies key/value commands: set, compare-and-set, lock, unlock and delete.
 //!
-//! Owns: the results of these commands, and the tombstones that keep indexes from decreasing.
-//! Never: checks a key's form or the 512 KiB limit; the HTTP API does, before proposing.
-//! Source: Consul HTTP API, "KV Store".
+//! Deletions leave tombstones so that query indexes never decrease. The HTTP API validates the key format and the 512
+//! KiB size limit before proposing a command.
+//!
+//! See the Consul HTTP API, "KV Store".
 
 use std::ops::Bound;
 
@@ -14,10 +15,10 @@ use crate::keys;
 use crate::refusal::{CatalogCommandResult, applied, internal, invalid};
 use crate::rows::StateChange;
 
-/// Values above this size (8 MiB) are refused by apply, whatever the limit of the HTTP API is.
+/// Hard limit on the size of a value (8 MiB). Enforced when a command is applied, regardless of the HTTP API's limit.
 pub const KV_VALUE_BYTES_MAX: usize = 8 << 20;
 
-/// Keys above this size (64 KiB) are refused by apply.
+/// Hard limit on the size of a key (64 KiB). Enforced when a command is applied.
 pub const KV_KEY_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn command(
@@ -81,7 +82,7 @@ pub(crate) fn check_bounds(entry: &KvEntry) -> Result<(), v1::Refusal> {
     Ok(())
 }
 
-/// Writes value and flags. Locks are advisory: a session that holds the key keeps it.
+/// Writes the value and flags. Locks are advisory, so the write succeeds on a locked key and the lock remains held.
 pub(crate) fn set(change: &mut StateChange<'_>, wanted: &KvEntry) {
     let before = change.state.kv.get(&wanted.key[..]);
     let session = before
@@ -91,7 +92,7 @@ pub(crate) fn set(change: &mut StateChange<'_>, wanted: &KvEntry) {
     write(change, wanted, session, lock_index);
 }
 
-/// Writes the entry unless it is unchanged: then its index stays, and no watcher wakes up.
+/// Writes the entry. If the entry is unchanged, this is a no-op that neither advances its index nor wakes watchers.
 fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_index: u64) {
     let before = change.state.kv.get(&wanted.key[..]);
     let same = before.is_some_and(|before| {
@@ -104,7 +105,7 @@ fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_i
         return;
     }
     let create_index = before.map_or(change.index, |before| before.create_index);
-    // Copied, because a slice would keep the whole log entry in memory.
+    // Copy the value, because a slice would keep the whole log entry in memory.
     let value = Bytes::copy_from_slice(&wanted.value);
     let key = before.map_or_else(
         || Bytes::copy_from_slice(&wanted.key),
@@ -122,7 +123,8 @@ fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_i
     });
 }
 
-/// Writes if the key's modify index is the expected one; 0: if the key does not exist.
+/// Writes the entry if the key's modify index equals `wanted.modify_index`. An index of 0 requires that the key does
+/// not exist.
 pub(crate) fn cas(change: &mut StateChange<'_>, wanted: &KvEntry) -> bool {
     let current = change
         .state
@@ -208,7 +210,7 @@ pub(crate) fn delete(change: &mut StateChange<'_>, key: &Bytes) {
     }
 }
 
-/// Deletes if the modify index is the expected one. Returns true if the key does not exist.
+/// Deletes the key if its modify index equals `expected`. Returns `true` if the key was deleted or does not exist.
 pub(crate) fn delete_cas(change: &mut StateChange<'_>, key: &Bytes, expected: u64) -> bool {
     match change.state.kv.get(&key[..]) {
         None => true,
@@ -242,7 +244,7 @@ pub(crate) fn delete_tree(change: &mut StateChange<'_>, prefix: &Bytes) {
         .insert(Bytes::copy_from_slice(prefix), change.index);
 }
 
-/// Unlocks a key after its session has ended; this counts as a change of the key.
+/// Releases the lock on a key after its session was invalidated. This advances the key's modify index.
 pub(crate) fn release(change: &mut StateChange<'_>, key: &Bytes) {
     let Some(before) = change.state.kv.get(&key[..]) else {
         return;

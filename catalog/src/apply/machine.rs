@@ -1,7 +1,7 @@
-//! Changes of the records of machines: joining, departing and returning (ADR 69).
+//! Updates machine records when machines join, depart and return (ADR 69).
 //!
-//! Owns: that a machine's record and its ACL token change together.
-//! Never: restores a token from a grant that is older than a change or deletion of that token.
+//! A machine's record and its ACL token are always updated together. A token is never restored from a grant that was
+//! issued before the token was last modified or deleted.
 
 use std::sync::Arc;
 
@@ -21,9 +21,10 @@ use crate::rows::StateChange;
 use crate::state::{CatalogState, JoinTokenTable};
 use crate::topics::TableTopic;
 
-/// How long a name is reserved for a machine that was admitted and is not a member yet.
+/// Duration for which a node name is reserved for a machine that was admitted but is not yet a member.
 const RESERVATION_MILLIS: u64 = 2 * 60_000;
-/// Identities that stay valid for one name. An agent that joins again may have registrations with its earlier token.
+/// Maximum number of valid identities per node name. Older identities remain valid because an agent that rejoins may
+/// still have registrations that use its previous token.
 const IDENTITIES_MAX: usize = 3;
 
 pub(crate) fn command(
@@ -47,7 +48,8 @@ pub(crate) fn command(
     Ok(unit())
 }
 
-/// What keeps a machine of a group from taking this name; `None`: it is free, or its machine has failed.
+/// Returns a description of the current holder of a node name, which blocks a group token from claiming the name.
+/// Returns `None` if the name is free or its machine has failed.
 pub(super) fn name_holder(
     state: &CatalogState,
     now: UnixMillis,
@@ -106,7 +108,7 @@ pub(super) fn admit(
             || (known.join_token_id == token.id && known.key_hash == redeem.used_by)
     });
     if !credentials.token_hash.is_empty() {
-        // A repeated request replaces the token of the first one.
+        // On a retry, reuse the accessor id so that the new ACL token replaces the token from the first attempt.
         identity.accessor_id = match repeated.map(|at| &record.identities[at].accessor_id) {
             Some(first) if !first.is_empty() => first.clone(),
             _ if is_group => redeem.accessor_id.clone(),
@@ -190,7 +192,7 @@ fn renew(
     };
     if record.identities.is_empty() && gossip_status(state, node) != Some("passing") {
         record.joining_since_millis = now.get().max(1);
-        // Its key is public by now, so its first request cannot be repeated.
+        // The machine's public key may be known to others by now, so its original join request must not be replayable.
         identity.join_token_id.clear();
     }
     if let Some(allowed) = grant.and_then(|grant| grant.allowed.as_ref())
@@ -248,7 +250,7 @@ fn insert_token(change: &mut StateChange<'_>, mut token: v1::AclToken) -> Result
             "Invalid Token: SecretID is already in use",
         ));
     }
-    // They may have been deleted while the token was suspended.
+    // Policies and roles may have been deleted while the token was suspended.
     token
         .policy_ids
         .retain(|id| acl.policies.contains_key(id.as_str()));
@@ -260,7 +262,7 @@ fn insert_token(change: &mut StateChange<'_>, mut token: v1::AclToken) -> Result
     Ok(())
 }
 
-/// Stores the record with `identity` as its newest one, which gets a new grant.
+/// Appends `identity` to the record as its newest identity, issues a new grant for it, and stores the record.
 fn put_with_newest(
     change: &mut StateChange<'_>,
     mut record: v1::MachineRecord,
@@ -275,7 +277,7 @@ fn put_with_newest(
         }));
     }
     identity.granted_millis = if credentials.uses_grants {
-        // Later than a withdrawal in the same millisecond.
+        // The grant must be timestamped after the last withdrawal, even if both happen in the same millisecond.
         change
             .state
             .cluster_time()
@@ -288,7 +290,7 @@ fn put_with_newest(
     put_present(change, record);
 }
 
-/// Ends the access of all identities but the newest `count`.
+/// Removes all but the newest `count` identities and deletes their ACL tokens.
 fn keep_newest(change: &mut StateChange<'_>, record: &mut v1::MachineRecord, count: usize) {
     let excess = record.identities.len().saturating_sub(count);
     if excess > 0 {
@@ -299,12 +301,12 @@ fn keep_newest(change: &mut StateChange<'_>, record: &mut v1::MachineRecord, cou
     }
 }
 
-/// Stores the record of a machine that is there, and puts its suspended tokens back into effect.
+/// Marks the machine as present, reactivates its suspended ACL tokens, and stores its record.
 fn put_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
     record.absent_since_millis = 0;
     record.departed = false;
     for identity in &mut record.identities {
-        // If there is no room, the next renewal tries again.
+        // If the token table is full, the token remains suspended until the next renewal retries.
         identity.suspended_token.take_if(|token| {
             change
                 .state
@@ -317,7 +319,8 @@ fn put_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
     change.state.put_machine(record);
 }
 
-/// Notes that a machine has become a member. This also brings back an agent that cannot ask for its token.
+/// Records that a machine has become a member. This also reactivates the token of an agent that cannot request a
+/// renewal itself.
 pub(super) fn note_registration(change: &mut StateChange<'_>, command: &v1::Register) {
     let record = command
         .node
@@ -335,7 +338,7 @@ pub(super) fn note_registration(change: &mut StateChange<'_>, command: &v1::Regi
     }
 }
 
-/// Ends the grants and suspended tokens of a revoked machine. They do not return when the revocation is undone.
+/// Invalidates the grants and suspended tokens of a revoked machine. Undoing the revocation does not restore them.
 pub(super) fn note_revocation(change: &mut StateChange<'_>, node: &str) {
     if change.state.cluster_version() >= MACHINES_MIN_VERSION {
         let mut record = record_of(change.state, node);
@@ -378,7 +381,7 @@ fn change_services(
         let Some(before) = change.state.token_of(identity) else {
             continue;
         };
-        // Earlier tokens of this name lose permissions, but gain none.
+        // Remove permissions from all of the node's tokens, but add permissions only to the newest token.
         let mut token = before.clone();
         machine::remove_services(&mut token, &removed);
         if token.accessor_id == newest.accessor_id {
@@ -440,7 +443,8 @@ fn clean_up(change: &mut StateChange<'_>, now: UnixMillis, command: &v1::Machine
     }
 }
 
-/// Removes the ACL tokens of a departed machine. The record keeps them unless there is only one, which a grant can restore.
+/// Deletes the ACL tokens of a departed machine and saves them in its record as suspended tokens. Nothing is saved if
+/// the machine has a single token that can be restored from a grant.
 fn remove_tokens(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
     let has_grant =
         matches!(&record.identities[..], [only] if change.state.grant_of(&record, only).is_some());
@@ -458,7 +462,8 @@ fn remove_tokens(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
     change.state.put_machine(record);
 }
 
-/// The grants that the record has made void must stay so, even if that affects other machines.
+/// Removes a machine record. The record's withdrawal time is applied cluster-wide so that its withdrawn grants remain
+/// invalid, even though this may invalidate the grants of other machines.
 fn remove_record(state: &mut CatalogState, record: &v1::MachineRecord) {
     state.machines.remove(&*keys::fold(&record.node));
     withdraw_all_grants(state, record.withdrawn_millis);
@@ -472,7 +477,8 @@ fn withdraw_all_grants(state: &mut CatalogState, up_to_millis: u64) {
     }
 }
 
-/// Records the machines whose ACL tokens were made before [`MACHINES_MIN_VERSION`], so that these are cleaned up too.
+/// Creates machine records for agent ACL tokens that predate [`MACHINES_MIN_VERSION`], so that these tokens are also
+/// cleaned up.
 pub(super) fn adopt_tokens(change: &mut StateChange<'_>) {
     if change.state.cluster_version() < MACHINES_MIN_VERSION {
         return;
@@ -506,7 +512,8 @@ pub(super) fn adopt_tokens(change: &mut StateChange<'_>) {
     }
 }
 
-/// Adds this cluster's records to a restored state: an older archive must not make a void grant valid again.
+/// Merges this cluster's machine records into a restored state, so that an older archive cannot make a withdrawn grant
+/// valid again.
 pub(super) fn keep_in_restore(ours: &CatalogState, restored: &mut CatalogState) {
     for record in ours.machines.values() {
         let mut record = v1::MachineRecord::clone(record);
@@ -521,8 +528,8 @@ pub(super) fn keep_in_restore(ours: &CatalogState, restored: &mut CatalogState) 
     }
 }
 
-/// An archive that was saved before the first machine joined has no grant issuer. Machines that joined later have grants
-/// with the id of the archive's cluster, so that id becomes the issuer.
+/// Sets the grant issuer to the archive's cluster id if the archive has no issuer. This happens if the archive was
+/// saved before the first machine joined. Machines that joined later hold grants issued under that id.
 pub(super) fn accept_later_grants(restored: &mut CatalogState) {
     if restored.grant_issuer.is_none() && !restored.cluster_id().is_empty() {
         restored.grant_issuer = Some(Arc::new(v1::GrantIssuer {

@@ -1,8 +1,7 @@
-//! The mesh's CA: one row, which the leader replaces with compare-and-set.
+//! Applies updates to the mesh CA, which is a single row that the leader replaces using compare-and-set.
 //!
-//! Owns: which of the row's indexes a replacement changes, and its limits.
-//! Never: creates keys or certificates, or sees a private key in clear text; the leader creates and seals them before
-//! proposing.
+//! Maintains the row's indexes and enforces its limits. The leader generates keys and certificates, and encrypts
+//! private keys, before proposing the command.
 
 use weft_proto::v1;
 
@@ -11,11 +10,12 @@ use crate::refusal::{CatalogCommandResult, applied, conflict, invalid};
 use crate::rows::StateChange;
 use crate::state::MESH_CA_KEY;
 
-/// Maximum number of roots: the active one, and older ones that still verify unexpired leaf certificates.
+/// Maximum number of CA roots. Includes the active root and older roots that are still needed to verify unexpired leaf
+/// certificates.
 pub const MESH_ROOTS_MAX: usize = 16;
-/// Maximum number of identities that are cut off.
+/// Maximum number of blocked identities in the CA's `cut_offs` list.
 pub const MESH_CUT_OFFS_MAX: usize = 1_024;
-/// Maximum size of the row in bytes.
+/// Maximum size of the mesh CA row in bytes.
 pub const MESH_CA_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn command(

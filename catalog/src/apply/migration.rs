@@ -1,7 +1,7 @@
-//! A migration from Consul: which cluster owns the data, and the entry in which weft takes it over (ADR 63).
+//! The state machine of a migration from Consul, which tracks whether Consul or weft owns the data (ADR 63).
 //!
-//! Owns: the order of the phases, and indexes that continue above Consul's.
-//! Never: forwards a request; the HTTP API does, by the phase.
+//! Enforces the order of the phases, and ensures that indexes after the handover are higher than Consul's. The HTTP API
+//! forwards requests according to the current phase.
 
 use std::sync::Arc;
 
@@ -17,9 +17,11 @@ use crate::refusal::{CatalogCommandResult, conflict, invalid, unit};
 use crate::rows::StateChange;
 use crate::topics::TableTopic;
 
-/// How long a pause lasts unless it is extended. Requests wait this long if the command that began it is killed.
+/// Duration of a migration pause unless it is extended. If the CLI command that started the pause is killed, requests
+/// are blocked for this long.
 pub const MIGRATION_PAUSE_MILLIS: u64 = 8_000;
-/// Maximum number of imports on record. The data of older ones counts as weft's own, and is never deleted.
+/// Maximum number of recorded imports. Data from older imports is treated as if it had been written directly to weft,
+/// and is never deleted.
 const IMPORTS_MAX: usize = 1_024;
 
 pub(crate) fn command(
@@ -117,7 +119,8 @@ fn apply_step(
     Ok(())
 }
 
-/// Refuses a step of a command that has not seen all earlier ones: its comparison of the clusters is outdated.
+/// Increments the migration revision. Rejects the step if `expected` is stale, because the caller's comparison of the
+/// two clusters is then outdated.
 fn next_revision(record: &mut v1::Migration, expected: u64) -> Result<(), v1::Refusal> {
     if record.revision != expected {
         return Err(conflict(
@@ -129,7 +132,8 @@ fn next_revision(record: &mut v1::Migration, expected: u64) -> Result<(), v1::Re
     Ok(())
 }
 
-/// Continues at `least` or above. Many clients act only on a higher index than the last one that Consul has sent them.
+/// Raises the catalog index to at least `least`. Many clients ignore a response unless its index is higher than the
+/// last index that they received from Consul.
 fn raise_index(
     change: &mut StateChange<'_>,
     record: &mut v1::Migration,
@@ -158,14 +162,15 @@ fn copy_keys(change: &mut StateChange<'_>, keys: &v1::MigrationKeys) -> Result<(
     }
     for entry in &keys.written {
         kv::check_bounds(entry)?;
-        // A later write must get a higher index, or a compare-and-set could succeed twice.
+        // The copied index must be below the current index. Otherwise a later write could reuse it, and a
+        // compare-and-set could succeed twice.
         if entry.key.is_empty() || !(1..change.index).contains(&entry.modify_index) {
             return Err(invalid(
                 "migration.step",
                 "a copied key needs a name, and an index below that of this cluster",
             ));
         }
-        // Copied, because a slice would keep the whole log entry in memory.
+        // Copy the key and value, because a slice would keep the whole log entry in memory.
         change.put_kv(v1::KvEntry {
             key: Bytes::copy_from_slice(&entry.key),
             value: Bytes::copy_from_slice(&entry.value),
@@ -176,7 +181,7 @@ fn copy_keys(change: &mut StateChange<'_>, keys: &v1::MigrationKeys) -> Result<(
     Ok(())
 }
 
-/// Creates Consul's sessions with their ids and a full TTL, and gives them their locks.
+/// Recreates Consul's sessions with their original ids and a fresh TTL, and restores their locks.
 fn take_over(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -240,7 +245,7 @@ mod tests {
     use super::*;
     use crate::{Catalog, ReadTrace, snapshot};
 
-    /// Returns the text of the refusal.
+    /// Applies a migration step. Returns the error message if the step is rejected.
     fn step(catalog: &mut Catalog, at_millis: u64, step: Step) -> Result<(), String> {
         match catalog
             .apply_next(
@@ -271,7 +276,7 @@ mod tests {
         catalog.apply_next(at_millis, command).result == Some(outcome::Result::Applied(true))
     }
 
-    /// A cluster with the node `h1` and copies of two keys, right before the handover.
+    /// Builds a catalog with the node `h1` and two copied keys, paused immediately before the handover.
     fn paused() -> Catalog {
         let mut catalog = Catalog::new();
         let node = v1::Node {
@@ -316,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_lock_delays_and_indexes_continue_after_the_handover() {
+    fn handover_preserves_locks_lock_delays_and_indexes() {
         let mut catalog = paused();
         step(&mut catalog, 0, finish("h1")).unwrap();
         let mut bytes = Vec::new();
@@ -369,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_cannot_continue_refuses_the_whole_handover() {
+    fn handover_is_rejected_when_session_cannot_be_recreated() {
         let mut catalog = paused();
         let why = step(&mut catalog, 0, finish("gone")).unwrap_err();
         assert!(why.contains("leader") && why.contains("gone"), "{why}");
@@ -379,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_needs_the_pause_in_which_it_was_prepared() {
+    fn handover_is_rejected_after_original_pause_expires() {
         let mut catalog = paused();
         let end = MIGRATION_PAUSE_MILLIS;
         step(&mut catalog, end - 1, Step::ResumeIfOverdue(Unit {})).unwrap();
@@ -395,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_returns_the_data_to_consul_after_the_handover() {
+    fn migration_cannot_be_reverted_after_handover() {
         let mut catalog = paused();
         step(&mut catalog, 0, finish("h1")).unwrap();
         step(&mut catalog, 0, Step::Resume(Unit {})).unwrap();

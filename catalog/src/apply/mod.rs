@@ -1,8 +1,7 @@
-//! Applying commands: the state as a pure function of the log.
+//! Applies Raft log commands to the [`Catalog`], the working copy of the replicated state.
 //!
-//! Owns: [`Catalog`], the working copy of the state, and the checks before a command is dispatched.
-//! Never: reads a clock or configuration, or depends on hash order; returns a result that could differ between
-//! replicas.
+//! The state is a pure function of the log, so that all replicas compute the same results. Code in this module must not
+//! read a clock or configuration, or depend on hash iteration order.
 
 pub(crate) mod acl;
 pub(crate) mod acme;
@@ -54,19 +53,19 @@ pub use version::{
 pub const HASHES_KEPT_MAX: usize = 4_096;
 
 /// Index base of a new cluster. Reads before the first command return index 1, so the first command (at log index 1 or
-/// later) must get a higher one.
+/// later) must receive a catalog index above 1.
 const BASE_AT_START: u64 = 1;
 
-/// Why this server must stop applying entries: its state would differ from the other replicas'.
+/// A fatal error. The server must stop applying entries, because its state would diverge from the other replicas.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// The entry has no command that this build supports. Nothing changed; a newer build is needed.
+    /// The entry contains no command that this build supports. The state is unchanged, and a newer build is required.
     #[error("entry {index} holds a command this version does not know: install a newer weft")]
     UnknownCommand {
         /// Position in the log.
         index: LogIndex,
     },
-    /// The cluster was raised to a version that this build does not support. Nothing changed.
+    /// The entry raises the cluster to a version that this build does not support. The state is unchanged.
     #[error(
         "entry {index} raises the cluster to version {version}, this binary supports up to {CLUSTER_VERSION_MAX}: install a newer weft"
     )]
@@ -76,19 +75,19 @@ pub enum ApplyError {
         /// The requested version.
         version: u32,
     },
-    /// This replica's state differs from that of the quorum. Nothing changed; the replica must be rebuilt.
+    /// This replica's state has diverged from the quorum. The entry was not applied, and the replica must be rebuilt.
     #[error(
         "state diverged at catalog index {at}: ours {ours:#018x}, the leader's {theirs:#018x}; wipe this server's data and rejoin"
     )]
     Diverged {
-        /// Catalog index of the compared states.
+        /// Catalog index at which the state hashes were compared.
         at: CatalogIndex,
         /// Hash of this replica's state.
         ours: u64,
         /// Hash that the leader sent.
         theirs: u64,
     },
-    /// An entry was applied twice or out of order. Nothing changed; the driver has a bug.
+    /// An entry was applied twice or out of order, which indicates a bug in the caller. The state is unchanged.
     #[error("entry {index} was applied out of order: the last catalog index is {last}")]
     OutOfOrder {
         /// Position in the log.
@@ -103,9 +102,10 @@ pub enum ApplyError {
 pub struct Catalog {
     state: CatalogState,
     touched: TouchedTopics,
-    /// What the last command has replaced.
+    /// Previous values of the rows that the last command changed.
     rows: ChangedRows,
-    /// State hashes by catalog index, for `StateHash`. Not replicated: empty after a restart.
+    /// Recent `(catalog index, state hash)` pairs, used to verify `StateHash` commands. Not replicated, and empty after
+    /// a restart.
     hashes: VecDeque<(u64, u64)>,
 }
 
@@ -116,7 +116,7 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// An empty catalog, as before the first command.
+    /// Creates an empty catalog.
     #[must_use]
     pub fn new() -> Self {
         let mut state = CatalogState::default();
@@ -129,7 +129,7 @@ impl Catalog {
         }
     }
 
-    /// A catalog that continues from `state`.
+    /// Creates a catalog from an existing state.
     pub(crate) fn from_state(state: CatalogState) -> Self {
         Self {
             state,
@@ -139,12 +139,15 @@ impl Catalog {
 
     /// Reads a snapshot into a new catalog.
     ///
-    /// Errors: [`SnapshotError`] with frame, offset and record; no catalog is created.
+    /// # Errors
+    ///
+    /// Returns a [`SnapshotError`] that identifies the failing frame, offset and record.
     pub fn read_snapshot(from: &mut impl Read) -> Result<Self, SnapshotError> {
         Self::from_records(snapshot::records(from)?)
     }
 
-    /// As [`Catalog::read_snapshot`], with the result of [`snapshot::records`], which another thread may produce.
+    /// Like [`Catalog::read_snapshot`], but consumes the output of [`snapshot::records`], which may be produced on
+    /// another thread.
     pub fn from_records(
         records: impl Iterator<Item = Result<SnapshotRecord, SnapshotError>>,
     ) -> Result<Self, SnapshotError> {
@@ -158,8 +161,12 @@ impl Catalog {
 
     /// Applies one command and returns its result.
     ///
-    /// Total: everything that a client can cause is refused inside the [`v1::Outcome`], with the state unchanged.
-    /// Errors: [`ApplyError`]; the server role must then stop.
+    /// An invalid client request is not an error: it is reported as a rejection in the [`v1::Outcome`] and leaves the
+    /// state unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ApplyError`] if the entry cannot be applied safely. The server role must then stop.
     pub fn apply(
         &mut self,
         log_index: LogIndex,
@@ -181,7 +188,7 @@ impl Catalog {
         Ok(outcome)
     }
 
-    /// The current state as a snapshot, and the topics changed since the last call.
+    /// Returns a snapshot of the current state, and the topics that changed since the last call.
     pub fn publish(&mut self) -> (Arc<CatalogState>, TouchedTopics) {
         (
             Arc::new(self.state.clone()),
@@ -189,27 +196,28 @@ impl Catalog {
         )
     }
 
-    /// As [`Catalog::publish`], after the whole state was replaced: wakes every watcher.
+    /// Like [`Catalog::publish`], but marks all topics as changed so that every watcher wakes. Call this after
+    /// replacing the whole state.
     pub fn publish_everything(&mut self) -> (Arc<CatalogState>, TouchedTopics) {
         self.touched.touch_everything();
         self.publish()
     }
 
-    /// The nodes, services and checks that the last command has changed.
+    /// Returns the changes that the last command made to nodes, services and checks.
     pub(crate) fn take_row_changes(&mut self) -> Vec<RecordChange> {
         let mut changes = Vec::new();
         self.rows.take_changes(&self.state, &mut changes);
         changes
     }
 
-    /// The working copy of the state.
+    /// Returns the working copy of the state.
     #[must_use]
     pub const fn state(&self) -> &CatalogState {
         &self.state
     }
 
-    /// Catalog index and state hash of the commands applied after `index`, in order. Only the last [`HASHES_KEPT_MAX`]
-    /// are available.
+    /// Returns the catalog index and state hash for each command applied after `index`, in order. Only the last
+    /// [`HASHES_KEPT_MAX`] hashes are available.
     pub fn hashes_after(&self, index: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let from = self.hashes.partition_point(|(at, _)| *at <= index);
         self.hashes.range(from..).copied()
@@ -227,7 +235,8 @@ impl Catalog {
         Ok(index)
     }
 
-    /// Detects, before anything changes, entries that would make this replica's state differ from the others'.
+    /// Checks, before any state is modified, that applying the entry will not make this replica diverge from the other
+    /// replicas.
     fn check_invariants(&self, index: LogIndex, command: &Command) -> Result<(), ApplyError> {
         match command {
             Command::ClusterVersion(command) if command.version > CLUSTER_VERSION_MAX => {
@@ -236,7 +245,7 @@ impl Catalog {
                     version: command.version,
                 })
             }
-            // Hashes of different forms cannot be compared.
+            // Hashes computed with a different hash format cannot be compared.
             Command::StateHash(command) if command.hash_form != HASH_FORM => Ok(()),
             Command::StateHash(command) => match self.hash_at(command.at_index) {
                 Some(ours) if ours != command.hash => Err(ApplyError::Diverged {
@@ -263,7 +272,8 @@ impl Catalog {
         outcome_of(self.state.scalars.index, verdict)
     }
 
-    /// `passed`: milliseconds of cluster time since the previous entry.
+    /// Dispatches a command to its handler. `passed` is the cluster time elapsed since the previous entry, in
+    /// milliseconds.
     fn dispatch(
         &mut self,
         log_index: LogIndex,

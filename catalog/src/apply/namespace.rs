@@ -1,9 +1,9 @@
-//! Namespaces: create, change and delete, and what may be written into them.
+//! Creates, updates and deletes namespaces, and validates writes to them.
 //!
-//! Owns: that nothing is in a namespace that does not exist, and that no name in `default` looks like the key of one in a
-//! namespace that does (ADR 64).
-//! Never: checks a permission.
-//! Source: Consul HTTP API, "Namespaces".
+//! Services and config entries can only be written to a namespace that exists. A name in `default` must not start with
+//! `<namespace>/` for an existing namespace, because the keys would collide (ADR 64). Permissions are not checked here.
+//!
+//! See the Consul HTTP API, "Namespaces".
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::topics::TableTopic;
 
 /// Maximum number of namespaces.
 pub const NAMESPACES_MAX: usize = 4_096;
-/// Maximum size of a namespace's record, with description and metadata.
+/// Maximum size of a namespace record in bytes, including its description and metadata.
 const NAMESPACE_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) fn command(
@@ -132,7 +132,7 @@ fn note_change(change: &mut StateChange<'_>) {
     change.touched.table(TableTopic::Operator);
 }
 
-/// The keys of the registered services that begin with `namespace/`.
+/// Returns the keys of the registered services that start with `namespace/`.
 fn services_below<'a>(
     state: &'a CatalogState,
     namespace: &str,
@@ -143,7 +143,7 @@ fn services_below<'a>(
         .take_while(move |key| key.starts_with(&*prefix))
 }
 
-/// Kind and name of the config entries that begin with `namespace/`.
+/// Returns the kind and name of each config entry with a name that starts with `namespace/`.
 fn entries_below(state: &CatalogState, namespace: &str) -> Vec<v1::ConfigEntry> {
     let prefix = format!("{namespace}/");
     let below = state.config.iter();
@@ -156,13 +156,14 @@ fn entries_below(state: &CatalogState, namespace: &str) -> Vec<v1::ConfigEntry> 
     rows.collect()
 }
 
-/// Checks that a service or config entry with this key may be written. `namespace`: as its record has it.
+/// Checks that a service or config entry may be written under `key`. `namespace` is the value of the record's namespace
+/// field.
 pub(crate) fn check_key(
     state: &CatalogState,
     namespace: &str,
     key: &str,
 ) -> Result<(), v1::Refusal> {
-    // What is imported from a peer keeps the peer's namespaces.
+    // Imported data uses the peer's namespaces, which need not exist locally.
     if state.is_import {
         return Ok(());
     }
@@ -193,12 +194,12 @@ pub(crate) fn check_key(
     state.require_namespace(namespace)
 }
 
-/// [`check_key`] for an instance, which also has an id and may be the proxy of another service.
+/// Runs [`check_key`] on the name of a service instance and, if the instance is a proxy, on its destination service.
 pub(crate) fn check_service(
     state: &CatalogState,
     service: &v1::Service,
 ) -> Result<(), v1::Refusal> {
-    // Registrations are frequent, and most clusters have no namespace.
+    // Fast path: registrations are frequent, and most clusters do not use namespaces.
     if state.is_import || (service.namespace.is_empty() && state.namespaces.is_empty()) {
         return Ok(());
     }

@@ -1,7 +1,7 @@
-//! Peerings: the record of each peered cluster, and the services that are imported from it.
+//! Stores peering records and the services imported from each peer.
 //!
-//! Owns: the limits of an import, and that it takes effect completely or not at all.
-//! Never: decides what is exported, or talks to a peer. An import is input of another cluster, so it is checked.
+//! Imports come from another cluster, so they are validated, limited in size and applied atomically. This module does
+//! not select services for export or communicate with peers.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::topics::TouchedTopics;
 
 /// Maximum number of peerings.
 pub const PEERINGS_MAX: usize = 256;
-/// Maximum length of a peering's name, which is a label in DNS.
+/// Maximum length of a peering name, which is used as a DNS label.
 pub const PEERING_NAME_BYTES_MAX: usize = 63;
 /// Maximum size of a peering's record.
 pub const PEERING_BYTES_MAX: usize = 256 << 10;
@@ -30,10 +30,10 @@ pub const PEER_IMPORT_BYTES_MAX: usize = 4 << 20;
 pub const PEER_SERVICES_MAX: usize = 10_000;
 /// Maximum number of service instances that can be imported from a peer.
 const PEER_INSTANCES_MAX: usize = 200_000;
-/// Maximum number of instances from a peer below cluster version 6.
+/// Maximum number of instances imported from a peer while the cluster version is below 6.
 pub const OLD_PEER_INSTANCES_MAX: usize = 50_000;
 
-/// Maximum number of service instances that this cluster imports from one peer.
+/// Returns the maximum number of service instances that this cluster imports from one peer.
 #[must_use]
 pub fn peer_instances_max(state: &CatalogState) -> usize {
     if state.cluster_version() >= INSTANCE_CHANGES_MIN_VERSION {
@@ -95,7 +95,7 @@ fn put(
             return Ok(applied(true));
         }
         row.modify_index = change.index;
-        // Everything imported so far belongs to an earlier peering with this name.
+        // The id changed, so the imported data belongs to a previous peering with the same name.
         if row.id != known.id {
             change.drop_import(name);
         }
@@ -129,7 +129,7 @@ fn check_record(name: &str, wanted: &v1::Peering) -> Result<(), v1::Refusal> {
     Ok(())
 }
 
-/// Applies an import to a copy, so that a refused one changes nothing.
+/// Applies an import to a copy of the peer's imported state, so that a rejected import has no effect.
 fn import_services(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -215,7 +215,7 @@ fn check_import(
     Ok(())
 }
 
-/// Replaces a service. Rows that are already there keep their indexes.
+/// Replaces an imported service. Unchanged rows keep their indexes.
 fn replace_service(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -240,7 +240,8 @@ fn change_service(
     for instance in &service.instances {
         put_instance(change, now, &name, instance)?;
     }
-    // An instance that was renamed may belong to another service by now.
+    // Only remove instances that still belong to this service, because a renamed instance may now belong to another
+    // service.
     let group = change.state.instances_by_service.get(&name);
     let removed = service
         .removed
@@ -282,14 +283,14 @@ fn remove_service(change: &mut StateChange<'_>, now: UnixMillis, name: &FoldedNa
     }
 }
 
-/// Node and id of each instance of a service.
+/// Returns the node name and service id of each instance of a service.
 fn instances(state: &CatalogState, name: &FoldedName) -> BTreeSet<NamePair> {
     let group = state.instances_by_service.get(name);
     let keys = group.into_iter().flat_map(|group| group.keys());
     keys.cloned().collect()
 }
 
-/// Removes instances, and nodes without any other instance.
+/// Removes the given instances, and any node that has no instances left.
 fn remove_instances(change: &mut StateChange<'_>, now: UnixMillis, instances: BTreeSet<NamePair>) {
     for NamePair(node, id) in instances {
         deregister::remove_service(change, now, &node, &id);
@@ -342,7 +343,8 @@ fn put_instance(
     Ok(key)
 }
 
-/// Unlike a registration, this does not rename a node: its instances are replaced service by service.
+/// Inserts or updates an imported node. Unlike a registration, this never renames a node, because imported instances
+/// are replaced one service at a time.
 fn put_node(change: &mut StateChange<'_>, key: &FoldedName, wanted: &v1::Node) {
     let mut node = wanted.clone();
     node.create_index = change.index;

@@ -1,8 +1,9 @@
-//! Prepared queries: create, update, delete, and removal with their session.
+//! Creates, updates and deletes prepared queries, and deletes the queries of an invalidated session.
 //!
-//! Owns: that ids and names are unique, and the limits.
-//! Never: compiles a template. That happens before proposing, where replicas need not agree on the result.
-//! Source: Consul HTTP API, "Prepared queries".
+//! Enforces unique ids and names, and the size and count limits. Templates are compiled before the command is proposed,
+//! so that replicas do not have to agree on the result.
+//!
+//! See the Consul HTTP API, "Prepared queries".
 
 use prost::Message as _;
 use weft_proto::v1::{self, PreparedQueryVerb};
@@ -48,7 +49,8 @@ pub(crate) fn command(
     }
 }
 
-/// Permissions depend on the query's name: a permission that was checked for one name does not apply to another.
+/// Rejects the command if the query was renamed after the caller was authorized, because permissions are checked
+/// against the query's name.
 fn check_authorized_name(
     command: &v1::PreparedQueryCommand,
     present: &v1::PreparedQuery,
@@ -109,7 +111,8 @@ fn check_bounds(
     Ok(())
 }
 
-/// Names are unique, and different from all ids, because queries can be executed by either.
+/// Checks that the name does not collide with another query's name or with any query id, because a query can be
+/// executed by name or by id.
 fn check_name(
     change: &StateChange<'_>,
     query: &v1::PreparedQuery,
@@ -137,7 +140,7 @@ fn check_name(
     Ok(())
 }
 
-/// Removes the queries that are bound to an ended session.
+/// Removes the prepared queries that are bound to an invalidated session.
 pub(crate) fn drop_queries_of_session(change: &mut StateChange<'_>, session: &FoldedName) {
     let bound: Vec<FoldedName> = change
         .state

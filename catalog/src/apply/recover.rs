@@ -1,22 +1,23 @@
-//! Forced recovery of a state without the quorum it came from: `weft recover`.
+//! Forced recovery after quorum loss, used by `weft recover`.
 //!
-//! Owns: how far indexes and epochs are raised, so that no index is lower than one that the lost servers may have
-//! returned.
-//! Never: is a command of the log. It runs on a stopped server, and other servers receive the result as a snapshot.
+//! Raises indexes and epochs above any value that the lost servers may have returned. Recovery is not a log command: it
+//! runs on a stopped server, and the other servers receive the result as a snapshot.
 
 use crate::apply::Catalog;
 use crate::state::TableIndexes;
 
-/// Added to every index by a recovery. More than a server can have missed: an hour of ten of the fastest writers.
-/// Clients may keep indexes as floating-point numbers, which are precise enough for eight million recoveries.
+/// Amount that a recovery adds to every index. It exceeds the number of entries that a server can have missed (ten
+/// writers at maximum speed for an hour). Clients that store indexes as floating-point numbers remain exact for eight
+/// million recoveries.
 pub const RECOVERY_INDEX_STEP: u64 = 1 << 30;
 
-/// Added to the restore epoch, because the lost servers may have applied restores that this one never received.
+/// Amount that a recovery adds to the restore epoch, because the lost servers may have applied restores that this
+/// server never received.
 const RECOVERY_EPOCH_STEP: u64 = 1 << 16;
 
 impl Catalog {
-    /// Makes this the first state of a new history: indexes continue above all that were ever returned, resume tokens
-    /// become invalid, and logs of the old history can be distinguished from the new one's.
+    /// Starts a new log history from this state. Indexes jump above any index returned before, resume tokens become
+    /// invalid, and the recovery counter is incremented to distinguish the old log from the new log.
     pub fn recover(&mut self) {
         let state = &mut self.state;
         let scalars = &mut state.scalars;
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_go_on_above_and_rows_stay() {
+    fn recovery_raises_indexes_and_preserves_rows() {
         let mut catalog = Catalog::new();
         put(&mut catalog, "a");
         let before = catalog.state().clone();
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_state_survives_its_snapshot() {
+    fn recovered_state_round_trips_through_snapshot() {
         let mut catalog = Catalog::new();
         put(&mut catalog, "a");
         catalog.recover();

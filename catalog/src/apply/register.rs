@@ -1,8 +1,9 @@
-//! `Register`: adds or updates nodes, services and checks.
+//! Applies `Register`, which adds or updates nodes, services and checks.
 //!
-//! Owns: Consul's rules for node identities, defaults, and what counts as a change.
-//! Never: changes an index for identical content.
-//! Source: Consul HTTP API, "Register Entity".
+//! Follows Consul's rules for node identity, default values and change detection. Registering identical content does
+//! not advance any index.
+//!
+//! See the Consul HTTP API, "Register Entity".
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::revocation::CREDENTIALS_MIN_VERSION;
 use crate::rows::StateChange;
 use crate::state::CatalogState;
 
-/// The check that gossip maintains for a node. While it is not critical, no other machine can take the node's name.
+/// Id of the node health check that gossip maintains. Another machine can only take over the node's name if this check
+/// is critical.
 pub(crate) const SERF_HEALTH: &str = "serfhealth";
 
 pub(crate) fn register(
@@ -32,7 +34,7 @@ pub(crate) fn register(
             "Must provide node and address",
         ));
     };
-    // All refusals come before the first change, so that a refused command changes nothing.
+    // Validate everything before the first write, so that a rejected command has no effect.
     let known = change
         .state
         .nodes
@@ -63,8 +65,8 @@ pub(crate) fn register(
     Ok(unit())
 }
 
-/// Whether a registration would be accepted, and add an instance, move one or change the status of a check. These are
-/// nearly all that change anything.
+/// Returns `true` if the registration is valid and adds an instance, changes an instance's address or port, or changes
+/// a check's status. This covers almost all registrations that modify the state.
 pub(crate) fn is_certain_to_change(state: &CatalogState, command: &v1::Register) -> bool {
     let Some(wanted) = &command.node else {
         return false;
@@ -75,7 +77,7 @@ pub(crate) fn is_certain_to_change(state: &CatalogState, command: &v1::Register)
         let known = state.services.get(&NamePairRef(&node, &id));
         known.is_none_or(|known| known.port != service.port || known.address != service.address)
     });
-    // Of several checks with one id, the last counts.
+    // Only inspect the last check, because it overrides any earlier check with the same id.
     let is_new_status = command.checks.last().is_some_and(|check| {
         let id = keys::fold(check_id(check));
         let known = state.checks.get(&NamePairRef(&node, &id));
@@ -86,7 +88,8 @@ pub(crate) fn is_certain_to_change(state: &CatalogState, command: &v1::Register)
         && check_command(state, command, wanted, known, false).is_ok()
 }
 
-/// A registration that was in flight, or a bridge from Consul, would otherwise bring a revoked machine back into DNS.
+/// Rejects the registration of a revoked machine. Otherwise an in-flight request or the Consul bridge could add the
+/// machine back to DNS.
 fn check_not_revoked(state: &CatalogState, node: &str) -> Result<(), v1::Refusal> {
     if state.cluster_version() < CREDENTIALS_MIN_VERSION || !state.is_revoked(node, None) {
         return Ok(());
@@ -106,7 +109,7 @@ fn check_command(
     replaces: bool,
 ) -> Result<(), v1::Refusal> {
     let writes_node = known.is_none() || !command.skip_node_update;
-    // A service may arrive before its node, which gets its address from its own registration.
+    // A service may be registered before its node. The node's address is then filled in by the later node registration.
     let may_follow =
         command.skip_node_update && state.cluster_version() >= NODE_WITHOUT_ADDRESS_MIN_VERSION;
     let needs_address = writes_node && !may_follow;
@@ -167,8 +170,8 @@ fn missing_service() -> v1::Refusal {
     internal("catalog.service.unknown", "Missing service registration")
 }
 
-/// Refuses a name that belongs to another machine, unless that one has failed. Nodes without a `serfHealth` check are
-/// not protected: they were registered externally, not by gossip.
+/// Rejects a node name that belongs to another machine, unless that machine has failed. Nodes without a `serfHealth`
+/// check are not protected, because they were registered externally rather than through gossip.
 fn name_is_free(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refusal> {
     check_not_revoked(state, &wanted.name)?;
     if wanted.id.is_empty() {
@@ -198,8 +201,8 @@ fn name_is_free(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refus
     Ok(())
 }
 
-/// Adds or updates a node. If its id is known under another name, the node is renamed: everything registered under the
-/// old name is removed, as in Consul.
+/// Adds or updates a node. If the node's id is already registered under another name, the node is renamed and, as in
+/// Consul, everything registered under the old name is removed.
 pub(crate) fn put_node(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -214,7 +217,7 @@ pub(crate) fn put_node(
     write_node(change, now, wanted)
 }
 
-/// [`put_node`] for a node that may lack its address.
+/// Like [`put_node`], but allows the node's address to be empty.
 fn write_node(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -253,7 +256,8 @@ fn write_node(
     Ok(())
 }
 
-/// Whether the registration changes nothing. Most registrations of a service have the node as it is known.
+/// Returns `true` if the two nodes are equal, ignoring their indexes. This is a fast path, because most service
+/// registrations include an unchanged node.
 fn is_same_node(known: &v1::Node, wanted: &v1::Node) -> bool {
     let v1::Node {
         id,
@@ -355,7 +359,7 @@ pub(crate) fn put_service(
     Ok(())
 }
 
-/// Adds or updates a check. If it is critical, sessions bound to it end.
+/// Adds or updates a check. If the check is critical, the sessions that depend on it are invalidated.
 pub(crate) fn put_check(
     change: &mut StateChange<'_>,
     now: UnixMillis,

@@ -1,7 +1,7 @@
-//! A user's restore: chunks are staged through the log, then one commit replaces the whole state.
+//! Restores a user-supplied snapshot. Chunks are staged through the Raft log, then a commit command replaces the whole
+//! state atomically.
 //!
-//! Owns: which chunks are accepted, and how indexes and times of a restored state are adapted to this cluster.
-//! Never: applies a part of a snapshot: a restore takes effect completely at its commit, or not at all.
+//! Validates the chunks, and adjusts the indexes and timestamps of the restored state to this cluster.
 
 mod revocations;
 mod secondary;
@@ -25,11 +25,11 @@ pub const RESTORE_BYTES_MAX: u64 = 2 << 30;
 /// Maximum size of one chunk: 4 MiB.
 pub const RESTORE_CHUNK_BYTES_MAX: usize = 4 << 20;
 
-/// Highest index of a snapshot that can be restored. Indexes continue from there, and clients may keep them as
-/// floating-point numbers. No cluster reaches this in normal operation.
+/// Maximum index of a restorable snapshot. Indexes continue from the restored value, and clients may store them as
+/// floating-point numbers. No cluster reaches this limit in normal operation.
 pub const RESTORED_INDEX_MAX: u64 = 1 << 53;
 
-/// Starts a restore. There is one at a time: an uncommitted earlier one is discarded.
+/// Starts a restore. Only one restore can be in progress, so any earlier uncommitted restore is discarded.
 pub(crate) fn begin(
     change: &mut StateChange<'_>,
     command: &v1::RestoreBegin,
@@ -73,7 +73,7 @@ fn staged<'a>(
         })
 }
 
-/// Appends the next chunk. Chunks that were already received are accepted again.
+/// Appends the next chunk. Resending a chunk that was already received is a no-op.
 pub(crate) fn chunk(
     change: &mut StateChange<'_>,
     command: &v1::RestoreChunk,
@@ -140,7 +140,8 @@ pub(crate) fn commit(
             ),
         ));
     }
-    // Older servers cannot read these rows, so they refuse the snapshot. All replicas must do the same.
+    // Older servers cannot read ACL rows and reject such a snapshot, so newer servers must also reject it to remain
+    // consistent.
     if restored.acl_index() > 0 && change.state.cluster_version() < ACL_MIN_VERSION {
         return Err(invalid(
             "restore.acl",
@@ -226,9 +227,12 @@ fn verify(staging: &StagedRestore) -> Result<(), v1::Refusal> {
     ))
 }
 
-/// Adapts a restored state to this cluster. Indexes continue above those of both states, and sessions get their full
-/// TTL. What belongs to this log stays: server keys, join tokens, peerings, versions, and unless `takes_ca`, the
-/// mesh's CA. Tokens and policies come from the snapshot if it has any, except those of revoked machines.
+/// Replaces the current state with `restored`. Indexes continue above the indexes of both states, and session TTLs are
+/// reset.
+///
+/// The current server keys, join tokens, peerings and versions are preserved. The current mesh CA is also preserved,
+/// unless `takes_ca` is set. If the snapshot contains ACL tokens and policies, they replace the current ACL data;
+/// tokens of revoked machines are not restored.
 fn install(
     change: &mut StateChange<'_>,
     log_index: LogIndex,
@@ -236,7 +240,8 @@ fn install(
     commit: &v1::RestoreCommit,
 ) {
     let ours = &change.state.clone();
-    // The commands of earlier cluster versions must have their earlier effect when the log is replayed.
+    // Commits from older cluster versions have no datacenter, and must keep their original behavior when the log is
+    // replayed.
     let checks_credentials = !commit.datacenter.is_empty();
     let index = ours
         .scalars
@@ -252,7 +257,7 @@ fn install(
         ..ours.scalars
     };
     restored.server_keys = ours.server_keys.clone();
-    // Join tokens in the archive may have been used since.
+    // Keep the current join tokens, because the archived tokens may have been used since the archive was saved.
     let archived_tokens = std::mem::replace(&mut restored.join_tokens, ours.join_tokens.clone());
     if checks_credentials && ours.is_replacement_of(&restored) {
         super::join_token::restore_group_tokens(
@@ -261,12 +266,12 @@ fn install(
             ours.cluster_time(),
         );
     }
-    // The CA belongs to the cluster: an older archive must not undo a rotation.
+    // Keep the current CA, so that an older archive cannot undo a rotation.
     if !ours.mesh_ca.is_empty() && !commit.takes_ca {
         restored.mesh_ca = ours.mesh_ca.clone();
     }
     restored.cluster_ca = ours.cluster_ca.clone().or(restored.cluster_ca.take());
-    // An older archive must not return the data to Consul.
+    // Keep the current migration state, so that an older archive cannot hand data ownership back to Consul.
     restored.migration = ours.migration.clone().or(restored.migration.take());
     if !checks_credentials {
         for row in ours.revoked_nodes.values() {
@@ -277,12 +282,14 @@ fn install(
     if checks_credentials && ours.is_replacement_of(&restored) {
         super::machine::accept_later_grants(&mut restored);
     }
-    // A snapshot from before access control was enabled must not remove the protection of this cluster.
+    // If the snapshot predates ACLs, keep the current ACL data so that the restore does not leave the cluster
+    // unprotected.
     if restored.acl_index() == 0 {
         restored.acl = ours.acl.clone();
     }
     restored.raise_acl_indexes(index);
-    // The peers know the current secrets, and have sent newer services than those in the archive.
+    // Keep the current peerings, because the peers use the current secrets and the imported services are newer than the
+    // archive.
     if !ours.peerings.is_unused() {
         restored.peerings = ours.peerings.clone();
     }
@@ -300,7 +307,7 @@ fn install(
     *change.state = restored;
     change.index = index;
     change.touched.touch_everything();
-    // An older cluster may have written the snapshot.
+    // Assign missing gateway addresses, because the snapshot may come from an older cluster version.
     change.assign_gateway_addresses();
     if checks_credentials {
         revocations::merge(change, ours, commit);

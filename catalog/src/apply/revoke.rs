@@ -1,7 +1,8 @@
 //! Revokes machines (ADR 70).
 //!
-//! One command writes the record and removes the machine's node, join tokens and ACL tokens. The leader then cuts off the
-//! leaf certificates that the record names. The servers check certificates against the record; see [`crate::revocation`].
+//! A single command writes the revocation record and removes the machine's node, join tokens and ACL tokens. The leader
+//! then invalidates the leaf certificates listed in the record. Servers check certificates against the record; see
+//! [`crate::revocation`].
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,7 @@ use crate::{TableTopic, keys, mesh};
 
 /// Maximum number of revoked machines.
 pub const REVOKED_NODES_MAX: usize = 16_384;
-/// Maximum number of deleted tokens that a record lists. The oldest are dropped first.
+/// Maximum number of deleted tokens listed in a revocation record. The oldest tokens are dropped first.
 const REVOKED_TOKENS_MAX: usize = 64;
 
 pub(crate) fn command(
@@ -63,7 +64,8 @@ pub(crate) fn command(
     remove_join_tokens(change.state, node);
     super::machine::note_revocation(change, node);
     if !command.datacenter.is_empty() {
-        // Each revocation has a time of its own, by which a restore and the leader recognize it.
+        // Give each revocation of a node a unique timestamp, because restores and the leader use it to identify the
+        // revocation.
         row.revoked_millis = now.get().max(before.revoked_millis.saturating_add(1));
         remove_credentials(change, &mut row, command);
     }
@@ -83,7 +85,7 @@ fn remove_join_tokens(state: &mut CatalogState, node: &str) {
     }
 }
 
-/// Deletes the machine's ACL tokens, and lists them and all its leaf certificates in `row`.
+/// Deletes the machine's ACL tokens. Records the deleted tokens and all of the machine's leaf certificates in `row`.
 fn remove_credentials(
     change: &mut StateChange<'_>,
     row: &mut v1::RevokedNode,
@@ -148,7 +150,7 @@ pub(super) fn add_token(row: &mut v1::RevokedNode, token: v1::RevokedToken) {
     row.tokens.drain(..excess);
 }
 
-/// Returns whether one of the services is new.
+/// Adds services to the revocation record. Returns `true` if at least one service was not already listed.
 pub(super) fn add_services(row: &mut v1::RevokedNode, added: Vec<String>) -> bool {
     let count = row.services.len();
     let services: BTreeSet<String> = row.services.drain(..).chain(added).collect();
@@ -156,7 +158,7 @@ pub(super) fn add_services(row: &mut v1::RevokedNode, added: Vec<String>) -> boo
     row.services.len() > count
 }
 
-/// Returns whether any of the added services is new.
+/// Adds remote services to the revocation record. Returns `true` if at least one service was not already listed.
 pub(super) fn add_remote_services(
     row: &mut v1::RevokedNode,
     added: Vec<v1::RemoteService>,
@@ -173,7 +175,7 @@ pub(super) fn held_services(state: &CatalogState, node: &str) -> Vec<String> {
     state.held_leaf_services(node).map(str::to_owned).collect()
 }
 
-/// The services whose leaf certificates the proxies and gateways of a node use.
+/// Returns the service identities that the node's proxies and gateways use in their leaf certificates.
 pub(super) fn mesh_identities(state: &CatalogState, node: &str) -> Vec<String> {
     let services = state
         .services
@@ -188,7 +190,7 @@ pub(super) fn mesh_identities(state: &CatalogState, node: &str) -> Vec<String> {
     identities.collect()
 }
 
-/// Admits the key of a new machine that has joined under the name of a revoked machine.
+/// Authorizes the key of a new machine that has joined under the name of a revoked machine.
 pub(super) fn admit_successor(change: &mut StateChange<'_>, node: &str, key_hash: &Bytes) {
     if let Some(before) = change.state.revocation(node) {
         let row = v1::RevokedNode {

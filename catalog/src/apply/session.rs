@@ -1,11 +1,12 @@
-//! Sessions: creation, renewal and expiry; the lock-delays of the keys that an ended session held.
+//! Creates, renews and expires sessions, and applies lock-delays to the keys of invalidated sessions.
 //!
-//! All times are cluster time, which the leader writes into each entry. So every replica agrees on whether a TTL or a
-//! lock-delay has passed, also after a change of leader.
+//! All times are in cluster time, which the leader writes into each log entry. Replicas therefore agree on whether a
+//! TTL or lock-delay has elapsed, even after a leader change.
 //!
-//! Owns: what happens to the keys of an ended session, and the deadlines as replicated state.
-//! Never: runs a timer; the leader proposes expiries, and this module decides whether they still apply.
-//! Source: Consul docs, "Sessions and distributed locks"; ADR 3.
+//! This module runs no timers. Deadlines are part of the replicated state: the leader proposes an expiry, and this
+//! module checks that it still applies.
+//!
+//! See the Consul docs, "Sessions and distributed locks", and ADR 3.
 
 use bytes::Bytes;
 use weft_proto::ids::UnixMillis;
@@ -17,7 +18,7 @@ use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple};
 use crate::refusal::{CatalogCommandResult, applied, conflict, internal, invalid, not_found, unit};
 use crate::rows::StateChange;
 
-/// Longest lock-delay: 60 s.
+/// Maximum lock-delay (60 s).
 pub const LOCK_DELAY_MILLIS_MAX: u64 = 60_000;
 
 pub(crate) fn create(
@@ -98,7 +99,7 @@ fn check_is_alive(
     }
 }
 
-/// Ends a session. Succeeds if it has already ended.
+/// Destroys a session. Succeeds even if the session does not exist.
 pub(crate) fn destroy(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -108,7 +109,7 @@ pub(crate) fn destroy(
     Ok(unit())
 }
 
-/// Restarts the TTL. Not a visible change: indexes stay the same, and no watcher wakes up.
+/// Resets the session's TTL. A renewal neither advances any index nor wakes watchers.
 pub(crate) fn renew(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -132,8 +133,8 @@ fn renewed(before: &v1::Session, now: UnixMillis) -> v1::Session {
     session
 }
 
-/// Ends a session that was not renewed; the leader proposes this after twice the TTL. Applies only if the session has
-/// the same renewal epoch, there is no newer leader, and the TTL has passed in cluster time.
+/// Expires a session that was not renewed. The leader proposes this after twice the TTL. The command is ignored if the
+/// session has since been renewed, a newer leader exists, or the TTL has not elapsed in cluster time.
 pub(crate) fn expire(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -152,7 +153,7 @@ pub(crate) fn expire(
     Ok(applied(true))
 }
 
-/// Restarts the TTL of every session for a new leader, so that an election does not end sessions early.
+/// Resets the TTL of every session when a new leader takes over, so that an election does not expire sessions early.
 pub(crate) fn restart_ttls(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -174,8 +175,8 @@ pub(crate) fn restart_ttls(
     Ok(unit())
 }
 
-/// Extends all running lock-delays by `passed` milliseconds, after one entry advanced cluster time by that much to
-/// `now`. So each keeps what was left of it, and none ends early (ADR 28).
+/// Extends all active lock-delays by `passed` milliseconds after an entry has advanced cluster time by that amount to
+/// `now`. This preserves the remaining duration of each lock-delay, so that it does not expire early (ADR 28).
 pub(crate) fn extend_lock_delays(change: &mut StateChange<'_>, now: UnixMillis, passed: u64) {
     let before = now.get().saturating_sub(passed);
     let running: Vec<(Bytes, u64)> = change
@@ -190,7 +191,7 @@ pub(crate) fn extend_lock_delays(change: &mut StateChange<'_>, now: UnixMillis, 
     }
 }
 
-/// Ends a session: its keys are released or deleted, and the lock-delay starts for them.
+/// Invalidates a session: releases or deletes the keys that it holds, and starts their lock-delay.
 pub(crate) fn invalidate(change: &mut StateChange<'_>, now: UnixMillis, id: &FoldedName) {
     let Some(session) = change.state.sessions.get(id).cloned() else {
         return;
@@ -217,12 +218,12 @@ pub(crate) fn invalidate(change: &mut StateChange<'_>, now: UnixMillis, id: &Fol
     }
 }
 
-/// Ends every session of a node that is being removed.
+/// Invalidates every session of a node that is being removed.
 pub(crate) fn invalidate_by_node(change: &mut StateChange<'_>, now: UnixMillis, node: &FoldedName) {
     invalidate_older(change, now, node, u64::MAX);
 }
 
-/// Ends the sessions of a node that were created at or before catalog index `as_of`.
+/// Invalidates the sessions of a node that were created at or before catalog index `as_of`.
 pub(crate) fn invalidate_older(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -248,7 +249,7 @@ pub(crate) fn invalidate_older(
     }
 }
 
-/// Ends every session bound to a check that is critical or removed.
+/// Invalidates every session that depends on a check, after the check became critical or was removed.
 pub(crate) fn invalidate_by_check(
     change: &mut StateChange<'_>,
     now: UnixMillis,

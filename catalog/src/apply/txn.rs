@@ -1,8 +1,8 @@
-//! Transactions: several operations that are applied together, or not at all.
+//! Applies transactions. If any operation fails, the whole transaction is rolled back.
 //!
-//! Owns: the meaning of every verb inside a transaction, and the texts of its errors.
-//! Never: keeps a part of a failed transaction.
-//! Source: Consul HTTP API, "Transactions".
+//! Implements each transaction verb and its error messages.
+//!
+//! See the Consul HTTP API, "Transactions".
 
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, CatalogVerb, KvVerb, outcome, txn_op::Op};

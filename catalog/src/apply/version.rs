@@ -1,8 +1,7 @@
-//! The cluster version that each command requires.
+//! The cluster version that each command requires, and the highest version that this build supports.
 //!
-//! Owns: the highest version that this build supports, and the version of each command. A server stops at a command
-//! that it does not support, so a command is only proposed once every member can apply it.
-//! Never: changes the version; the leader does, when an upgrade is finalized.
+//! A server halts on a command that it does not support, so a command is only proposed once every server can apply it.
+//! The leader raises the cluster version when an upgrade is finalized.
 
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
@@ -16,35 +15,39 @@ use crate::revocation::CREDENTIALS_MIN_VERSION;
 
 /// Highest cluster version that this build supports.
 ///
-/// Version 1 is the first release, with all commands that existed then. Version 2 adds leader starts that advance
-/// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
-/// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
-/// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
-/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
-/// allowed client networks, migrations from Consul, namespaces, virtual addresses that services get back,
-/// join tokens for groups, and records of machines. Version 7 adds the credentials in the record of a revoked machine,
-/// records of leaf certificates, further namespaces in join tokens, and the profile of an ACME certificate.
-/// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
+/// - Version 1 is the first release.
+/// - Version 2 adds `LeaderStart` entries that advance cluster time, and registrations that replace a node.
+/// - Version 3 adds ACLs.
+/// - Version 4 adds canaries, ACME certificates, encrypted private keys in config entries, virtual addresses for
+///   services behind terminating gateways, and cluster peering.
+/// - Version 5 adds machine revocation, the recovery key, updates of individual intentions, and Vault as the CA.
+/// - Version 6 adds the cluster CA, prepared queries that target a peer, allowed client networks, migration from
+///   Consul, namespaces, reassignment of a service's former virtual address, group join tokens, and machine records.
+/// - Version 7 adds credentials in revocation records, leaf certificate records, additional namespaces in join tokens,
+///   and ACME certificate profiles.
 ///
-/// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
-/// decodes the entry, and its state would differ from the others'.
+/// To add a command, increment this number and set the command's version in [`required_cluster_version`].
+///
+/// A new field in a command, or in a record that it contains, also needs a new version. An older server would drop the
+/// field when decoding the entry, and its state would diverge.
 pub const CLUSTER_VERSION_MAX: u32 = 7;
 
-/// The remedy in every refusal of what needs a higher cluster version.
+/// Hint appended to every error that is caused by a cluster version that is too low.
 pub const FINALIZE_HINT: &str = "upgrade all servers, then run `weft operator upgrade finalize`";
 
-/// Lowest cluster version with a record of the cluster's CA.
+/// Minimum cluster version that supports the cluster CA record.
 pub(super) const CLUSTER_CA_MIN_VERSION: u32 = 6;
 
-/// Whether this entry only advances cluster time, instead of announcing a new leader. It then has no Raft id, and
-/// advances cluster time by a period that no server has counted; running deadlines move with it. In version 1 every
-/// start has an id, and lock-delays could end early.
+/// Returns `true` if this entry only advances cluster time instead of announcing a new leader. Such an entry has no
+/// Raft id. It covers a period that no server has measured, so active deadlines are extended by the same amount. In
+/// version 1, every `LeaderStart` has an id, and lock-delays could expire early.
 pub(crate) const fn only_advances_time(start: &v1::LeaderStart) -> bool {
     start.raft_id.is_empty()
 }
 
-/// Whether this registration comes from the leader, for a machine that replaces `known`. Its modify index is the
-/// catalog index up to which everything belonged to the old machine. In version 1 the old node is deregistered first.
+/// Returns `true` if this is a registration from the leader for a machine that replaces `known`. The new node's modify
+/// index is the last catalog index that belongs to the old machine. In version 1, the old node is deregistered first
+/// instead.
 pub(crate) fn replaces_node(
     cluster_version: u32,
     command: &v1::Register,
@@ -59,14 +62,15 @@ pub(crate) fn replaces_node(
         && command.node.as_ref().is_some_and(as_of)
 }
 
-/// Lowest cluster version in which `SkipNodeUpdate` creates a node without an address. Servers of a lower version refuse that.
+/// Minimum cluster version in which `SkipNodeUpdate` can create a node without an address. Older servers reject such a
+/// registration.
 pub(super) const NODE_WITHOUT_ADDRESS_MIN_VERSION: u32 = 5;
 
-/// Lowest cluster version with config entries of the kind `acme-certificate`. Servers of a lower version refuse the kind,
-/// so that their state would differ.
+/// Minimum cluster version that supports `acme-certificate` config entries. Older servers reject this kind, so their
+/// state would diverge.
 const ACME_MIN_VERSION: u32 = 4;
 
-/// Lowest cluster version in which the state of an `acme-certificate` records the profile that was ordered.
+/// Minimum cluster version in which the state of an `acme-certificate` records the requested profile.
 pub const ACME_PROFILE_MIN_VERSION: u32 = 7;
 
 fn records_acme_profile(command: &v1::AcmeCommand) -> bool {
@@ -79,13 +83,13 @@ fn records_acme_profile(command: &v1::AcmeCommand) -> bool {
     })
 }
 
-/// Lowest cluster version in which a leader may replace a node by registering its successor.
+/// Minimum cluster version in which the leader can replace a node with a single registration of the new machine.
 pub const NODE_REPLACEMENT_MIN_VERSION: u32 = 2;
 
-/// Lowest cluster version with access control. Servers of a lower version cannot read ACL rows in a snapshot either.
+/// Minimum cluster version that supports ACLs. Older servers also cannot read ACL rows in a snapshot.
 pub const ACL_MIN_VERSION: u32 = 3;
 
-/// Lowest cluster version with config entries of the kind `canary`, which older servers refuse.
+/// Minimum cluster version that supports `canary` config entries. Older servers reject this kind.
 pub const CANARY_MIN_VERSION: u32 = 4;
 
 fn is_canary(command: &v1::ConfigEntryCommand) -> bool {
@@ -93,19 +97,19 @@ fn is_canary(command: &v1::ConfigEntryCommand) -> bool {
     entry.is_some_and(|entry| entry.kind == Kind::Canary.as_str())
 }
 
-/// Lowest cluster version in which private keys in config entries are sealed. Servers of a lower version cannot open them.
+/// Minimum cluster version in which private keys in config entries are encrypted. Older servers cannot decrypt them.
 pub const SEALED_KEYS_MIN_VERSION: u32 = 4;
 
-/// Lowest cluster version with peered clusters. Servers of a lower version cannot read their rows in a snapshot either.
+/// Minimum cluster version that supports cluster peering. Older servers also cannot read peering rows in a snapshot.
 pub const PEERING_MIN_VERSION: u32 = 4;
 
-/// Lowest cluster version with revoked machines.
+/// Minimum cluster version that supports revoking machines.
 pub const REVOCATION_MIN_VERSION: u32 = 5;
 
-/// Lowest cluster version in which the CA's row names the recovery key, and a restore can replace the CA.
+/// Minimum cluster version in which the CA row references the recovery key, and a restore can replace the CA.
 pub const RECOVERY_KEY_MIN_VERSION: u32 = 5;
 
-/// Lowest cluster version in which the secrets of tokens can be stored, and tokens can be marked as copies.
+/// Minimum cluster version that supports storing token secrets and marking tokens as copies.
 pub const TOKEN_SECRETS_MIN_VERSION: u32 = 5;
 
 fn has_token_fields_of_version_5(command: &v1::AclCommand) -> bool {
@@ -172,8 +176,8 @@ fn has_fields_of_version_7(command: &Command) -> bool {
     }
 }
 
-/// Lowest cluster version in which `command` may be proposed. The match has no catch-all arm, so that a new command
-/// does not compile until its version is set.
+/// Returns the minimum cluster version in which `command` may be proposed. The match deliberately has no wildcard arm,
+/// so that a new command does not compile until it is assigned a version.
 #[must_use]
 pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
@@ -238,7 +242,8 @@ pub fn required_cluster_version(command: &Command) -> u32 {
     }
 }
 
-/// Why a cluster of this version cannot take the command; `None`: it can.
+/// Returns an error if `command` requires a higher version than `cluster_version`, or `None` if the command is
+/// supported.
 #[must_use]
 pub fn version_refusal(cluster_version: u32, command: &Command) -> Option<v1::Refusal> {
     let required = required_cluster_version(command);
@@ -251,7 +256,7 @@ pub fn version_refusal(cluster_version: u32, command: &Command) -> Option<v1::Re
     })
 }
 
-/// Lowest cluster version in which the mesh's CA can be Vault, or have another key than one on P-256.
+/// Minimum cluster version in which the mesh CA can use Vault, or a key type other than P-256.
 pub const CA_PROVIDERS_MIN_VERSION: u32 = 5;
 
 fn uses_vault(command: &v1::MeshCaCommand) -> bool {
@@ -261,7 +266,7 @@ fn uses_vault(command: &v1::MeshCaCommand) -> bool {
     })
 }
 
-/// Lowest cluster version in which the mesh's CA can be an intermediate of the primary datacenter's root.
+/// Minimum cluster version in which the mesh CA can be an intermediate signed by the primary datacenter's root.
 const INTERMEDIATE_MIN_VERSION: u32 = 4;
 
 fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
@@ -269,7 +274,8 @@ fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
     roots.any(|root| !root.intermediate.is_empty())
 }
 
-/// Whether an older server would store the command differently. Instances need no check: their namespace must exist.
+/// Returns `true` if the command uses namespaces, which an older server would store differently. Service instances need
+/// no check, because their namespace must already exist.
 fn uses_namespaces(command: &Command) -> bool {
     let has_namespace = |command: &v1::ConfigEntryCommand| {
         let mut entries = command.entry.iter();
@@ -290,7 +296,7 @@ fn uses_namespaces(command: &Command) -> bool {
     }
 }
 
-/// Whether the stored form of a config entry is in a namespace, or names all services of one.
+/// Returns `true` if the stored JSON of a config entry specifies a namespace or contains a `namespace/*` wildcard.
 fn names_namespace(json: &str) -> bool {
     let mut names = json.split("\"Name\":\"").skip(1);
     json.contains(&format!("\"{STORED_NAMESPACE}\":"))

@@ -1,7 +1,6 @@
-//! What a person, or a refused write, changes about a canary.
+//! Canary state transitions that are caused by an operator's request or by a rejected write.
 //!
-//! Owns: which changes are possible in which state.
-//! Never: writes the entry.
+//! The functions return the updated entry, and the caller stores it.
 
 use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
@@ -12,24 +11,25 @@ use super::split::WHOLE;
 use super::{CanaryEntry, CanaryState};
 use crate::refusal::conflict;
 
-/// A change that a person requests.
+/// An operator's request to change a running canary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CanaryChange {
-    /// Keep the share until it is resumed.
+    /// Hold the current traffic share until the canary is resumed.
     Pause,
     Resume,
-    /// Go to the next step now, without waiting for its time and requests.
+    /// Advance to the next step immediately, without waiting for the step's duration or minimum request count.
     Promote,
-    /// As [`Self::Promote`], to the last step.
+    /// Like [`Self::Promote`], but advance directly to the last step.
     PromoteFully,
-    /// Return all requests to the present version.
+    /// Roll all traffic back to the baseline version.
     Abort,
 }
 
-/// The entry after the change.
+/// Applies an operator's change and returns the updated canary entry.
 ///
 /// # Errors
-/// The canary has ended, or its share is just being changed.
+///
+/// Fails if the canary has ended, or if it is promoted while a traffic share change is pending.
 pub fn change_canary(
     service: &str,
     canary: &CanaryEntry,
@@ -77,7 +77,7 @@ pub fn change_canary(
     }
 }
 
-/// The entry after the servers have refused to write the splitter or resolver.
+/// Returns the updated canary entry after the servers have rejected a write of its splitter or resolver.
 #[must_use]
 pub fn refuse_write(canary: &CanaryEntry, refusal: &v1::Refusal, now: UnixMillis) -> CanaryEntry {
     let text = format!(

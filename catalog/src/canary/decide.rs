@@ -1,8 +1,8 @@
-//! What a canary does next.
+//! Decides the next action of a canary.
 //!
-//! Owns: the order of writes. The entry first names the new share and is `Pending`, then the splitter changes, then the
-//! entry is in force: a leader that continues after any of these sees which of them is missing.
-//! Never: changes a splitter that was edited in the meantime.
+//! A traffic share changes in three writes: the canary entry records the new share and is marked `Pending`, the
+//! splitter is updated, and `Pending` is cleared. A new leader can therefore resume after any write. A splitter that
+//! was edited externally is never overwritten.
 
 use std::time::Duration;
 
@@ -19,21 +19,21 @@ use crate::config_entry::resolver::ServiceResolver;
 use crate::config_entry::routing::ServiceSplitter;
 use crate::read::StateReader;
 
-/// Age in traffic steps at which counts are moved to the entry; servers keep 60 steps.
+/// Age, in traffic steps, at which request counts are persisted in the canary entry. Servers retain only 60 steps.
 const COUNTED_AFTER_STEPS: i64 = 40;
-/// Number of the latest traffic steps that are never moved, because reports of them may still arrive.
+/// Number of most recent traffic steps that are not persisted in the entry, because agents may still report them.
 const OPEN_STEPS: i64 = 8;
-/// Time after the end of a traffic step by which all agents have reported it: two of their intervals.
+/// Delay after the end of a traffic step by which all agents have reported it (two reporting intervals).
 const REPORTED_AFTER_MILLIS: u64 = 10_000;
 
-/// What is known when a decision is made.
+/// The inputs for deciding a canary's next action.
 #[derive(Clone, Debug)]
 pub struct CanaryFacts<'a> {
     pub splitter: Option<&'a ServiceSplitter>,
     pub resolver: Option<&'a ServiceResolver>,
     /// Number of instances of the new version without a critical check.
     pub healthy_instances: usize,
-    /// `None`: the agents were not observed this time.
+    /// Traffic reported by the agents, or `None` if it was not collected for this decision.
     pub traffic: Option<&'a CanaryTraffic>,
     /// Cluster time.
     pub now: UnixMillis,
@@ -41,38 +41,38 @@ pub struct CanaryFacts<'a> {
     pub traffic_step: i64,
 }
 
-/// What has to be done.
+/// The next action that the leader must take for a canary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CanaryAction {
-    /// Nothing at present.
+    /// Do nothing until the given condition is met.
     Wait(CanaryWait),
     /// Write the canary's entry.
     Save(Box<CanaryEntry>),
-    /// Write the service's `service-resolver`, which lacks a subset.
+    /// Write the service's `service-resolver` to add a missing subset.
     WriteResolver(Box<ServiceResolver>),
     /// Write the service's `service-splitter`.
     WriteSplitter(ServiceSplitter),
 }
 
-/// What a canary waits for.
+/// The condition that a canary is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CanaryWait {
-    /// Nothing: it has ended.
+    /// The canary has ended and is not waiting for anything.
     Ended,
-    /// The end of the step.
+    /// Waiting for the current step's duration to elapse.
     Time,
-    /// More requests: the time of the step is over, and there are too few to judge the version.
+    /// The step's duration has elapsed, but more requests are needed to evaluate the new version.
     Requests,
-    /// A person who resumes it.
+    /// Waiting for an operator to resume the canary.
     Resume,
-    /// Observations of the agents.
+    /// Waiting for traffic reports from the agents.
     Reports,
-    /// The first healthy instance of the new version.
+    /// Waiting for the first healthy instance of the new version.
     Instances,
 }
 
 impl CanaryWait {
-    /// The name in the HTTP API; empty: the canary has ended.
+    /// Returns the name used in the HTTP API, or an empty string if the canary has ended.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -87,7 +87,7 @@ impl CanaryWait {
 }
 
 impl<'a> CanaryFacts<'a> {
-    /// The facts in one state.
+    /// Collects the inputs for a decision from a single catalog snapshot.
     #[must_use]
     pub fn read(
         reader: StateReader<'a>,
@@ -107,17 +107,17 @@ impl<'a> CanaryFacts<'a> {
         }
     }
 
-    /// The requests of the current step that are known.
+    /// Returns the request counts reported so far for the current step.
     #[must_use]
     pub fn counts(&self, canary: &CanaryEntry) -> CanaryCounts {
-        // Until the splitter has the new share, all requests belong to the time before the step.
+        // The step does not start until the splitter has the new share, so no requests count yet.
         if canary.pending {
             return CanaryCounts::default();
         }
         self.counts_until(canary, i64::MAX)
     }
 
-    /// The part of [`Self::counts`] that all agents have reported.
+    /// Like [`Self::counts`], but only includes traffic steps that all agents have finished reporting.
     fn complete_counts(&self, canary: &CanaryEntry) -> CanaryCounts {
         let reported = UnixMillis(self.now.get().saturating_sub(REPORTED_AFTER_MILLIS));
         let open = CanaryTraffic::step_at(reported).min(self.traffic_step);
@@ -203,7 +203,7 @@ fn save(entry: CanaryEntry) -> CanaryAction {
     CanaryAction::Save(Box::new(entry))
 }
 
-/// Brings the splitter to the share of the entry.
+/// Returns the next write that is needed to apply the entry's pending traffic share to the splitter.
 fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> CanaryAction {
     let is_return = canary.share.hundredths == 0 && !canary.is_active();
     let wanted = splitter_for(canary, canary.share);
@@ -236,12 +236,12 @@ fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -
     }
 }
 
-/// Whether the canary ended before it had written a splitter that has to be taken back.
+/// Returns `true` if the canary ended before it changed the splitter, so that no rollback is needed.
 fn is_at_start(canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> bool {
     canary.checks.is_empty() && canary.since.is_empty() && is_start(canary, facts.splitter)
 }
 
-/// The entry after a step that the new version has passed, or that a person has skipped.
+/// Returns the entry advanced past the current step, because the new version passed the step or an operator skipped it.
 pub(super) fn advanced(
     service: &str,
     canary: &CanaryEntry,
@@ -270,7 +270,7 @@ pub(super) fn advanced(
     next
 }
 
-/// The entry of a canary that ends, and returns all requests to the present version.
+/// Returns the entry updated to end the canary and roll all traffic back to the baseline version.
 pub(super) fn returned(
     canary: &CanaryEntry,
     state: CanaryState,
@@ -309,7 +309,7 @@ fn stopped(service: &str, canary: &CanaryEntry, now: UnixMillis) -> CanaryEntry 
     ended(canary, CanaryState::Stopped, why, now)
 }
 
-/// The entry of a canary whose shares cannot be returned.
+/// Returns the entry updated to abandon a rollback that cannot be applied. Appends `why` to its message.
 pub(super) fn given_up(canary: &CanaryEntry, why: &str) -> CanaryEntry {
     CanaryEntry {
         pending: false,
@@ -318,7 +318,7 @@ pub(super) fn given_up(canary: &CanaryEntry, why: &str) -> CanaryEntry {
     }
 }
 
-/// Moves counts to the entry, before the agents forget them.
+/// Adds the request counts up to step `until` to the entry, so that they are kept after the agents discard them.
 fn with_counted(canary: &CanaryEntry, traffic: &CanaryTraffic, until: i64) -> CanaryEntry {
     let mut next = canary.clone();
     next.counted.add(&traffic.sum_until(until));

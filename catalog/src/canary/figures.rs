@@ -1,7 +1,7 @@
-//! Figures of a canary: percentiles, limits, and their texts.
+//! Canary metrics: percentiles, error and latency thresholds, and failure messages.
 //!
-//! Owns: when a version answers with too many errors or too slowly, in integers, so that every server decides the same.
-//! Never: compares figures of different periods, except for the latency of a step without requests to the present version.
+//! Uses only integer arithmetic, so that every server reaches the same decision. Compares only metrics from the same
+//! period, except that an earlier step supplies the baseline latency if the current step has too few baseline requests.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 use super::{CanaryCounts, CanaryEntry, CanaryFigures};
 use crate::config_entry::quantity::SplitWeight;
 
-/// Without `MaxLatency`, latencies up to this one are never too high: differences of a few milliseconds are noise.
+/// Lower bound of the latency limit if `MaxLatency` is not set. Differences of a few milliseconds are noise.
 const LATENCY_MIN_MICROS: u64 = 10_000;
-/// Number of slow requests that are an accident.
+/// Minimum number of slow requests needed to fail a canary. Fewer slow requests are treated as outliers.
 const SLOW_REQUESTS_MIN: u64 = 5;
 
-/// Time within which 99 % of the requests were answered, estimated within a bucket; `None`: there was none.
+/// Returns the 99th percentile latency, interpolated within its histogram bucket, or `None` if there were no requests.
 #[must_use]
 pub fn p99(figures: &CanaryFigures) -> Option<Duration> {
     p99_micros(figures).map(Duration::from_micros)
 }
 
-/// Highest count that is used, so that no false report of an agent can make a product overflow.
+/// Upper limit for counts, so that a bogus report from an agent cannot overflow a multiplication.
 const COUNT_MAX: u64 = 100_000_000_000;
 
 fn count(number: i64) -> u64 {
@@ -44,12 +44,13 @@ fn p99_micros(figures: &CanaryFigures) -> Option<u64> {
     None
 }
 
-/// Upper bound of a bucket. The last bucket has none, and counts as its lower bound.
+/// Returns the upper bound of a histogram bucket. The last bucket is unbounded, so its lower bound is returned instead.
 fn bound(at: usize) -> u64 {
     REQUEST_BOUNDS_MICROS[at.min(REQUEST_BOUNDS_MICROS.len() - 1)]
 }
 
-/// Why the new version failed: reason id and sentence. `None`: it keeps all limits so far.
+/// Checks the new version against the error and latency limits. Returns a reason id and a message if a limit is
+/// exceeded.
 pub(super) fn broken_limit(
     service: &str,
     canary: &CanaryEntry,
@@ -60,7 +61,7 @@ pub(super) fn broken_limit(
     let [requests, errors] = [target.requests, target.errors].map(count);
     let min_requests = u64::from(canary.min_requests);
     let max_errors = count(canary.max_errors.hundredths);
-    // With few requests, only errors that would be too many for the minimum of requests count.
+    // Use at least `min_requests` as the denominator, so that a few errors in a small sample do not fail the canary.
     if errors * 10_000 > max_errors * requests.max(min_requests) {
         let text = format!(
             "{name} has an error rate of {} % over {} requests (limit {} %)",
@@ -90,8 +91,9 @@ pub(super) fn broken_limit(
     None
 }
 
-/// The new version gets far fewer requests than its share, and callers got errors instead. This compares the counts of
-/// different agents, so all of them must have reported the time of `counts`.
+/// Returns a reason id and a message if the new version receives far fewer requests than its share and callers see
+/// errors instead. This compares counts from different agents, so `counts` must only cover a period that all agents
+/// have reported.
 pub(super) fn unreached(
     service: &str,
     canary: &CanaryEntry,
@@ -117,8 +119,8 @@ pub(super) fn unreached(
     })
 }
 
-/// Highest accepted 99th percentile. Without `MaxLatency`, it depends on the present version in the same step, or in the
-/// last one in which that had enough requests.
+/// Returns the maximum allowed p99 latency in microseconds. If `MaxLatency` is not set, the limit is derived from the
+/// baseline version's latency in the most recent step in which the baseline had enough requests.
 fn latency_limit(canary: &CanaryEntry, counts: &CanaryCounts) -> Option<u64> {
     if canary.max_latency.nanos > 0 {
         return Some(count(canary.max_latency.nanos / 1_000));
@@ -133,8 +135,8 @@ fn latency_limit(canary: &CanaryEntry, counts: &CanaryCounts) -> Option<u64> {
     Some((usual * 3 / 2).max(LATENCY_MIN_MICROS))
 }
 
-/// Whether at least 2 % of the requests, and more than a few, are in the buckets from that of `limit` on. A percentile of
-/// few requests depends on single ones.
+/// Returns `true` if at least 2 % of the requests, and at least `SLOW_REQUESTS_MIN`, fall into the bucket that contains
+/// `limit` or a slower bucket. This prevents single outliers from dominating the percentile of a small sample.
 fn is_often_slower(figures: &CanaryFigures, limit: u64) -> bool {
     let first = REQUEST_BOUNDS_MICROS.partition_point(|bound| *bound <= limit);
     let slow = figures.durations.iter().skip(first);
@@ -142,7 +144,7 @@ fn is_often_slower(figures: &CanaryFigures, limit: u64) -> bool {
     slow >= SLOW_REQUESTS_MIN && slow * 50 >= count(figures.requests)
 }
 
-/// A percentage with one decimal, or two below 1 %.
+/// Formats `part / all` as a percentage with one decimal place, or two decimal places below 1 %.
 fn percent(part: u64, all: u64) -> String {
     let hundredths = (part * 10_000 + all / 2) / all.max(1);
     let hundredths = match hundredths {
@@ -155,7 +157,7 @@ fn percent(part: u64, all: u64) -> String {
     .text()
 }
 
-/// A number with a comma after each three digits: `1,204`.
+/// Formats a number with thousands separators, for example `1,204`.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);

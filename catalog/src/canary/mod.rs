@@ -1,12 +1,13 @@
-//! Canaries: a new version of a service gets a rising share of its requests, while it answers as well as the present one.
+//! Canary deployments: a new version of a service receives an increasing share of traffic for as long as it performs as
+//! well as the baseline version.
 //!
-//! The progress is a config entry of the kind `canary` ([`CanaryEntry`]), and the shares are the service's
-//! `service-splitter`. [`plan_canary`] checks a request and creates the entry. The leader passes what it observes to
-//! [`next_action`], and does what that returns, one write at a time; each step can be repeated, so that another leader
-//! continues after any of them.
+//! Progress is stored in a `canary` config entry ([`CanaryEntry`]), and traffic shares in the service's
+//! `service-splitter`. [`plan_canary`] validates a request and creates the entry. The leader passes its observations to
+//! [`next_action`] and performs the returned action, one write at a time. Each action is idempotent, so a new leader
+//! can resume at any point.
 //!
-//! Owns: when a share rises, when the canary returns to the start, and the reasons that people read.
-//! Never: writes anything, or reads a clock.
+//! This module decides when to increase the share or roll back, and produces human-readable reasons. It performs no
+//! writes and does not read a clock.
 
 mod change;
 mod decide;

@@ -1,7 +1,7 @@
-//! The beginning of a canary: what a request means in the present state, and why it cannot be done.
+//! Validates a request to start a canary, and builds the canary's entry.
 //!
-//! Owns: finding both versions, and the subsets that select them.
-//! Never: changes the state. The writes are tried on a copy, so that a canary does not begin if they would be refused.
+//! Determines the new version, the baseline version and the subsets that select them. The state is not modified: the
+//! canary's writes are tried on a copy, so that the canary does not start if they would be rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,22 +26,22 @@ use crate::service_instance::InstanceHealth;
 use crate::state::CatalogState;
 use crate::topics::ReadTrace;
 
-/// Default of `Steps`.
+/// Default value of `Steps`, in hundredths of a percent.
 const STEPS: [i64; 4] = [500, 2_500, 5_000, WHOLE];
-/// Default of `Every`: five minutes.
+/// Default value of `Every` (five minutes).
 const EVERY_NANOS: i64 = 300_000_000_000;
-/// Default of `MaxErrors`: 1 %.
+/// Default value of `MaxErrors` (1 %), in hundredths of a percent.
 const MAX_ERRORS: i64 = 100;
-/// Default of `MinRequests`.
+/// Default value of `MinRequests`.
 const MIN_REQUESTS: u32 = 100;
-/// Maximum number of canaries that run at a time. Each one makes all agents report.
+/// Maximum number of concurrently running canaries. Each canary requires traffic reports from all agents.
 const RUNNING_MAX: usize = 256;
 /// Maximum length of a subset's name.
 const SUBSET_NAME_MAX: usize = 63;
-/// Name and filter of a subset with all instances that are not of the new version begin with these.
+/// Prefixes of the name and filter of a generated baseline subset, which selects all instances except the new version.
 const REST_PREFIX: &str = "not-";
 const REST_FILTER: &str = "not (";
-/// Maximum number of versions listed in a refusal.
+/// Maximum number of versions listed in an error message.
 const VERSIONS_SHOWN_MAX: usize = 8;
 
 form! {
@@ -54,16 +54,18 @@ form! {
         max_errors: Option<SplitWeight> = "MaxErrors",
         max_latency: GoDuration = "MaxLatency",
         min_requests: Option<u32> = "MinRequests",
-        /// The new version has no instances yet, and gets no requests until one is healthy.
+        /// Allows starting the canary before the new version has instances. The new version receives no traffic until
+        /// an instance is healthy.
         prepare: bool = "Prepare",
     }
 }
 
 impl CanaryRequest {
-    /// Parses a request. Unknown fields are refused.
+    /// Parses a canary request.
     ///
     /// # Errors
-    /// [`ConfigEntryError`] if a field is unknown, or its value has the wrong type.
+    ///
+    /// Returns [`ConfigEntryError`] if a field is unknown or has the wrong type.
     pub fn parse(value: &Value) -> Result<Self, ConfigEntryError> {
         let mut reading = EntryReadContext::new(true);
         let request = Self::read(value, &FieldPath::Root, &mut reading)?;
@@ -72,16 +74,18 @@ impl CanaryRequest {
     }
 }
 
-/// A side of the split, and the subset that selects it if the resolver does not have it yet.
+/// One destination of the traffic split, plus the subset to create for it if the resolver does not define that subset
+/// yet.
 struct PlannedLeg {
     destination: CanaryDestination,
     created: Option<ServiceSubset>,
 }
 
-/// The entry of a new canary of `service`. `now`: cluster time.
+/// Builds the entry for a new canary of `service`. `now` is the cluster time.
 ///
 /// # Errors
-/// The reason why it cannot start, with what to do.
+///
+/// Fails if the canary cannot start. The error explains the cause and how to fix it.
 pub fn plan_canary(
     state: &CatalogState,
     service: &str,
@@ -140,7 +144,7 @@ pub fn plan_canary(
     Ok(canary)
 }
 
-/// The settings of the request with their defaults.
+/// Validates the settings in the request and fills in defaults.
 fn settings(request: &CanaryRequest) -> Result<CanaryEntry, v1::Refusal> {
     let refuse = |text: String| Err(invalid("canary.setting", text));
     let mut steps = request.steps.clone();
@@ -264,7 +268,7 @@ fn check_service(
     Err(invalid("canary.protocol", text))
 }
 
-/// The destination of all requests at present.
+/// Returns the destination that currently receives all of the service's traffic.
 fn present_subset(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, v1::Refusal> {
     let splits = splitter_of(reader, service).map(|splitter| &splitter.splits[..]);
     let used = splits.unwrap_or_default().iter();
@@ -289,7 +293,8 @@ fn present_subset(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, 
     })
 }
 
-/// The instances of a version: a subset of the resolver, else those with this version or tag.
+/// Resolves the version `to` to a subset. Uses the resolver's subset of that name if it exists, and otherwise plans a
+/// subset that selects instances by version metadata or tag.
 fn version_subset(
     service: &str,
     to: &str,
@@ -373,8 +378,8 @@ fn service_subset(
     })
 }
 
-/// The instances that get the other requests: the subset that gets all of them at present, else all that are not of the
-/// new version.
+/// Selects the baseline subset. This is the subset that currently receives all traffic or, if there is no such subset,
+/// all instances except the new version.
 fn remaining_subset(
     service: &str,
     target: &PlannedLeg,
@@ -389,7 +394,8 @@ fn remaining_subset(
         &present.destination.service_subset,
         &resolver.default_subset,
     ];
-    // The rest of an earlier canary may contain the new version of this one.
+    // Ignore a `not-<version>` subset generated by an earlier canary, because it may also select this canary's new
+    // version.
     let is_rest =
         |name: &str| name.starts_with(REST_PREFIX) && known(name).filter.starts_with(REST_FILTER);
     let mut named = named.into_iter();
@@ -437,7 +443,7 @@ fn remaining_subset(
     })
 }
 
-/// The name of the subset for a version: `2.1.0` becomes `2-1-0`.
+/// Converts a version to a subset name. For example, `2.1.0` becomes `2-1-0`.
 fn subset_name(version: &str) -> String {
     let letter = |letter: char| match letter.to_ascii_lowercase() {
         letter @ ('a'..='z' | '0'..='9') => letter,
@@ -447,7 +453,7 @@ fn subset_name(version: &str) -> String {
     name.trim_matches('-').to_owned()
 }
 
-/// Tries every write of the canary on a copy of the state.
+/// Dry-runs the canary's resolver and splitter writes on a copy of the state.
 fn try_writes(
     state: &CatalogState,
     service: &str,

@@ -1,7 +1,7 @@
-//! The two sides of a canary: their splits and instances.
+//! Builds the `service-splitter` for each traffic share of a canary, and selects the instances of the new and baseline
+//! versions.
 //!
-//! Owns: the content of the `service-splitter` for each share, and which instances belong to a side.
-//! Never: writes an entry.
+//! The caller writes the resulting entries.
 
 use crate::config_entry::canary::{CanaryDestination, CanaryEntry};
 use crate::config_entry::quantity::SplitWeight;
@@ -12,10 +12,11 @@ use crate::filter;
 use crate::read::StateReader;
 use crate::service_instance::InstanceHealth;
 
-/// All requests.
+/// A traffic share of 100 %, in hundredths of a percent.
 pub(super) const WHOLE: i64 = 10_000;
 
-/// The splitter with which the new version gets `share`. Everything else is as it was before the canary.
+/// Builds the splitter that sends `share` of the traffic to the new version. All other settings are copied from the
+/// splitter that existed before the canary.
 pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceSplitter {
     let before = canary.splitter_before().unwrap_or_default();
     let is_of = |split: &ServiceSplit, side: &CanaryDestination| {
@@ -28,7 +29,7 @@ pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceS
     }
     let mut splits = before.splits.iter();
     let target = splits.find(|split| is_of(split, &canary.target));
-    // The new version is first, so that a user whom a hash policy assigns to it stays there when its share rises.
+    // List the new version first, so that users assigned to it by a hash policy remain on it as its share increases.
     let sides = [
         (target, &canary.target, share.hundredths),
         (present, &canary.baseline, WHOLE - share.hundredths),
@@ -47,27 +48,27 @@ pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceS
     }
 }
 
-/// Whether the splitter has the shares of the start: it is as before the canary, or sends everything to the present
-/// version.
+/// Returns `true` if the splitter is unchanged from before the canary, or sends all traffic to the baseline version.
 pub(super) fn is_start(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>) -> bool {
     let nothing = SplitWeight::default();
     splitter == canary.splitter_before().as_ref()
         || splitter.is_some_and(|splitter| *splitter == splitter_for(canary, nothing))
 }
 
-/// Whether the canary may have written the splitter itself.
+/// Returns `true` if the splitter is in its initial state or matches one of the canary's steps, i.e. it was not edited
+/// externally.
 pub(super) fn is_own(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>) -> bool {
     let mut steps = canary.steps.iter();
     is_start(canary, splitter) || steps.any(|step| splitter == Some(&splitter_for(canary, *step)))
 }
 
-/// Whether no check of the instance and its node is critical.
+/// Returns `true` if neither the instance nor its node has a critical check.
 #[must_use]
 pub fn is_healthy(row: &InstanceHealth<'_>) -> bool {
     row.checks.iter().all(|check| check.status != "critical")
 }
 
-/// The instances of the new version, as callers in the mesh select them.
+/// Returns the instances of the new version, selected in the same way as mesh clients select them.
 #[must_use]
 pub fn target_instances<'a>(
     reader: StateReader<'a>,
@@ -87,13 +88,13 @@ pub fn target_instances<'a>(
     rows
 }
 
-/// Whether a subset selects an instance.
+/// Returns a predicate that tests whether an instance belongs to `subset`.
 pub(super) fn selection(subset: &ServiceSubset) -> impl Fn(&InstanceHealth<'_>) -> bool + use<> {
     let filter = (!subset.filter.is_empty()).then(|| filter::parse(&subset.filter));
     move |row: &InstanceHealth<'_>| match &filter {
         None => true,
         Some(Ok(filter)) => filter.matches(row),
-        // Stored filters are valid.
+        // This should not happen, because filters are validated before they are stored.
         Some(Err(_)) => false,
     }
 }

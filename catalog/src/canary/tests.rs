@@ -1,4 +1,4 @@
-//! Canaries from their request to their end, on a catalog of their own.
+//! Tests of the full canary lifecycle against an in-memory catalog.
 
 use serde_json::{Value, json};
 use weft_proto::ids::UnixMillis;
@@ -9,19 +9,20 @@ use super::*;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{Catalog, ReadTrace};
 
-/// Duration bucket of requests within 5 ms, and of those within 250 ms to 1 s.
+/// Histogram bucket indexes: `FAST` is for requests up to 5 ms, and `SLOW` for requests from 250 ms to 1 s.
 const FAST: usize = 3;
 const SLOW: usize = 9;
 const MINUTE: u64 = 60_000;
 
-/// What a leader sees and does. Nothing is kept between two actions but the catalog, as after a change of the leader.
+/// Simulates a leader that drives a canary. Only the catalog persists between actions, as if the leader changed after
+/// each action.
 struct CanaryWorld {
     catalog: Catalog,
     now: UnixMillis,
 }
 
 impl CanaryWorld {
-    /// Two healthy instances of `db`: v1 and v2.
+    /// Creates a catalog with two healthy instances of `db`, with versions v1 and v2.
     fn new() -> Self {
         let mut world = Self {
             catalog: Catalog::new(),
@@ -40,7 +41,7 @@ impl CanaryWorld {
         }
     }
 
-    /// Registers a sidecar of `service` on a node with the name of its version.
+    /// Registers a sidecar of `service` on a node that is named after `version`.
     fn register(&mut self, service: &str, version: &str, status: &str) {
         let node = format!("n-{version}");
         let id = format!("{service}-{version}-proxy");
@@ -106,7 +107,7 @@ impl CanaryWorld {
         }
     }
 
-    /// The splits as text: `v2 5, not-v2 95`.
+    /// Formats the current splits, for example `v2 5, not-v2 95`.
     fn splits(&self) -> String {
         let trace = ReadTrace::off();
         let reader = self.catalog.state().read(&trace);
@@ -123,7 +124,7 @@ impl CanaryWorld {
         split.collect::<Vec<_>>().join(", ")
     }
 
-    /// Does what has to be done until something has to be waited for. `errors`: of 200 requests to v2.
+    /// Runs canary actions until the canary has to wait. Reports 200 requests to v2, of which `errors` failed.
     fn run(&mut self, errors: u64) -> CanaryWait {
         self.run_with(|step| {
             [
@@ -133,7 +134,8 @@ impl CanaryWorld {
         })
     }
 
-    /// Like [`Self::run`]. `reported`: the series of the first traffic step that counts.
+    /// Like [`Self::run`], but `reported` supplies the traffic for the first traffic step that the canary has not
+    /// counted yet.
     fn run_with(&mut self, reported: impl Fn(i64) -> [v1::CallSeries; 2]) -> CanaryWait {
         for _ in 0..20 {
             let canary = self.canary();
@@ -169,7 +171,8 @@ impl CanaryWorld {
     }
 }
 
-/// Requests to a subset of `db`: all and failed ones, with durations in one bucket.
+/// Builds a traffic series for a subset of `db` from the total and failed request counts. All latencies fall into
+/// `bucket`.
 fn series(
     subset: &str,
     step: i64,
@@ -197,7 +200,7 @@ fn series(
 }
 
 #[test]
-fn a_good_version_gets_all_requests_step_by_step() {
+fn healthy_version_is_promoted_through_all_steps() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2", "Steps": [5, 50], "Every": "5m"}));
     assert_eq!(world.splits(), "", "the leader has not seen it yet");
@@ -213,14 +216,14 @@ fn a_good_version_gets_all_requests_step_by_step() {
         (world.splits().as_str(), canary.checks.len()),
         ("v2 100", 3)
     );
-    // The next version is compared with this one.
+    // The promoted version becomes the baseline of the next canary.
     world.register("db", "v3", "passing");
     let next = world.plan(&json!({"To": "v3"})).unwrap();
     assert_eq!(next.baseline.service_subset, "v2");
 }
 
 #[test]
-fn a_failing_version_gets_no_requests_any_more() {
+fn version_with_high_error_rate_is_rolled_back() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2"}));
     assert_eq!(world.run(0), CanaryWait::Time);
@@ -235,7 +238,7 @@ fn a_failing_version_gets_no_requests_any_more() {
         canary.message,
         "v2 has an error rate of 7 % over 200 requests (limit 1 %)"
     );
-    // Another attempt is possible, also with another version.
+    // A new canary can be started afterwards, for the same version or a different version.
     world.register("db", "v3", "passing");
     for version in ["v2", "v3"] {
         let next = world.plan(&json!({"To": version})).unwrap();
@@ -244,7 +247,7 @@ fn a_failing_version_gets_no_requests_any_more() {
 }
 
 #[test]
-fn a_splitter_that_a_person_has_changed_stays_as_it_is() {
+fn canary_stops_without_overwriting_manually_edited_splitter() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2"}));
     assert_eq!(world.run(0), CanaryWait::Time);
@@ -256,7 +259,7 @@ fn a_splitter_that_a_person_has_changed_stays_as_it_is() {
 }
 
 #[test]
-fn a_version_without_requests_or_healthy_instances_is_not_promoted() {
+fn version_without_requests_or_healthy_instances_is_not_promoted() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2", "MinRequests": 1000}));
     assert_eq!(world.run(0), CanaryWait::Time);
@@ -270,13 +273,13 @@ fn a_version_without_requests_or_healthy_instances_is_not_promoted() {
         (None, CanaryWait::Reports),
         (Some(&traffic), CanaryWait::Requests),
     ] {
-        // Counts would be moved to the entry after so long.
+        // Pass an early traffic step. With the real step, the next action would be to persist the counts in the entry.
         let times = (world.now, canary.counted_until + 1);
         let facts = CanaryFacts::read(reader, "db", &canary, traffic, times);
         let action = next_action("db", &canary, &facts);
         assert_eq!(action, CanaryAction::Wait(expected));
     }
-    // Agents forget their counts after 15 minutes; the entry keeps them.
+    // Agents discard their counts after 15 minutes, so the counts must be persisted in the canary entry.
     assert!(step > canary.counted_until + 60);
     assert_eq!(world.run(0), CanaryWait::Requests);
     assert_eq!(world.canary().counted.target.requests, 200);
@@ -287,7 +290,7 @@ fn a_version_without_requests_or_healthy_instances_is_not_promoted() {
 }
 
 #[test]
-fn a_person_can_pause_promote_and_abort() {
+fn operator_can_pause_promote_and_abort_canary() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2"}));
     let change = |world: &mut CanaryWorld, change| {
@@ -317,7 +320,7 @@ fn a_person_can_pause_promote_and_abort() {
 }
 
 #[test]
-fn an_invalid_canary_is_refused_at_the_start() {
+fn invalid_canary_request_is_rejected() {
     let split = |splits: Value| json!({"Kind": "service-splitter", "Name": "db", "Splits": splits});
     let subsets =
         |subsets: Value| json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets});
@@ -399,7 +402,7 @@ fn an_invalid_canary_is_refused_at_the_start() {
 }
 
 #[test]
-fn a_version_is_unreachable_only_once_its_agent_has_had_time_to_report() {
+fn version_is_marked_unreachable_only_after_report_delay() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2", "Steps": [50], "Every": "5m"}));
     let without_v2 = |step| {
@@ -409,7 +412,7 @@ fn a_version_is_unreachable_only_once_its_agent_has_had_time_to_report() {
         };
         [callers, series("not-v2", step, [500, 0], FAST)]
     };
-    // The first traffic step that counts ends after 30 s.
+    // The first traffic step that the canary counts ends after 30 s.
     for millis in [0, 20_000, 19_999] {
         world.pass(millis);
         assert_eq!(world.run_with(without_v2), CanaryWait::Time);
@@ -420,7 +423,7 @@ fn a_version_is_unreachable_only_once_its_agent_has_had_time_to_report() {
 }
 
 #[test]
-fn each_limit_has_its_reason() {
+fn exceeded_limits_produce_expected_failure_messages() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2", "Steps": [50]}));
     let mut canary = world.canary();
@@ -468,7 +471,7 @@ fn each_limit_has_its_reason() {
 }
 
 #[test]
-fn a_prepared_version_gets_no_requests_until_it_is_healthy() {
+fn prepared_version_receives_no_traffic_until_healthy() {
     let mut world = CanaryWorld::new();
     assert!(world.plan(&json!({"To": "v3"})).is_err());
     world.start(&json!({"To": "v3", "Prepare": true}));
@@ -486,7 +489,7 @@ fn a_prepared_version_gets_no_requests_until_it_is_healthy() {
 }
 
 #[test]
-fn requests_are_not_counted_before_the_splitter_has_the_share() {
+fn requests_are_not_counted_while_share_change_is_pending() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2"}));
     let counts = |world: &CanaryWorld| {

@@ -1,7 +1,7 @@
-//! The requests of a canary, from the observations of all agents.
+//! Aggregates the traffic reports of all agents for a canary.
 //!
-//! Owns: which traffic belongs to the current step, and to which side of the split.
-//! Never: asks for observations; callers do, with the queries from here.
+//! Attributes traffic to the current canary step, and to the new or baseline version. This module only builds the
+//! traffic queries; the caller sends them.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use weft_proto::v1;
 
 use super::{CanaryCounts, CanaryDestination, CanaryEntry, CanaryFigures};
 
-/// Length of the steps in which agents count their traffic.
+/// Duration of a traffic step, the interval over which agents aggregate request counts.
 pub const TRAFFIC_STEP_MILLIS: u64 = 15_000;
 
-/// Requests by number of the traffic step in which they were counted.
+/// Request counts, keyed by traffic step number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CanaryTraffic {
     steps: BTreeMap<i64, CanaryCounts>,
 }
 
 impl CanaryTraffic {
-    /// Number of the traffic step at a time of the servers' clocks.
+    /// Returns the number of the traffic step that contains the given server wall-clock time.
     #[must_use]
     pub fn step_at(wall: UnixMillis) -> i64 {
         i64::try_from(wall.get() / TRAFFIC_STEP_MILLIS).unwrap_or(i64::MAX)
     }
 
-    /// The queries for the traffic that `canary` has not counted yet. Pass each reply to [`Self::add`].
+    /// Builds the queries for the traffic that `canary` has not counted yet. Pass each response to [`Self::add`].
     #[must_use]
     pub fn queries(service: &str, canary: &CanaryEntry, wall: UnixMillis) -> Vec<v1::TrafficQuery> {
         let number = |step: i64| u64::try_from(step).unwrap_or_default();
@@ -41,7 +41,7 @@ impl CanaryTraffic {
         services.map(query).collect()
     }
 
-    /// Adds the series of a reply to the query about `queried`.
+    /// Adds the traffic series from the response to the query for the service `queried`.
     pub fn add(
         &mut self,
         service: &str,
@@ -49,7 +49,7 @@ impl CanaryTraffic {
         queried: &str,
         series: &[v1::CallSeries],
     ) {
-        // Calls from the service are in the reply, too.
+        // The response also contains requests sent by the queried service. Keep only requests sent to it.
         let called = series
             .iter()
             .filter(|series| series.destination.eq_ignore_ascii_case(queried));
@@ -84,7 +84,7 @@ impl CanaryTraffic {
         }
     }
 
-    /// The sum of the steps up to number `until`.
+    /// Returns the total counts of all traffic steps up to and including `until`.
     pub(super) fn sum_until(&self, until: i64) -> CanaryCounts {
         let mut sum = CanaryCounts::default();
         for (_, counts) in self.steps.range(..=until) {

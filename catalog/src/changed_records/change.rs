@@ -1,4 +1,4 @@
-//! What a command has changed, as operators see it: records with their content before and after it.
+//! Types that describe a command's changes to operators, with each record's content before and after the command.
 
 use std::sync::Arc;
 
@@ -14,12 +14,13 @@ pub enum RecordChange {
         after: Option<Arc<v1::Node>>,
     },
     Service {
-        /// Name of its node.
+        /// Name of the node that the service is registered on.
         node: String,
         before: Option<Arc<v1::Service>>,
         after: Option<Arc<v1::Service>>,
     },
-    /// The status of a check. New checks that pass, and checks that are removed with their service, are no changes.
+    /// A change of a check's status. Adding a passing check, or removing a check together with its service, is not
+    /// reported.
     Check {
         before: Option<Arc<v1::Check>>,
         after: Option<Arc<v1::Check>>,
@@ -28,32 +29,32 @@ pub enum RecordChange {
         before: Option<Arc<ParsedConfigEntry>>,
         after: Option<Arc<ParsedConfigEntry>>,
     },
-    /// The mesh's CA signs with another root.
+    /// The active root of the mesh CA has changed.
     CaRoot {
-        /// Id of the previous root; empty: there was none.
+        /// Id of the previous root, or empty if this is the first root.
         before: String,
         after: String,
     },
-    /// Earlier certificates of an identity are refused.
+    /// Previously issued certificates for this identity are now rejected.
     CaCutOff {
         spiffe_id: String,
     },
     Acl(AclRecordChange),
 }
 
-/// A change of the ACL tables, without any right or secret.
+/// A change to an ACL record. Contains neither rules nor secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AclRecordChange {
-    /// `token`, `policy`, `role`, `auth method` or `binding rule`.
+    /// Type of the record: `token`, `policy`, `role`, `auth method` or `binding rule`.
     pub record: &'static str,
-    /// Accessor id of a token, id of a binding rule.
+    /// Name of the record. For a token this is the accessor id, and for a binding rule it is the rule id.
     pub name: String,
     /// The description of a token; empty for other records.
     pub description: String,
     pub action: RecordAction,
 }
 
-/// What happened to a record.
+/// The kind of change made to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordAction {
     Created,

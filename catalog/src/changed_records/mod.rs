@@ -1,4 +1,4 @@
-//! What a command has changed, for the feed of changes that operators read.
+//! Determines which records a command changed, for the change feed shown to operators.
 
 pub(crate) mod change;
 pub(crate) mod probe;

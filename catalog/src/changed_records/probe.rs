@@ -1,9 +1,10 @@
-//! Which records a command has changed, with their content before and after it.
+//! Finds the records that a command changed, with their content before and after the command.
 //!
-//! Owns: finding these records. A command can change more than it names: it may remove a node with all its services, or
-//! replace one machine by another.
-//! Never: copies a record or formats anything, because this runs while the log is applied; observes keys, sessions,
-//! prepared queries or coordinates.
+//! A command can affect records that it does not mention. For example, it may remove a node with all its services, or
+//! replace one machine with another.
+//!
+//! This code runs while the log is applied, so it avoids copying records and formatting strings. KV entries, sessions,
+//! prepared queries and coordinates are not tracked.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::keys::{self, NamePairRef};
 use crate::state::{CatalogState, MESH_CA_KEY};
 
-/// The records that a command may change, as they are before it is applied.
+/// Captures the records that a command may change, before the command is applied.
 #[derive(Debug)]
 pub struct RecordProbe<'a>(ProbedRecords<'a>);
 
 #[derive(Debug)]
 enum ProbedRecords<'a> {
-    /// [`Catalog`] has collected them.
+    /// Nodes, services and checks. [`Catalog`] records these changes while it applies the command.
     Rows,
     ConfigEntries(Vec<ProbedEntry<'a>>),
     MeshCa(Option<Arc<v1::MeshCa>>),
@@ -34,8 +35,8 @@ enum ProbedRecords<'a> {
 }
 
 impl<'a> RecordProbe<'a> {
-    /// Finds the records that `command` may change in `state`. `None`: commands of this kind change none that are
-    /// observed. Commands that change a key or a session are recognized immediately.
+    /// Captures the records in `state` that `command` may change. Returns `None` if this kind of command does not
+    /// change any tracked record. KV and session commands return `None` immediately.
     #[must_use]
     pub fn new(state: &CatalogState, command: &'a Command) -> Option<Self> {
         let records = match command {
@@ -75,7 +76,8 @@ impl<'a> RecordProbe<'a> {
         Some(Self(records))
     }
 
-    /// What the command has changed. `catalog`: after it was applied, and before the next command.
+    /// Returns the changes that the command made. Must be called after the command is applied to `catalog`, and before
+    /// the next command.
     #[must_use]
     pub fn changes(self, catalog: &mut Catalog) -> Vec<RecordChange> {
         if matches!(self.0, ProbedRecords::Rows) {
@@ -92,7 +94,7 @@ impl<'a> RecordProbe<'a> {
                 let after = state.mesh_ca.get(MESH_CA_KEY);
                 ca_changes(before.as_deref(), after.map(|row| &**row))
             }
-            // A refused command changes no table.
+            // The ACL index only equals the current index if the command was accepted and changed an ACL table.
             ProbedRecords::Acl(changes) if state.acl_index() == state.index().get() => {
                 changes.into_iter().map(RecordChange::Acl).collect()
             }
@@ -117,7 +119,7 @@ impl<'a> RecordProbe<'a> {
 #[derive(Debug)]
 struct ProbedEntry<'a> {
     kind: Kind,
-    /// Folded.
+    /// Name of the config entry, in lowercase.
     name: Cow<'a, str>,
     before: Option<Arc<ParsedConfigEntry>>,
 }
@@ -154,7 +156,8 @@ impl<'a> ProbedEntry<'a> {
         let before = self.before;
         let after = config_entry(state, self.kind, &self.name);
         let hashes = [before.as_ref(), after].map(|entry| entry.map(|entry| entry.hash()));
-        // A private key may have been sealed for other servers.
+        // Compare content hashes too, because re-encrypting a private key for a different set of servers replaces the
+        // row without changing its content.
         let is_same_content = hashes[0].is_some() && hashes[0] == hashes[1];
         let is_same = is_same_row(before.as_ref(), after) || is_same_content;
         (!is_same).then(|| RecordChange::ConfigEntry {
@@ -164,7 +167,7 @@ impl<'a> ProbedEntry<'a> {
     }
 }
 
-/// Whether the transaction may change a node, service or check.
+/// Returns `true` if the transaction may change a node, service or check.
 fn changes_rows(command: &v1::Txn) -> bool {
     let mut ops = command.ops.iter().filter_map(|op| op.op.as_ref());
     ops.any(|op| !matches!(op, txn_op::Op::Kv(_) | txn_op::Op::Session(_)))
@@ -178,7 +181,7 @@ fn config_entry<'a>(
     state.config.get(&NamePairRef(kind.as_str(), name))
 }
 
-/// Rows are replaced, never modified: an unchanged one is the same allocation.
+/// Returns `true` if the row is unchanged. Rows are replaced rather than mutated, so comparing pointers is sufficient.
 fn is_same_row<T>(before: Option<&Arc<T>>, after: Option<&Arc<T>>) -> bool {
     match (before, after) {
         (Some(before), Some(after)) => Arc::ptr_eq(before, after),
@@ -213,7 +216,8 @@ fn ca_changes(before: Option<&v1::MeshCa>, after: Option<&v1::MeshCa>) -> Vec<Re
     changes
 }
 
-/// The records that `command` names. Tokens of logins are left out: there may be thousands an hour.
+/// Returns the ACL changes that `command` requests. Tokens created by logins are omitted, because there may be
+/// thousands per hour.
 fn acl_changes(state: &CatalogState, command: &v1::AclCommand) -> Vec<AclRecordChange> {
     let acl = &*state.acl;
     let set = if command.update {

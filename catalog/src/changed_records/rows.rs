@@ -1,7 +1,7 @@
-//! The nodes, services and checks that a command has replaced, as the functions of [`crate::rows`] report them.
+//! Collects the node, service and check updates that [`crate::rows`] reports during a command, and merges them into one
+//! change per record.
 //!
-//! Owns: merging these reports into one change for each record.
-//! Never: looks rows up or copies them, because this runs for every registration.
+//! This code runs for every registration, so it avoids looking up or copying rows.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::changed_records::change::RecordChange;
 use crate::keys::FoldedName;
 use crate::state::CatalogState;
 
-/// One replaced row. Rows are replaced, never modified: an unchanged one is the same allocation.
+/// The old and new value of a row. Rows are replaced rather than mutated, so an unchanged row has the same pointer.
 #[derive(Clone, Debug)]
 struct RowChange<K, V> {
     key: K,
@@ -19,10 +19,10 @@ struct RowChange<K, V> {
     after: Option<Arc<V>>,
 }
 
-/// Folded names of a node and of one of its services or checks.
+/// Lowercase node name and lowercase service or check id.
 type NodeRowKey = (FoldedName, FoldedName);
 
-/// All rows that one command has replaced, in the order in which that happened.
+/// All row updates made by one command, in the order in which they occurred.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChangedRows {
     nodes: Vec<RowChange<FoldedName, v1::Node>>,
@@ -75,8 +75,8 @@ impl ChangedRows {
         self.checks.push(RowChange { key, before, after });
     }
 
-    /// Removes the changes from this list and adds one to `to` for each record that is different now. `state`: after the
-    /// command.
+    /// Drains the recorded updates, and appends one change to `to` for each record that differs from before the
+    /// command. `state` is the state after the command.
     pub(crate) fn take_changes(&mut self, state: &CatalogState, to: &mut Vec<RecordChange>) {
         merge_rows(&mut self.nodes);
         merge_rows(&mut self.services);
@@ -88,7 +88,7 @@ impl ChangedRows {
         }
         for row in self.services.drain(..) {
             let node = &row.key.0;
-            // The name as it was registered.
+            // Look up the node to report its name with the original capitalization.
             let known = state.nodes.get(node).or_else(|| {
                 let mut removed = self.nodes.iter();
                 removed
@@ -114,7 +114,7 @@ impl ChangedRows {
     }
 }
 
-/// Merges the changes of the same row, and removes those that are none.
+/// Merges multiple updates of the same row, and drops updates that had no net effect.
 fn merge_rows<K: Ord, V>(rows: &mut Vec<RowChange<K, V>>) {
     if rows.len() > 1 {
         rows.sort_by(|a, b| a.key.cmp(&b.key));
@@ -133,7 +133,7 @@ fn merge_rows<K: Ord, V>(rows: &mut Vec<RowChange<K, V>>) {
     });
 }
 
-/// Whether a check was removed because its service or node was.
+/// Returns `true` if the check was removed together with its service or node.
 fn went_with_others(state: &CatalogState, row: &RowChange<NodeRowKey, v1::Check>) -> bool {
     let Some(check) = &row.before else {
         return false;
@@ -148,7 +148,8 @@ fn is_status_changed(before: Option<&v1::Check>, after: Option<&v1::Check>) -> b
     problem_status(before) != problem_status(after)
 }
 
-/// The status, unless the check passes or does not exist: both prevent nothing.
+/// Returns the check's status, or `None` if the check is passing or does not exist. Neither case affects the health of
+/// an instance.
 fn problem_status(check: Option<&v1::Check>) -> Option<&str> {
     let status = check.map(|check| check.status.as_str());
     status.filter(|status| *status != "passing")

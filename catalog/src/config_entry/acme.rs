@@ -1,8 +1,9 @@
-//! `acme-certificate`: a certificate for gateways that the servers get from a public certificate authority.
+//! The `acme-certificate` config entry: a gateway certificate that the servers obtain from a public CA.
 //!
-//! Owns: the fields and rules of the entry, and which parts of it are secret.
-//! Never: orders a certificate; the leader does.
-//! Source: RFC 8555 (ACME); the kind exists only in weft.
+//! Defines the entry's fields, validation and secret redaction. The leader orders the certificate. This kind does not
+//! exist in Consul.
+//!
+//! See RFC 8555 (ACME).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,9 @@ use super::gateway_certificate::HIDDEN;
 pub const ACME_CERTIFICATES_MAX: usize = 1_024;
 /// Maximum size of the state of one certificate in bytes.
 pub const ACME_STATE_BYTES_MAX: usize = 256 << 10;
-/// Directory of Let's Encrypt, the default.
+/// Default ACME directory URL (Let's Encrypt).
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// Maximum number of host names in a certificate; that of Let's Encrypt.
+/// Maximum number of host names in a certificate. Matches the limit of Let's Encrypt.
 const HOSTNAMES_MAX: usize = 100;
 /// Maximum length of a host name (RFC 1035 §2.3.4).
 const HOSTNAME_BYTES_MAX: usize = 253;
@@ -30,14 +31,16 @@ form! {
         hostnames: Vec<String> = "Hostnames" always,
         /// URL of the certificate authority's directory.
         directory: String = "Directory" always,
-        /// `mailto:` addresses that the authority may write to.
+        /// `mailto:` addresses at which the CA may contact the account owner.
         contacts: Vec<String> = "Contacts",
         external_account: Option<ExternalAccount> = "EAB",
-        /// One of the authority's kinds of certificates, such as `shortlived`; empty: its default.
+        /// Certificate profile to request from the CA, such as `shortlived`. If empty, the CA's default profile is
+        /// used.
         profile: String = "Profile",
-        /// Path on the servers. The CA certificates that verify the directory; by default those of the operating system.
+        /// Path, on the servers, of the CA bundle used to verify the ACME directory. Defaults to the system trust
+        /// store.
         directory_ca_file: String = "DirectoryCAFile",
-        /// These CA certificates as PEM text.
+        /// Inline PEM alternative to `DirectoryCAFile`.
         directory_ca: String = "DirectoryCA",
         status: ComputedField = "Status",
         meta: BTreeMap<String, String> = "Meta",
@@ -45,10 +48,11 @@ form! {
 }
 
 form! {
-    /// Binds the account to one that exists elsewhere (RFC 8555 §7.3.4). Some authorities require it.
+    /// External account binding, which links the ACME account to an existing account with the CA (RFC 8555 §7.3.4).
+    /// Some CAs require it.
     ExternalAccount {
         key_id: String = "KeyID" always,
-        /// In base64url, as authorities show it.
+        /// The HMAC key, base64url-encoded as provided by the CA.
         hmac_key: String = "HMACKey" always,
     }
 }
@@ -115,7 +119,7 @@ impl AcmeCertificate {
         Ok(())
     }
 
-    /// The entry as shown in responses: without the key of the external account.
+    /// Returns a copy for API responses, with the external account's HMAC key redacted.
     pub(crate) fn without_key(&self) -> Self {
         let hidden = |external: &ExternalAccount| ExternalAccount {
             hmac_key: HIDDEN.to_owned(),
@@ -147,7 +151,7 @@ impl ExternalAccount {
     }
 }
 
-/// The state without the sealed keys, which only servers can open.
+/// Returns a copy of the state without the encrypted keys, which only servers can decrypt.
 pub(crate) fn without_sealed_keys(state: &v1::AcmeState) -> v1::AcmeState {
     let mut state = state.clone();
     if let Some(account) = &mut state.account {
@@ -162,7 +166,8 @@ pub(crate) fn without_sealed_keys(state: &v1::AcmeState) -> v1::AcmeState {
     state
 }
 
-/// Why an authority cannot issue a certificate for a host name by this method; completes a sentence.
+/// Returns the reason why a certificate cannot be issued for `hostname`, or `None` if the name is valid. The reason is
+/// phrased to follow the host name in an error message.
 fn hostname_fault(hostname: &str) -> Option<&'static str> {
     if hostname.contains('*') {
         return Some(

@@ -1,8 +1,8 @@
-//! `api-gateway` and its routes.
+//! Fields and validation of the `api-gateway`, `http-route` and `tcp-route` config entries.
 //!
-//! Owns: the fields and rules of `api-gateway`, `http-route` and `tcp-route`.
-//! Never: binds a route to a gateway; [`crate::gateway`] does.
-//! Source: Consul docs, "API gateway" and its routes.
+//! Routes are bound to gateways in [`crate::gateway`].
+//!
+//! See the Consul docs for "API gateway" and its routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,22 +22,22 @@ use super::routing::RouteMirror;
 use super::service::PassiveHealthCheck;
 use super::{ConfigEntryError, one_of, regex};
 
-/// Maximum number of host names of a route times its matches: each pair becomes a rule of the gateway.
+/// Maximum number of (host name, match) pairs in a route. Each pair becomes one gateway rule.
 const ROUTE_RULES_MAX: usize = 10_000;
-/// Protocol of a listener that forwards TLS connections by their server name, without opening them.
+/// Listener protocol for TLS passthrough, which routes connections by SNI without terminating TLS.
 pub const PASSTHROUGH: &str = "tls";
 const LISTENER_PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", PASSTHROUGH];
 /// Accepts only clients with a valid certificate.
 const VALID_CLIENTS: &str = "AllowValidOnly";
-/// Accepts clients without a valid certificate too.
+/// Accepts clients with or without a valid certificate.
 pub(crate) const ALL_CLIENTS: &str = "AllowInsecureFallback";
-/// Accepts no client.
+/// Rejects all clients.
 pub(crate) const NO_CLIENTS: &str = "DenyAll";
 
 form! {
     /// The config entry `api-gateway`.
     ApiGateway {
-        /// `Enabled`: listeners without certificates serve the gateway's own mesh certificate.
+        /// If `Enabled` is set, listeners without certificates serve the gateway's mesh certificate.
         tls: IngressTls = "TLS",
         frontend_tls: Option<FrontendTls> = "FrontendTLS",
         defaults: Option<GatewayLimits> = "Defaults",
@@ -58,7 +58,7 @@ form! {
 }
 
 form! {
-    /// Which client certificates the ports with TLS need.
+    /// Client certificate requirements for the gateway's TLS ports.
     FrontendTls {
         default: Option<ClientValidation> = "Default",
         per_port: Vec<PortClientValidation> = "PerPort",
@@ -74,7 +74,7 @@ form! {
 }
 
 form! {
-    /// Verification of client certificates at one port.
+    /// Client certificate verification settings for one port.
     PortClientValidation {
         port: u32 = "Port" always,
         validation: Option<ClientValidation> = "Validation",
@@ -82,7 +82,7 @@ form! {
 }
 
 form! {
-    /// A port of an API gateway.
+    /// A listener of an API gateway.
     ApiListener {
         name: String = "Name" always,
         hostname: String = "Hostname" always,
@@ -91,15 +91,15 @@ form! {
         max_request_headers_kb: Option<u32> = "MaxRequestHeadersKB",
         tls: ApiTls = "TLS" always,
         client_networks: Option<Vec<String>> = "AllowedClientNetworks",
-        /// For routes without a requirement of their own.
+        /// Policy for routes that do not specify a JWT requirement.
         default: Option<ListenerPolicy> = "Default",
-        /// In place of the routes' own requirements.
+        /// Policy that overrides the JWT requirements of all routes.
         override_policy: Option<ListenerPolicy> = "Override",
     }
 }
 
 form! {
-    /// What a listener demands of requests.
+    /// Requirements that a listener enforces on requests.
     ListenerPolicy { jwt: Option<JwtRequirement> = "JWT" }
 }
 
@@ -143,7 +143,8 @@ impl ApiGateway {
         }
     }
 
-    /// Whether two listeners may have the same port although their protocols differ: the server name tells them apart.
+    /// Returns `true` if two listeners with different protocols can share a port because SNI distinguishes their
+    /// connections.
     pub(crate) fn differ_by_server_name(&self, one: &ApiListener, other: &ApiListener) -> bool {
         let passes = |listener: &ApiListener| listener.protocol == PASSTHROUGH;
         let ends_https =
@@ -152,14 +153,15 @@ impl ApiGateway {
             && (passes(one) && ends_https(other) || ends_https(one) && passes(other))
     }
 
-    /// Whether a listener ends the TLS of its clients.
+    /// Returns `true` if the listener terminates TLS.
     #[must_use]
     pub fn has_tls(&self, listener: &ApiListener) -> bool {
         let own = !listener.tls.certificates.is_empty() || listener.tls.sds.is_some();
         listener.protocol != PASSTHROUGH && (own || self.tls.enabled || self.tls.sds.is_some())
     }
 
-    /// How the certificates of clients are verified at a port; `None`: they need none.
+    /// Returns the client certificate validation settings for `port`, or `None` if client certificates are not
+    /// required.
     #[must_use]
     pub fn client_validation(&self, port: u32) -> Option<&ClientValidation> {
         let frontend = self.frontend_tls.as_ref()?;
@@ -192,7 +194,8 @@ impl ApiGateway {
         Ok(())
     }
 
-    /// Checks a listener against the first one of its port. They may differ in their host names.
+    /// Checks that `listener` is compatible with `first`, the first listener on the same port. Their host names may
+    /// differ.
     fn check_shared_port(
         &self,
         first: &ApiListener,
@@ -218,7 +221,7 @@ impl ApiGateway {
 }
 
 impl ApiListener {
-    /// `Hostname`; without one, the wildcard.
+    /// Returns the listener's `Hostname`, or `*` if it is not set.
     fn hosts(&self) -> &str {
         match self.hostname.as_str() {
             "" => "*",
@@ -358,7 +361,7 @@ form! {
 }
 
 form! {
-    /// Matching conditions for requests, and their destination services.
+    /// A routing rule: request match conditions and the destination services for matching requests.
     HttpRule {
         filters: HttpFilters = "Filters" always,
         response_filters: ResponseFilters = "ResponseFilters" always,
@@ -368,7 +371,7 @@ form! {
 }
 
 form! {
-    /// Modifications of requests.
+    /// Filters applied to requests.
     HttpFilters {
         headers: Vec<HeaderModifiers> = "Headers" always,
         url_rewrite: Option<UrlRewrite> = "URLRewrite" always,
@@ -385,7 +388,7 @@ form! {
 }
 
 form! {
-    /// Modifications of responses.
+    /// Filters applied to responses.
     ResponseFilters {
         headers: Vec<HeaderModifiers> = "Headers" always,
         compression: Option<CompressionFilter> = "Compression",
@@ -393,7 +396,7 @@ form! {
 }
 
 form! {
-    /// Replaces parts of the request's address.
+    /// Rewrites the path or host of a request's URL.
     UrlRewrite {
         /// Replaces the matched prefix.
         path: String = "Path" always,
@@ -422,7 +425,7 @@ form! {
 }
 
 form! {
-    /// Conditions on a request; all of them must match.
+    /// HTTP match conditions. A request must satisfy all of them.
     HttpRuleMatch {
         headers: Vec<HttpHeaderMatch> = "Headers" always,
         method: String = "Method" always,
@@ -462,7 +465,7 @@ form! {
     /// A destination service of a rule.
     HttpService {
         name: String = "Name" always,
-        /// Relative to the weights of the rule's other services. Zero: no requests; absent: one.
+        /// Weight relative to the rule's other services. Defaults to 1. A service with weight 0 receives no requests.
         weight: Option<u32> = "Weight" always,
         filters: HttpFilters = "Filters" always,
         response_filters: ResponseFilters = "ResponseFilters" always,
@@ -493,7 +496,7 @@ impl HttpRoute {
         }
     }
 
-    /// Refuses more pairs of a host name and a match than a gateway takes.
+    /// Rejects a route that has more than `ROUTE_RULES_MAX` (host name, match) pairs.
     pub(crate) fn check_size(&self) -> Result<(), ConfigEntryError> {
         let matches: usize = self
             .rules
@@ -523,8 +526,8 @@ impl HttpRoute {
     }
 }
 
-/// Sets absent weights to 1. Clients written in Go send 0 for a weight that was not set; if all weights of a rule are 0,
-/// its services therefore share the requests equally.
+/// Defaults missing weights to 1. If all weights of a rule are 0, they are also set to 1, because Go clients send 0 for
+/// an unset weight.
 fn fill_weights(services: &mut [HttpService]) {
     let is_unset = services.iter().all(|service| service.weight == Some(0));
     for service in services {
@@ -595,7 +598,7 @@ impl HttpRule {
     }
 }
 
-/// Checks name, kind and value of a condition.
+/// Validates the name, match type and value of a header or query parameter match.
 fn check_text_match(
     place: &str,
     name: &str,
@@ -702,7 +705,7 @@ form! {
     TcpRoute {
         parents: Vec<ConfigEntryReference> = "Parents" always,
         services: Vec<TcpService> = "Services" always,
-        /// Server names, for listeners with the protocol `tls`.
+        /// SNI host names to match on listeners with the `tls` protocol.
         hostnames: Vec<String> = "Hostnames",
         client_networks: Option<Vec<String>> = "AllowedClientNetworks",
         status: ComputedField = "Status",

@@ -1,9 +1,9 @@
-//! External authorization: a service that decides about each request.
+//! Configuration of external authorization, in which an external service allows or denies each request.
 //!
-//! Owns: the fields and rules of `ExtAuthz` in an `http-route`, which are those of `Config` in Consul's extension
-//! `builtin/ext-authz`.
-//! Never: calls that service; the proxy does.
-//! Source: Consul docs, "External authorization extension".
+//! `ExtAuthz` in an `http-route` has the same fields and validation as `Config` in Consul's `builtin/ext-authz`
+//! extension. The proxy calls the authorization service.
+//!
+//! See the Consul docs, "External authorization extension".
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -16,29 +16,31 @@ use super::quantity::GoDuration;
 use super::service::EnvoyExtension;
 use super::{ConfigEntryError, not_negative, one_of, regex};
 
-/// Name of Consul's extension.
+/// Name of Consul's external authorization extension.
 pub const EXTENSION: &str = "builtin/ext-authz";
-/// `ProxyType` of the extension by default.
+/// Default `ProxyType` of the extension.
 pub const SIDECARS: &str = "connect-proxy";
-/// Time for a decision unless the target sets another.
+/// Default timeout for a request to the authorization service.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_mins(1);
-/// Largest part of a request's body that is sent along. The proxy holds it in memory.
+/// Maximum number of request body bytes forwarded to the authorization service. The proxy buffers them in memory.
 const BODY_BYTES_MAX: u32 = 64 * 1024;
 
 form! {
-    /// The service that decides, with one of two protocols. Without either, every request is refused.
+    /// An external authorization service, reached over HTTP or gRPC. If neither is configured, every request is denied.
     ExtAuthz {
         http: Option<HttpAuthorizer> = "HttpService",
         grpc: Option<GrpcAuthorizer> = "GrpcService",
-        /// Status for the client if there is no decision; zero: 403.
+        /// HTTP status returned to the client if the authorization service fails to return a decision. Zero selects the
+        /// default, 403.
         status_on_error: u32 = "StatusOnError",
         with_request_body: Option<AuthorizedBody> = "WithRequestBody",
     }
 }
 
 form! {
-    /// A service that gets a copy of the request's head, and allows the request with status 200.
+    /// An HTTP authorization service. It receives a copy of the request line and headers, and responds with status 200
+    /// to allow the request.
     HttpAuthorizer {
         target: AuthorizerTarget = "Target",
         path_prefix: String = "PathPrefix",
@@ -48,7 +50,7 @@ form! {
 }
 
 form! {
-    /// A service with the interface `envoy.service.auth.v3.Authorization`.
+    /// A gRPC authorization service that implements `envoy.service.auth.v3.Authorization`.
     GrpcAuthorizer {
         target: AuthorizerTarget = "Target",
         authority: String = "Authority",
@@ -57,7 +59,7 @@ form! {
 }
 
 form! {
-    /// A service of the mesh, or a port on the proxy's machine.
+    /// Location of the authorization service: either a mesh service or a port on the proxy's host.
     AuthorizerTarget {
         service: AuthorizerService = "Service",
         uri: String = "URI",
@@ -66,12 +68,12 @@ form! {
 }
 
 form! {
-    /// A service of the mesh.
+    /// Reference to an authorization service in the mesh.
     AuthorizerService { name: String = "Name" }
 }
 
 form! {
-    /// The headers that the service gets, besides `Host` and `Authorization`.
+    /// Headers sent to the authorization service in addition to `Host` and `Authorization`.
     AuthorizationRequest {
         allowed_headers: Vec<HeaderNameMatch> = "AllowedHeaders",
         headers_to_add: Vec<FixedHeader> = "HeadersToAdd",
@@ -79,18 +81,18 @@ form! {
 }
 
 form! {
-    /// Where the headers of the service's response go.
+    /// Selects which headers of the authorization response are forwarded to the upstream or to the client.
     AuthorizationResponse {
         upstream: Vec<HeaderNameMatch> = "AllowedUpstreamHeaders",
         upstream_appended: Vec<HeaderNameMatch> = "AllowedUpstreamHeadersToAppend",
-        /// For a denied request; empty: all of them.
+        /// Headers forwarded to the client when a request is denied. If empty, all headers are forwarded.
         client: Vec<HeaderNameMatch> = "AllowedClientHeaders",
         client_on_success: Vec<HeaderNameMatch> = "AllowedClientHeadersOnSuccess",
     }
 }
 
 form! {
-    /// A condition on the name of a header. Case never matters.
+    /// Matches a header name. Matching is always case-insensitive.
     HeaderNameMatch {
         exact: String = "Exact",
         prefix: String = "Prefix",
@@ -110,42 +112,43 @@ form! {
 }
 
 form! {
-    /// Sends the request's body along.
+    /// Settings for forwarding the request body to the authorization service.
     AuthorizedBody {
         max_request_bytes: u32 = "MaxRequestBytes",
-        /// The beginning of a longer body is sent. Otherwise its request is refused.
+        /// If true, a body that exceeds `MaxRequestBytes` is truncated. If false, such a request is rejected.
         allow_partial_message: bool = "AllowPartialMessage",
         pack_as_bytes: bool = "PackAsBytes",
     }
 }
 
 form! {
-    /// `Arguments` of the extension.
+    /// The `Arguments` of the `builtin/ext-authz` extension.
     ExtensionArguments {
         proxy_type: String = "ProxyType",
         listener_type: String = "ListenerType",
-        /// A place among Envoy's filters. In weft, the service is always asked after intentions and tokens.
+        /// Position in Envoy's filter chain. Ignored by weft, which always calls the authorization service after
+        /// checking intentions and tokens.
         insert_options: OpaqueMap = "InsertOptions",
         config: ExtAuthz = "Config",
     }
 }
 
 impl ExtAuthz {
-    /// Where the service is; `None`: the settings name none.
+    /// Returns the location of the authorization service, or `None` if no service is configured.
     #[must_use]
     pub fn target(&self) -> Option<&AuthorizerTarget> {
         let http = self.http.as_ref().map(|http| &http.target);
         http.or(self.grpc.as_ref().map(|grpc| &grpc.target))
     }
 
-    /// Name of the service if it is in the mesh.
+    /// Returns the name of the authorization service if it is a mesh service.
     #[must_use]
     pub fn service(&self) -> Option<&str> {
         let name = self.target()?.service.name.as_str();
         (!name.is_empty()).then_some(name)
     }
 
-    /// Status for the client if there is no decision.
+    /// Returns the HTTP status to send to the client if the authorization service fails to return a decision.
     #[must_use]
     pub fn error_status(&self) -> u16 {
         let status = u16::try_from(self.status_on_error).ok();
@@ -186,7 +189,7 @@ impl ExtAuthz {
         }
     }
 
-    /// The conditions on names of headers.
+    /// Returns all header name matchers in the configuration.
     pub(super) fn name_matches(&self) -> impl Iterator<Item = &HeaderNameMatch> {
         self.http.iter().flat_map(HttpAuthorizer::lists).flatten()
     }
@@ -206,7 +209,8 @@ impl HttpAuthorizer {
 
     fn validate(&self, place: &str) -> Result<(), ConfigEntryError> {
         self.target.validate(place)?;
-        // With a query, the request's path becomes its last value, as in `/auth?path=`.
+        // The prefix may contain a query string such as `/auth?path=`, in which case the request path becomes the last
+        // parameter's value.
         check_new_path(
             &format!("{place}.PathPrefix"),
             &self.path_prefix.replace('?', "/"),
@@ -237,7 +241,7 @@ impl HttpAuthorizer {
 }
 
 impl AuthorizerTarget {
-    /// The address of `URI`; `None`: it is not set, or not a port of this machine.
+    /// Parses `URI` as a socket address. Returns `None` if it is not set or is not a localhost port.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         let rest = ["http://", "grpc://"]
@@ -248,7 +252,7 @@ impl AuthorizerTarget {
         matches!(host, "localhost" | "127.0.0.1").then(|| (Ipv4Addr::LOCALHOST, port).into())
     }
 
-    /// Time for a decision.
+    /// Returns the timeout for a request to the authorization service.
     #[must_use]
     pub fn time_limit(&self) -> Duration {
         let nanos = u64::try_from(self.timeout.nanos)
@@ -296,7 +300,7 @@ fn check_headers(place: &str, headers: &[FixedHeader]) -> Result<(), ConfigEntry
 }
 
 impl EnvoyExtension {
-    /// The arguments of `builtin/ext-authz`; `None`: it is another extension.
+    /// Parses the arguments of the `builtin/ext-authz` extension. Returns `None` for any other extension.
     #[must_use]
     pub fn authorization(&self) -> Option<Result<ExtensionArguments, ConfigEntryError>> {
         (self.name == EXTENSION).then(|| {
@@ -328,7 +332,7 @@ impl EnvoyExtension {
     }
 }
 
-/// Removes settings that change no decision: the name of Envoy's statistics, and the only version of the protocol.
+/// Removes the Envoy settings `StatPrefix` and `TransportApiVersion`, which do not affect authorization decisions.
 fn drop_envoy_names(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(drop_envoy_names),

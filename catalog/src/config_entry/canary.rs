@@ -1,7 +1,6 @@
-//! `canary`: the progress of a new version that gets a rising share of a service's requests.
+//! Fields and validation of the `canary` config entry, which records the progress of a gradual rollout.
 //!
-//! Owns: the fields and rules of the kind. Servers write these entries, users only read and delete them.
-//! Never: decides when the share changes; [`crate::canary`] does.
+//! Servers write these entries; users can only read and delete them. The rollout logic is in [`crate::canary`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,9 +18,9 @@ use super::{ConfigEntryError, one_of};
 
 /// Maximum number of steps.
 pub const CANARY_STEPS_MAX: usize = 32;
-/// Minimum and maximum time of a step.
+/// Minimum and maximum duration of a canary step.
 pub const CANARY_EVERY: [Duration; 2] = [Duration::from_secs(1), Duration::from_hours(168)];
-/// Maximum number of duration buckets that are added up. Proxies have fewer.
+/// Maximum number of latency histogram buckets that are aggregated. Proxies report fewer buckets than this.
 const BUCKETS_MAX: usize = 32;
 
 form! {
@@ -31,7 +30,7 @@ form! {
         baseline: CanaryDestination = "Baseline" always,
         /// The subsets that the canary adds to the service's resolver.
         subsets: BTreeMap<String, ServiceSubset> = "Subsets",
-        /// The splitter as it was before the canary; empty: there was none.
+        /// The splitter as it was before the canary started. Empty if the service had no splitter.
         before: OpaqueMap = "Before",
         steps: Vec<SplitWeight> = "Steps" always,
         every: GoDuration = "Every" always,
@@ -39,22 +38,22 @@ form! {
         max_latency: GoDuration = "MaxLatency",
         min_requests: u32 = "MinRequests" always,
         state: String = "State" always,
-        /// Number of the current step, from 1; 0 until a prepared canary has its first instance.
+        /// Current step number, starting at 1. It is 0 while a prepared canary is waiting for its first instance.
         step: u32 = "Step" always,
         share: SplitWeight = "Share" always,
-        /// Whether the splitter does not have the share yet.
+        /// True until `share` has been written to the splitter.
         pending: bool = "Pending",
         started_at: String = "StartedAt",
-        /// Time from which the current share is in force.
+        /// Time at which the current share took effect.
         since: String = "Since",
         ended_at: String = "EndedAt",
-        /// Reason id of the end.
+        /// Reason id that explains why the canary ended.
         reason: String = "Reason",
-        /// The reason of the end as a sentence.
+        /// Human-readable explanation of why the canary ended.
         message: String = "Message",
-        /// Requests of the current step up to `CountedUntil`.
+        /// Request counts of the current step, up to `CountedUntil`.
         counted: CanaryCounts = "Counted",
-        /// Number of the last traffic step in `Counted`. Earlier traffic is not part of the current step.
+        /// Number of the last traffic step included in `Counted`. Traffic reports up to this step are ignored.
         counted_until: i64 = "CountedUntil",
         checks: Vec<CanaryCheck> = "Checks",
         meta: BTreeMap<String, String> = "Meta",
@@ -62,16 +61,16 @@ form! {
 }
 
 form! {
-    /// One side of the split: a service, or one of its subsets.
+    /// One destination of the canary's traffic split: a service or a service subset.
     CanaryDestination {
-        /// Empty: the service of the canary.
+        /// Destination service. If empty, the canary's own service is used.
         service: String = "Service",
         service_subset: String = "ServiceSubset",
     }
 }
 
 form! {
-    /// What was counted in a step that the new version has passed.
+    /// Traffic share and request counts of a step that the new version has passed.
     CanaryCheck {
         share: SplitWeight = "Share" always,
         counts: CanaryCounts = "Counts",
@@ -79,38 +78,38 @@ form! {
 }
 
 form! {
-    /// Requests during a step.
+    /// Request metrics for one canary step.
     CanaryCounts {
         target: CanaryFigures = "Target",
         baseline: CanaryFigures = "Baseline",
-        /// All requests as their callers have seen them, also those that no instance has received.
+        /// Client-side metrics for all requests, including requests that never reached an instance.
         callers: CanaryFigures = "Callers",
     }
 }
 
 form! {
-    /// Requests, and how many of them failed.
+    /// Request count, error count and latency histogram.
     CanaryFigures {
         requests: i64 = "Requests" always,
         errors: i64 = "Errors" always,
-        /// Requests by duration, in the buckets of the proxies.
+        /// Latency histogram, using the same buckets as the proxies.
         durations: Vec<i64> = "Durations",
     }
 }
 
-/// Whether a canary goes on, and how it has ended.
+/// Lifecycle state of a canary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CanaryState {
     Running,
-    /// The share stays as it is until a person resumes the canary. It still returns to the start if the version fails.
+    /// The traffic share is held until an operator resumes the canary. A failing version is still rolled back.
     Paused,
-    /// The new version gets all requests.
+    /// The new version receives all traffic.
     Completed,
-    /// The new version broke a limit, and gets no requests any more.
+    /// The new version exceeded a limit and was rolled back.
     Failed,
-    /// A person has ended it, and the new version gets no requests any more.
+    /// An operator aborted the canary, and the new version was rolled back.
     Aborted,
-    /// The shares were edited in the meantime, and stay as they are.
+    /// The splitter was edited externally, so the canary stopped and left it unchanged.
     Stopped,
 }
 
@@ -138,14 +137,14 @@ impl CanaryState {
 }
 
 impl CanaryEntry {
-    /// The state; `None` if a newer version has written it.
+    /// Returns the parsed state, or `None` if the entry contains a state that only a newer weft version supports.
     #[must_use]
     pub fn canary_state(&self) -> Option<CanaryState> {
         let mut states = CanaryState::ALL.into_iter();
         states.find(|state| state.as_str() == self.state)
     }
 
-    /// Whether it may still change the shares by itself.
+    /// Returns `true` if the canary is running or paused, and may therefore still change the traffic shares.
     #[must_use]
     pub fn is_active(&self) -> bool {
         matches!(
@@ -154,7 +153,7 @@ impl CanaryEntry {
         )
     }
 
-    /// The splitter as it was before the canary; `None`: there was none.
+    /// Returns the splitter as it was before the canary started, or `None` if the service had no splitter.
     pub(crate) fn splitter_before(&self) -> Option<ServiceSplitter> {
         if self.before.map.is_empty() {
             return None;
@@ -163,14 +162,14 @@ impl CanaryEntry {
         ServiceSplitter::read(&value, &FieldPath::Root, &mut EntryReadContext::new(false)).ok()
     }
 
-    /// Remembers the splitter as it was before the canary.
+    /// Saves a copy of the splitter as it was before the canary started.
     pub(crate) fn set_splitter_before(&mut self, splitter: &ServiceSplitter) {
         let mut json = JsonWriter::with_capacity(256);
         splitter.write(&mut json);
         self.before.map = serde_json::from_slice(&json.into_bytes()).unwrap_or_default();
     }
 
-    /// Time from which the current share is in force.
+    /// Returns the time at which the current share took effect.
     #[must_use]
     pub fn in_force_since(&self) -> UnixMillis {
         from_rfc3339(&self.since).unwrap_or_default()
@@ -183,7 +182,7 @@ impl CanaryEntry {
     }
 }
 
-/// Why these steps cannot be used, in a sentence that says what to do.
+/// Validates the canary's steps. The error message explains how to fix them.
 pub(crate) fn check_steps(steps: &[SplitWeight]) -> Result<(), String> {
     let texts = || {
         let texts = steps.iter().map(|step| step.text());
@@ -212,7 +211,7 @@ pub(crate) fn check_steps(steps: &[SplitWeight]) -> Result<(), String> {
 }
 
 impl CanaryDestination {
-    /// The subset or service, as people call it.
+    /// Returns a display name for the destination: the subset name if set, otherwise the service name.
     #[must_use]
     pub fn label<'a>(&'a self, service: &'a str) -> &'a str {
         let names = [&*self.service_subset, &*self.service, service];
@@ -220,7 +219,7 @@ impl CanaryDestination {
         names.next().unwrap_or_default()
     }
 
-    /// The service of this side. `service`: that of the canary.
+    /// Returns the destination's service name, falling back to `service`, the canary's own service.
     #[must_use]
     pub fn service_or<'a>(&'a self, service: &'a str) -> &'a str {
         match self.service.as_str() {

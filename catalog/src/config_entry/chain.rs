@@ -1,8 +1,10 @@
-//! Rules between config entries: one protocol along a discovery chain, existing subsets, no cycles.
+//! Validation across config entries: a discovery chain must use one protocol, reference only existing subsets, and
+//! contain no cycles.
 //!
-//! Owns: which services a change can affect, and the validation of each of their discovery chains.
-//! Never: changes anything, or looks at instances; a datacenter is only a name here.
-//! Source: Consul docs, "Discovery chain".
+//! Finds the services that a change affects and validates each of their discovery chains. Validation is read-only, and
+//! does not check that instances or datacenters exist.
+//!
+//! See the Consul docs, "Discovery chain".
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -22,28 +24,30 @@ use crate::refusal::internal;
 /// Maximum length of a sequence of redirects or nested splitters. Every replica validates the affected chains on every
 /// write, so their length is limited.
 const CHAIN_LENGTH_MAX: usize = 32;
-/// Maximum number of routes, splits and redirects that are followed for one change, over all affected chains. Replicas
-/// apply nothing else meanwhile; this many take some tenths of a second.
+/// Maximum total number of routes, splits and redirects visited to validate one change. Validation blocks the apply
+/// loop, and takes a few tenths of a second at this limit.
 const CHAIN_STEPS_MAX: u32 = 500_000;
-/// Maximum number of services listed in the refusal of a cycle.
+/// Maximum number of services listed in the error message for a cycle.
 const CYCLE_SHOWN_MAX: usize = 16;
 
 /// The config entries as they would be after a change.
 pub(crate) struct ProposedConfig<'a> {
-    /// The stored entries, by kind and folded name.
+    /// The stored entries, keyed by kind and lowercase name.
     pub(crate) entries: &'a HashedTable<NamePair, Arc<ParsedConfigEntry>>,
-    /// (service, kind, folded name) for each service that a stored entry refers to.
+    /// Reverse index with one (referenced service, entry kind, lowercase entry name) tuple for each reference in a
+    /// stored entry.
     pub(crate) references: &'a OrdSet<NameTriple>,
     pub(crate) kind: Kind,
-    /// Folded name of the changed entry.
+    /// Lowercase name of the changed entry.
     pub(crate) name: &'a FoldedName,
     /// The changed entry; `None` if it is deleted.
     pub(crate) entry: Option<&'a Arc<ParsedConfigEntry>>,
-    /// Number of steps so far, at most [`CHAIN_STEPS_MAX`].
+    /// Number of validation steps performed, limited to [`CHAIN_STEPS_MAX`].
     pub(crate) steps: Cell<u32>,
 }
 
-/// Folded names of the services that an entry refers to. A change of one of them can make the entry invalid.
+/// Returns the lowercase names of the services that `entry` references. A change to any of these services can
+/// invalidate the entry.
 pub(crate) fn references(entry: &ParsedConfigEntry) -> BTreeSet<FoldedName> {
     let own = keys::name(&entry.name);
     let mut out: BTreeSet<FoldedName> = BTreeSet::new();
@@ -99,7 +103,7 @@ impl<'a> ProposedConfig<'a> {
         self.entries.get(&NamePairRef(kind.as_str(), &name))
     }
 
-    /// Every entry of a kind.
+    /// Returns all entries of a kind, with the proposed change applied.
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Arc<ParsedConfigEntry>> + '_ {
         let stored = self.entries.range(NamePairRef(kind.as_str(), "")..);
         let stored = stored
@@ -109,7 +113,8 @@ impl<'a> ProposedConfig<'a> {
         stored.chain(self.entry.filter(|_| kind == self.kind))
     }
 
-    /// The protocol of a service: from its service-defaults, else from proxy-defaults, else tcp.
+    /// Returns the protocol of a service from its `service-defaults`, falling back to `proxy-defaults` and then to
+    /// `tcp`.
     fn protocol(&self, service: &str) -> String {
         if let Some(ConfigEntryBody::ServiceDefaults(defaults)) =
             self.body(Kind::ServiceDefaults, service)
@@ -136,7 +141,7 @@ impl<'a> ProposedConfig<'a> {
         }
     }
 
-    /// Refuses the change if it makes an affected entry invalid.
+    /// Rejects the change if it makes an affected entry invalid.
     pub(crate) fn check(&self) -> Result<(), v1::Refusal> {
         match self.kind {
             Kind::ServiceDefaults
@@ -162,7 +167,7 @@ impl<'a> ProposedConfig<'a> {
         }
     }
 
-    /// Counts one step of the validation, and refuses the change if there are too many.
+    /// Counts one validation step, and rejects the change once `CHAIN_STEPS_MAX` is exceeded.
     fn step(&self) -> ChainCheckResult {
         self.steps.set(self.steps.get() + 1);
         if self.steps.get() <= CHAIN_STEPS_MAX {
@@ -178,7 +183,7 @@ impl<'a> ProposedConfig<'a> {
         ))
     }
 
-    /// The services whose chains lead to the changed service, including itself.
+    /// Returns the changed service and all services that route to it through their discovery chains.
     fn affected(&self) -> BTreeSet<FoldedName> {
         let mut found = BTreeSet::from([self.name.clone()]);
         let mut open = vec![self.name.clone()];
@@ -193,7 +198,7 @@ impl<'a> ProposedConfig<'a> {
         found
     }
 
-    /// Kind and folded name of the entries that refer to a service.
+    /// Returns the kind and lowercase name of each entry that references `service`.
     fn referrers(&self, service: &FoldedName) -> Vec<(FoldedName, FoldedName)> {
         let keys = self.references.range(NameTripleRef(service, "", "")..);
         keys.take_while(|key| key.0 == *service)
@@ -300,7 +305,7 @@ impl<'a> ProposedConfig<'a> {
         }
     }
 
-    /// Refuses permissive mutual TLS unless the `mesh` entry allows it.
+    /// Rejects permissive mutual TLS unless the `mesh` entry allows it.
     fn check_permissive(&self) -> Result<(), v1::Refusal> {
         let mode = match self.entry.map(|entry| &entry.body) {
             Some(ConfigEntryBody::ServiceDefaults(defaults)) => &defaults.mutual_tls_mode,
@@ -321,17 +326,17 @@ impl<'a> ProposedConfig<'a> {
     }
 }
 
-/// Validation of one service's discovery chain.
+/// Validates the discovery chain of one service.
 struct ChainValidator<'a> {
     view: &'a ProposedConfig<'a>,
     start: &'a FoldedName,
     protocol: String,
-    /// The splitters that lead to the current service.
+    /// Stack of splitters on the path to the current service, used to detect cycles.
     splitters: Vec<FoldedName>,
     split: BTreeSet<FoldedName>,
-    /// Services and subsets for which the failover targets were checked.
+    /// (service, subset) pairs for which failover targets have already been checked.
     failed_over: BTreeSet<(FoldedName, String)>,
-    /// Services and subsets that were resolved, and whether with their failover targets.
+    /// (service, subset, `with_failover`) combinations that have already been resolved.
     followed: BTreeSet<(FoldedName, String, bool)>,
 }
 

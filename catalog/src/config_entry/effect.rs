@@ -1,8 +1,8 @@
-//! The effect of each setting of a config entry or service registration: it is applied, it is stored but ignored (and
-//! reported), or a write with it is refused.
+//! Classifies each setting of a config entry or service registration as applied, ignored (stored and reported) or
+//! rejected.
 //!
-//! Owns: the table of all settings (`table`), and finding the settings of an entry or registration that have no effect.
-//! Never: applies a setting. A test fails if a field exists that is not in the table.
+//! The classification is defined in `table`, and a test ensures that it covers every field. This module only finds and
+//! reports settings that have no effect.
 
 mod table;
 #[cfg(test)]
@@ -19,42 +19,44 @@ use super::form::same_name;
 
 /// Maximum number of ignored settings reported for one entry or registration.
 const NOTICES_MAX: usize = 16;
-/// Reason id of ignored settings without a more specific one.
+/// Default reason id for ignored settings.
 const DEFAULT_NOTICE_REASON: &str = "proxy.setting";
 /// Explanation for a setting that is not in the table.
 const UNKNOWN_SETTING: &str = "weft does not know this setting";
 
-/// Explanation for the settings that take effect once an Envoy runs the proxy.
+/// Explanation for settings that only take effect if the proxy is Envoy.
 pub const ENVOY_BOOTSTRAP_ONLY: &str = "it only applies to Envoy, through weft connect envoy";
 
-/// What happens to a setting.
+/// The way in which weft handles a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingEffect {
     /// The setting takes effect.
     Applied,
-    /// Stored, but without effect. Responses to writes, `weft proxy status` and `weft check` report it.
+    /// The setting is stored but has no effect. It is reported in write responses, by `weft proxy status` and by `weft
+    /// check`.
     Ignored,
-    /// A write with it is refused, because ignoring it would be unsafe. If it is already stored, it is reported.
+    /// Writes that contain the setting are rejected, because ignoring it would be unsafe. If the setting is already
+    /// stored, it is reported instead.
     Refused,
 }
 
-/// Report about a setting that has no effect.
+/// A warning about a setting that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SettingNotice {
-    /// Path of the setting, such as `EnvoyExtensions[0]`; empty for the whole entry.
+    /// Path of the setting, such as `EnvoyExtensions[0]`. Empty if the notice applies to the whole entry.
     pub field: String,
     /// Stable reason id.
     pub reason: &'static str,
-    /// Why the setting has no effect.
+    /// Human-readable explanation of why the setting has no effect.
     pub why: &'static str,
-    /// Whether a write with this setting is refused.
+    /// Whether a write that contains this setting is rejected.
     pub is_refused: bool,
     /// Whether the proxy reports this setting too, with more details.
     pub is_found_by_proxy: bool,
 }
 
 impl SettingNotice {
-    /// The report as a sentence about `subject`, such as `service-defaults web`.
+    /// Formats the notice as a message about `subject`, such as `service-defaults web`.
     #[must_use]
     pub fn message_for(&self, subject: &str) -> String {
         match self.field.as_str() {
@@ -96,8 +98,8 @@ pub(super) fn entry_notices(kind: Kind, json: &Value) -> Vec<SettingNotice> {
     found.notices
 }
 
-/// Finds the settings of a service registration, and of the sidecar within it, that have no effect. `json` is the
-/// registration in any accepted spelling, `datacenter` the agent's datacenter.
+/// Finds the settings that have no effect in a service registration, including its embedded sidecar. `json` may use any
+/// accepted spelling of the field names. `datacenter` is the agent's datacenter.
 #[must_use]
 pub fn registration_notices(json: &Value, datacenter: &str) -> Vec<SettingNotice> {
     static TREE: LazyLock<SettingTree> = LazyLock::new(|| SettingTree::of(table::REGISTRATION));
@@ -116,31 +118,32 @@ pub fn registration_notices(json: &Value, datacenter: &str) -> Vec<SettingNotice
     found.notices
 }
 
-/// Whether the table has a field of a registration, such as `Weights.Passing`.
+/// Returns `true` if the settings table covers a service registration field, such as `Weights.Passing`.
 #[must_use]
 pub fn covers_registration(field: &str) -> bool {
     SettingTree::of(table::REGISTRATION).covers(field)
 }
 
-/// A row of the table: settings with the same effect.
+/// A row of the settings table, which groups settings that have the same effect.
 #[derive(Clone, Copy)]
 struct SettingRow {
-    /// Paths of the settings from the top of the entry, separated by spaces. `*` stands for any name, or at the end of
-    /// a name for any rest of it. Empty: the whole entry.
+    /// Space-separated paths of the settings. `*` matches any name, or any suffix if it appears at the end of a name.
+    /// An empty string refers to the whole entry.
     fields: &'static str,
-    /// Parent objects that all have these fields, separated by spaces; empty: the fields are at the top.
+    /// Space-separated paths of the parent objects that contain these fields. Empty for top-level fields.
     within: &'static str,
     effect: SettingEffect,
-    /// Reason id of the reports.
+    /// Reason id used in notices about these settings.
     reason: &'static str,
-    /// Why the settings have no effect.
+    /// Human-readable explanation of why the settings have no effect.
     why: &'static str,
-    /// Whether the row applies to a value. If not, the next row of the same field is tried.
+    /// Predicate that selects the values to which this row applies. If it returns `false`, the next row for the same
+    /// field is tried.
     when: fn(&Value, &str) -> bool,
-    /// The condition of `when` as text for the documentation; empty: all values.
+    /// Description of the `when` condition for the documentation. Empty if the row applies to all values.
     values: &'static str,
     is_found_by_proxy: bool,
-    /// Whether the row also stands for all fields within the setting.
+    /// Whether the row also covers all fields nested in the setting.
     is_whole: bool,
 }
 
@@ -185,7 +188,7 @@ impl SettingRow {
         self
     }
 
-    /// The full path of each field: `UpstreamConfig.Defaults.Protocol`.
+    /// Returns the full path of each field, such as `UpstreamConfig.Defaults.Protocol`.
     fn paths(&self) -> Vec<String> {
         let split = |names: &'static str| match names {
             "" => vec![""],
@@ -248,7 +251,7 @@ impl SettingTree {
         exact.or_else(pattern).map(|(_, node)| node)
     }
 
-    /// Whether a field has a row, or is part of a structure with one row for all its fields.
+    /// Returns `true` if the field has its own row, or is nested in a setting with a row that covers all nested fields.
     fn covers(&self, field: &str) -> bool {
         let mut node = self;
         for name in field.split('.') {
@@ -260,7 +263,7 @@ impl SettingTree {
                 None => return false,
             }
         }
-        // The names in a map are chosen by users; the fields below them have rows.
+        // A map with user-defined keys has no row itself, and counts as covered if the fields nested in it have rows.
         !node.rows.is_empty() || !node.children.is_empty()
     }
 
@@ -272,7 +275,7 @@ impl SettingTree {
     }
 }
 
-/// Traverses an entry and collects reports.
+/// Traverses an entry and collects notices about settings that have no effect.
 struct NoticeCollector<'a> {
     datacenter: &'a str,
     /// Path of the current value.
@@ -290,7 +293,8 @@ impl<'a> NoticeCollector<'a> {
     }
 
     fn walk(&mut self, node: &SettingTree, value: &Value) {
-        // Objects in a list get a path with their index; plain values of a list are checked together.
+        // Visit objects in a list individually, so that their path includes the index. A list of scalars is checked as
+        // a single value.
         if let Value::Array(items) = value
             && items.iter().any(Value::is_object)
         {
@@ -332,7 +336,7 @@ impl<'a> NoticeCollector<'a> {
     }
 
     fn add_notice(&mut self, row: &SettingRow) {
-        // Refused settings are always included, because they decide whether the write fails.
+        // Record rejected settings even beyond `NOTICES_MAX`, because they determine whether the write fails.
         let is_refused = row.effect == SettingEffect::Refused;
         if self.notices.len() < NOTICES_MAX || is_refused {
             self.notices.push(SettingNotice {
@@ -346,7 +350,7 @@ impl<'a> NoticeCollector<'a> {
     }
 }
 
-/// Whether a value is neither absent, zero nor empty.
+/// Returns `true` if the value is not null, false, zero or empty.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,

@@ -1,8 +1,9 @@
-//! Filters of routes: CORS, redirects, rate limits and compression.
+//! Route filters: CORS, redirects, rate limits and compression.
 //!
-//! Owns: their fields and rules, which `http-route` and `service-router` share.
-//! Never: applies one to a request; the proxy does.
-//! Source: Kubernetes Gateway API, `HTTPRouteFilter`; the Fetch standard, "CORS protocol".
+//! Defines the fields and validation shared by `http-route` and `service-router`. The proxy applies the filters to
+//! requests.
+//!
+//! See `HTTPRouteFilter` in the Kubernetes Gateway API, and "CORS protocol" in the Fetch standard.
 
 use std::net::IpAddr;
 
@@ -12,49 +13,49 @@ use super::authorization::ExtAuthz;
 use super::form::{form, part_from_json, part_to_json};
 use super::{ConfigEntryError, one_of};
 
-/// Maximum number of items in one list of a filter. Proxies go through them for each request.
+/// Maximum number of items in any list of a filter. Proxies scan these lists for each request.
 pub(super) const ITEMS_MAX: usize = 64;
-/// Maximum number of networks in `AllowedClientNetworks`. Delivery networks publish some hundred.
+/// Maximum number of networks in `AllowedClientNetworks`. CDNs publish a few hundred address ranges.
 const NETWORKS_MAX: usize = 1_024;
 
 form! {
-    /// The filters of one route, as proxies get them.
+    /// The filters of one route, in the form that is sent to proxies.
     RouteFilters {
-        /// Where the route is written. Routes with the same source share their rate limits.
+        /// Identifies where the route is defined. Routes with the same source share their rate limits.
         source: String = "Source",
         /// Replaces the request's host.
         host: String = "Host",
         /// Replaces the request's whole path.
         full_path: String = "FullPath",
         cors: Option<CorsPolicy> = "CORS",
-        /// A request must be within all of them.
+        /// Rate limits. A request must satisfy every limit.
         rate_limits: Vec<RateLimitFilter> = "RateLimits",
         /// Number of gateway instances among which shared rate limits are divided.
         instances: u32 = "Instances",
-        /// All of them must allow a request.
+        /// External authorization services. Every service must allow the request.
         authorizers: Vec<ExtAuthz> = "ExtAuthz",
-        /// Lists of networks. The client's address must be in each of them.
+        /// Network allowlists. The client's address must match every list.
         client_networks: Vec<Vec<String>> = "AllowedClientNetworks",
         compression: Option<CompressionFilter> = "Compression",
     }
 }
 
 form! {
-    /// Which pages of other origins may read the responses.
+    /// CORS policy, which controls cross-origin access to the route.
     CorsPolicy {
-        /// `https://shop.example`, `https://*.shop.example` or `*`.
+        /// Allowed origins, such as `https://shop.example`, `https://*.shop.example` or `*`.
         allow_origins: Vec<String> = "AllowOrigins",
         allow_methods: Vec<String> = "AllowMethods",
         allow_headers: Vec<String> = "AllowHeaders",
         expose_headers: Vec<String> = "ExposeHeaders",
         allow_credentials: bool = "AllowCredentials",
-        /// Seconds for which a browser may keep the answer to a preflight request.
+        /// Number of seconds for which a browser may cache a preflight response.
         max_age: Option<u32> = "MaxAge",
     }
 }
 
 form! {
-    /// Answers with a redirect. Parts that are not set stay as they are in the request.
+    /// Responds with a redirect. URL components that are not set are copied from the request.
     RedirectFilter {
         scheme: String = "Scheme",
         hostname: String = "Hostname",
@@ -62,23 +63,23 @@ form! {
         /// Replaces the matched prefix.
         path: String = "Path",
         full_path: String = "FullPath",
-        /// Zero: 302.
+        /// HTTP status of the redirect. Zero selects the default, 302.
         status_code: u32 = "StatusCode",
     }
 }
 
 form! {
-    /// Limits the rate of a route's requests: of all together, or of each client.
+    /// Rate limit for a route, applied either to all requests or per client.
     RateLimitFilter {
         requests_per_second: u32 = "RequestsPerSecond",
         requests_per_minute: u32 = "RequestsPerMinute",
-        /// Zero: the requests of one second or minute.
+        /// Maximum burst size. Zero selects the default, which equals the per-second or per-minute limit.
         requests_max_burst: u32 = "RequestsMaxBurst",
         by_client_address: bool = "ByClientAddress",
         by_header: String = "ByHeader",
-        /// Path of a claim in the request's verified token.
+        /// Path of the claim in the request's verified JWT that is used as the rate limit key.
         by_claim: Vec<String> = "ByClaim",
-        /// The limit is for all instances of the gateway together.
+        /// If true, the limit is shared across all instances of the gateway.
         shared: bool = "Shared",
     }
 }
@@ -86,24 +87,25 @@ form! {
 form! {
     /// Compresses responses with gzip.
     CompressionFilter {
-        /// Shorter responses are not compressed; zero: the default.
+        /// Minimum length of a response for it to be compressed. Zero selects the default.
         min_length: u32 = "MinLength",
-        /// Empty: the usual types of text.
+        /// Content types to compress. If empty, common text types are compressed.
         content_types: Vec<String> = "ContentTypes",
     }
 }
 
 impl RouteFilters {
-    /// The JSON form.
+    /// Serializes the filters to JSON.
     #[must_use]
     pub fn json(&self) -> String {
         part_to_json(self)
     }
 
-    /// The inverse of [`Self::json`].
+    /// Parses the output of [`Self::json`].
     ///
     /// # Errors
-    /// [`ConfigEntryError`] if the text is not JSON, or a value has the wrong type.
+    ///
+    /// Returns [`ConfigEntryError`] if `text` is not valid JSON or a value has the wrong type.
     pub fn from_json(text: &str) -> Result<Self, ConfigEntryError> {
         part_from_json(text)
     }
@@ -127,7 +129,7 @@ impl CorsPolicy {
                 );
                 return refuse(place, &why);
             };
-            // `*.com` is hardly less than `*`.
+            // Treat a wildcard over a top-level domain, such as `*.com`, like `*`, because it is almost as permissive.
             let is_any = host.starts_with('*') && host.matches('.').count() < 2;
             if is_any && self.allow_credentials {
                 let why = format!(
@@ -150,7 +152,7 @@ impl CorsPolicy {
     }
 }
 
-/// The host of `scheme://host[:port]`; `None`: the text has another form.
+/// Extracts the host from `scheme://host[:port]`. Returns `None` if `origin` does not have this form.
 fn origin_host(origin: &str) -> Option<&str> {
     let (scheme, rest) = origin.split_once("://")?;
     let host = match rest.rsplit_once(':') {
@@ -219,7 +221,8 @@ impl RateLimitFilter {
     }
 }
 
-/// Checks the replacements for a prefix and for the whole path, of which at most one is set.
+/// Validates a path rewrite. At most one of `prefix` (replaces the matched prefix) and `whole` (replaces the full path)
+/// may be set.
 pub(super) fn check_new_path(
     place: &str,
     prefix: &str,
@@ -243,14 +246,15 @@ pub(super) fn check_new_path(
     }
 }
 
-/// Whether `path` can replace the path of a request: it contains nothing that ends a path or a line.
+/// Returns `true` if `path` is a valid replacement path: it starts with `/` and contains only visible ASCII characters
+/// other than `?` and `#`.
 #[must_use]
 pub fn is_path(path: &str) -> bool {
     let mut bytes = path.bytes();
     path.starts_with('/') && bytes.all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte))
 }
 
-/// Checks the replacement for a request's host, which may have a port.
+/// Validates a host rewrite. The host may include a port.
 pub(super) fn check_new_host(place: &str, host: &str) -> Result<(), ConfigEntryError> {
     let is_valid = origin_host(&format!("http://{host}")).is_some_and(is_host);
     if host.is_empty() || is_valid {
@@ -276,7 +280,7 @@ pub(super) fn check_networks(
         return Ok(());
     };
     let place = format!("{place} AllowedClientNetworks");
-    // An empty list could mean all clients or none.
+    // Reject an empty list, because it is ambiguous whether it allows or denies all clients.
     if !(1..=NETWORKS_MAX).contains(&networks.len()) {
         return refuse(
             &place,
@@ -314,7 +318,7 @@ fn is_host(host: &str) -> bool {
         || is_name && !host.is_empty()
 }
 
-/// Whether the text can be the name of a header or a method (RFC 9110 §5.6.2).
+/// Returns `true` if `text` is an HTTP token, and therefore a valid header name or method (RFC 9110 §5.6.2).
 #[must_use]
 pub fn is_token(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
@@ -332,7 +336,7 @@ mod tests {
     use crate::config_entry::ParsedConfigEntry;
 
     #[test]
-    fn a_filter_that_cannot_work_is_refused_with_its_place() {
+    fn invalid_route_filter_is_rejected_with_field_path() {
         let http = |target| json!({"HttpService": {"Target": target}});
         for (filters, expected) in [
             (

@@ -1,9 +1,9 @@
-//! Declares each structure of a config entry once: its fields, and how they are read and written.
+//! The `form!` macro, which generates a config entry struct, its parser and its serializer from one declaration.
 //!
-//! Owns: the `form!` macro, `ConfigField`, and the spellings that are accepted (any case, `snake_case`, numbers as text, as
-//! in Consul).
-//! Never: validates a value beyond its type; the kinds do.
-//! Source: Consul docs, "Configuration entries".
+//! As in Consul, the parser accepts field names in any case or in `snake_case`, and numbers as strings. It only checks
+//! types; each config entry kind validates its own values.
+//!
+//! See the Consul docs, "Configuration entries".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,12 +15,12 @@ use weft_proto::json::decode::whole_float;
 
 use super::ConfigEntryError;
 
-/// Maximum number of unknown fields listed in one refusal.
+/// Maximum number of unknown fields listed in one error message.
 const UNKNOWN_NAMED_MAX: usize = 16;
 /// Maximum nesting depth of lists and maps in a field of type [`OpaqueMap`].
 const OPAQUE_DEPTH_MAX: usize = 32;
 
-/// Path of a value, for errors: `Routes[0].Match.HTTP`.
+/// Path of a value for use in error messages, such as `Routes[0].Match.HTTP`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FieldPath<'a> {
     Root,
@@ -45,26 +45,26 @@ impl fmt::Display for FieldPath<'_> {
     }
 }
 
-/// The JSON form of a part of an entry.
+/// Serializes part of a config entry to JSON.
 pub(crate) fn part_to_json(part: &impl ConfigField) -> String {
     let mut json = JsonWriter::with_capacity(64);
     part.write(&mut json);
     String::from_utf8(json.into_bytes()).expect("only whole strings were written")
 }
 
-/// The inverse of [`part_to_json`]. Unknown fields, written by a newer version, are ignored.
+/// Parses the output of [`part_to_json`]. Unknown fields, which a newer version may have written, are ignored.
 pub(crate) fn part_from_json<T: ConfigField>(text: &str) -> Result<T, ConfigEntryError> {
     let value = serde_json::from_str(text);
     let value = value.map_err(|error| ConfigEntryError::Decode(format!("not JSON: {error}")))?;
     T::read(&value, &FieldPath::Root, &mut EntryReadContext::new(false))
 }
 
-/// State while reading one config entry.
+/// Parser state for one config entry.
 #[derive(Debug)]
 pub(crate) struct EntryReadContext {
-    /// Whether unknown fields are refused; otherwise they are ignored.
+    /// If true, unknown fields are rejected instead of ignored.
     strict: bool,
-    /// Whether values of a wrong type are ignored.
+    /// If true, values of the wrong type are ignored.
     tolerant: bool,
     unknown: Vec<String>,
 }
@@ -78,7 +78,7 @@ impl EntryReadContext {
         }
     }
 
-    /// For data that was stored without validation: uses every part of it that is readable.
+    /// Creates a lenient context that skips invalid fields. Used for data that was stored without validation.
     pub(crate) fn tolerant() -> Self {
         Self {
             tolerant: true,
@@ -86,7 +86,7 @@ impl EntryReadContext {
         }
     }
 
-    /// The value of a field, or its default if errors are tolerated.
+    /// Returns the result of parsing a field. In tolerant mode, an error is replaced by the field's default value.
     pub(crate) fn accept<T: ConfigField>(
         &self,
         read: Result<T, ConfigEntryError>,
@@ -97,7 +97,7 @@ impl EntryReadContext {
         }
     }
 
-    /// Records a member that the structure does not have.
+    /// Records an unknown field, to be reported by `finish`.
     pub(crate) fn unknown(
         &mut self,
         written: &str,
@@ -124,7 +124,8 @@ impl EntryReadContext {
         self.unknown.push(text);
     }
 
-    /// Refuses all unknown fields together, formatted as in Consul.
+    /// Returns a single error that lists all unknown fields in Consul's format, or `Ok` if there were no unknown
+    /// fields.
     pub(crate) fn finish(self) -> Result<(), ConfigEntryError> {
         if self.unknown.is_empty() {
             return Ok(());
@@ -142,7 +143,7 @@ impl EntryReadContext {
     }
 }
 
-/// Fields of Consul Enterprise, and why they are refused.
+/// Consul Enterprise fields, each with the explanation shown when it is rejected.
 const ENTERPRISE: [(&str, &str); 3] = [
     (
         "Namespace",
@@ -155,7 +156,8 @@ const ENTERPRISE: [(&str, &str); 3] = [
     ),
 ];
 
-/// Whether the field names the default namespace or partition. Other namespaces have become part of a key by now.
+/// Returns `true` if the field selects the default namespace or partition. At this point, other namespaces have already
+/// been converted to `namespace/name` keys.
 fn is_default_scope(written: &str, value: &Value) -> bool {
     let empty = match value {
         Value::Null => true,
@@ -169,7 +171,7 @@ fn is_default_scope(written: &str, value: &Value) -> bool {
     (scope && (empty || default)) || (empty && same_name(written, "SamenessGroup"))
 }
 
-/// Whether two names differ only in case and underscores.
+/// Returns `true` if two field names are equal, ignoring case and underscores.
 #[must_use]
 pub fn same_name(written: &str, wanted: &str) -> bool {
     let folded = |text: &str| {
@@ -182,7 +184,7 @@ pub fn same_name(written: &str, wanted: &str) -> bool {
         || ((written.contains('_') || wanted.contains('_')) && folded(written) == folded(wanted))
 }
 
-/// The known name that is most similar to `written`, if one is similar enough.
+/// Returns the entry of `names` with the smallest edit distance to `written`, or `None` if no name is close enough.
 pub(crate) fn nearest<'a>(written: &str, names: &[&'a str]) -> Option<&'a str> {
     let plain: String = written
         .chars()
@@ -197,20 +199,20 @@ pub(crate) fn nearest<'a>(written: &str, names: &[&'a str]) -> Option<&'a str> {
     near.min().map(|(_, name)| name)
 }
 
-/// Description of a field and of the fields within it. Generated from the same declarations as the parsers, so that a
-/// list of these is complete.
+/// Schema of a field and its nested fields. Generated from the same declarations as the parsers, so it covers every
+/// field that they accept.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldSchema {
-    /// Name in Consul's spelling.
+    /// Field name as spelled by Consul.
     pub key: &'static str,
-    /// The fields of its structure, or of each structure in its list or map; empty for plain values.
+    /// Nested fields of the struct, or of the element type of a list or map. Empty for scalar values.
     pub members: &'static [Self],
-    /// Whether the field is a map with keys that the user chooses.
+    /// Whether the field is a map with user-defined keys.
     pub is_map: bool,
     pub shape: FieldShape,
 }
 
-/// The types of fields that need special treatment when a file is read.
+/// Field types that need special handling when a config entry is read from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldShape {
     Boolean,
@@ -218,9 +220,9 @@ pub enum FieldShape {
     Other,
 }
 
-/// A type that fields of config entries can have.
+/// A type that can be used as a field of a config entry.
 pub(crate) trait ConfigField: Sized + Default {
-    /// The fields of the structure; empty for plain values.
+    /// Schema of the struct's fields. Empty for scalar values.
     const MEMBERS: &'static [FieldSchema] = &[];
     const IS_MAP: bool = false;
     const SHAPE: FieldShape = FieldShape::Other;
@@ -231,16 +233,16 @@ pub(crate) trait ConfigField: Sized + Default {
         reading: &mut EntryReadContext,
     ) -> Result<Self, ConfigEntryError>;
     fn write(&self, json: &mut JsonWriter);
-    /// Like `write`, with a duration as a number.
+    /// Like `write`, but serializes a duration as a number of nanoseconds.
     fn write_nanos(&self, json: &mut JsonWriter) {
         self.write(json);
     }
     fn is_empty(&self) -> bool;
 }
 
-/// Defines a structure with its parser and its writer. A field is declared as `name: Type = "Key"`. Empty fields are
-/// not written, unless `always` follows the key. With `nanos`, a duration is written as a number: Consul's Go client
-/// cannot decode a text in that field.
+/// Defines a struct together with its parser and serializer. A field is declared as `name: Type = "Key"`. Empty fields
+/// are omitted from the output unless `always` follows the key. If `nanos` follows the key, a duration is serialized as
+/// a number, because Consul's Go client cannot decode a string in that field.
 macro_rules! form {
     ($(#[$meta:meta])* $name:ident { $($(#[$fmeta:meta])* $field:ident: $type:ty = $key:literal $($show:ident)?),* $(,)? }) => {
         $(#[$meta])*
@@ -250,12 +252,12 @@ macro_rules! form {
         }
 
         impl $name {
-            /// Writes the structure as in an entry.
+            /// Serializes the struct as it appears in a config entry.
             pub fn write_json(&self, json: &mut weft_proto::json::JsonWriter) {
                 $crate::config_entry::form::ConfigField::write(self, json);
             }
 
-            /// Writes the members without the braces around them.
+            /// Writes the struct's fields without the enclosing braces.
             #[allow(clippy::allow_attributes, unused_variables, reason = "a structure may have no member")]
             pub(crate) fn members(&self, json: &mut weft_proto::json::JsonWriter) {
                 $(if form!(@shown self.$field $(, $show)?) {
@@ -308,7 +310,8 @@ macro_rules! form {
 }
 pub(crate) use form;
 
-/// The members of an object. A list with one object counts as that object, because HCL blocks are parsed that way.
+/// Returns the fields of a JSON object. Also accepts a list that contains a single object, because HCL blocks are
+/// parsed as lists.
 pub(crate) fn object<'a>(
     value: &'a Value,
     path: &FieldPath<'_>,
@@ -506,7 +509,7 @@ impl<T: ConfigField> ConfigField for Vec<T> {
                     item => T::read(item, &FieldPath::Item(path, at), reading),
                 })
                 .collect(),
-            // A single block or value stands for a list of one.
+            // Treat a single block or value as a one-element list.
             one => Ok(vec![T::read(one, &FieldPath::Item(path, 0), reading)?]),
         }
     }
@@ -599,7 +602,7 @@ impl ConfigField for OpaqueMap {
     }
 }
 
-/// Replaces `3.0` by `3`, as Go prints it.
+/// Recursively converts whole floats such as `3.0` to integers, to match Go's JSON output.
 fn normalise_numbers(value: &mut Value, depth: usize) -> Result<(), ()> {
     let Some(depth) = depth.checked_sub(1) else {
         return Err(());
@@ -625,7 +628,8 @@ fn normalise_numbers(value: &mut Value, depth: usize) -> Result<(), ()> {
     }
 }
 
-/// `Namespace` or `Partition`, where Terraform's provider expects to read back the `default` that it wrote.
+/// A `Namespace` or `Partition` field that preserves an explicit `default`, because the Terraform provider expects to
+/// read back the value that it wrote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DefaultScope {
     is_written: bool,
@@ -681,7 +685,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typing_mistake_is_recognised() {
+    fn nearest_suggests_field_name_for_typo() {
         let keys = ["Protocol", "MeshGateway", "ExternalSNI"];
         assert_eq!(nearest("Protcol", &keys), Some("Protocol"));
         assert_eq!(nearest("mesh-gateway", &keys), Some("MeshGateway"));
@@ -690,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_number_may_have_a_decimal_point() {
+    fn integer_field_accepts_whole_float_but_rejects_fraction() {
         let limit = |number: f64| {
             crate::config_entry::ParsedConfigEntry::parse(
                 &serde_json::json!({"Kind": "service-defaults", "Name": "db", "MaxInboundConnections": number}),

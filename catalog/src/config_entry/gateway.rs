@@ -1,8 +1,7 @@
-//! `ingress-gateway` and `terminating-gateway`: traffic into and out of the mesh.
+//! Fields and validation of the `ingress-gateway` and `terminating-gateway` config entries, which configure traffic
+//! into and out of the mesh.
 //!
-//! Owns: the fields and rules of both kinds.
-//! Never: opens a listener.
-//! Source: Consul docs, "Ingress gateway", "Terminating gateway".
+//! See the Consul docs, "Ingress gateway" and "Terminating gateway".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +31,7 @@ form! {
 }
 
 form! {
-    /// TLS settings of all listeners.
+    /// TLS settings of a gateway or listener.
     IngressTls {
         enabled: bool = "Enabled" always,
         sds: Option<SdsCertificate> = "SDS",
@@ -53,7 +52,7 @@ form! {
 }
 
 form! {
-    /// A port of an ingress gateway.
+    /// A listener of an ingress gateway.
     IngressListener {
         port: u32 = "Port" always,
         protocol: String = "Protocol" always,
@@ -124,7 +123,7 @@ pub(crate) fn check_ingress_tls(place: &str, tls: &IngressTls) -> Result<(), Con
     )
 }
 
-/// Checks a host name, in which a wildcard may only stand for the first labels.
+/// Validates a host name. A wildcard is only allowed as the whole name or as the first label.
 pub(crate) fn check_hostname(place: &str, hostname: &str) -> Result<(), ConfigEntryError> {
     let rest = hostname.strip_prefix("*.").unwrap_or(hostname);
     if hostname == "*" || (!rest.is_empty() && !rest.contains('*')) {

@@ -1,13 +1,13 @@
-//! The config entries `inline-certificate` and `file-system-certificate`.
+//! Fields and validation of the `inline-certificate` and `file-system-certificate` config entries.
 //!
-//! Owns: their fields and rules. Never: parses a certificate.
+//! The certificates themselves are not parsed here.
 
 use std::collections::BTreeMap;
 
 use super::ConfigEntryError;
 use super::form::form;
 
-/// Shown instead of a private key in responses.
+/// Placeholder that replaces a private key in API responses.
 pub(crate) const HIDDEN: &str = "hidden: weft keeps private keys to itself";
 
 form! {
@@ -20,7 +20,7 @@ form! {
 }
 
 impl GatewayCertificate {
-    /// The entry as shown in responses: without the private key.
+    /// Returns a copy for API responses, with the private key redacted.
     pub(crate) fn without_key(&self) -> Self {
         Self {
             private_key: HIDDEN.to_owned(),
@@ -50,7 +50,8 @@ impl GatewayCertificate {
         Ok(())
     }
 
-    /// `PrivateKey` may be missing: the certificates of authorities, for `FrontendTLS`, need none.
+    /// Validates a `file-system-certificate`. `PrivateKey` is optional, because CA certificates used for `FrontendTLS`
+    /// do not need a key.
     pub(crate) fn validate_files(&self) -> Result<(), ConfigEntryError> {
         if self.certificate.is_empty() {
             return Err(ConfigEntryError::invalid(

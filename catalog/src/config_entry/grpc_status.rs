@@ -1,8 +1,8 @@
-//! Status codes of gRPC by name.
+//! gRPC status code names and their HTTP equivalents.
 //!
-//! Source: gRPC docs, "Status codes and their use in gRPC"; "HTTP to gRPC status code mapping", in reverse.
+//! See the gRPC docs, "Status codes and their use in gRPC", and the inverse of "HTTP to gRPC status code mapping".
 
-/// Names of the codes; the index is the code.
+/// Names of the gRPC status codes, indexed by code.
 pub const NAMES: [&str; 17] = [
     "OK",
     "CANCELLED",
@@ -23,7 +23,8 @@ pub const NAMES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// The code of an error by its name, such as `UNAVAILABLE`, or by its number. `None`: there is no such error.
+/// Parses a gRPC error code from its name, such as `UNAVAILABLE`, or its number. Returns `None` for `OK` and for
+/// unknown codes.
 #[must_use]
 pub fn grpc_error(text: &str) -> Option<u8> {
     let named = NAMES
@@ -34,7 +35,7 @@ pub fn grpc_error(text: &str) -> Option<u8> {
     (1..=16).contains(&code).then_some(code)
 }
 
-/// The HTTP status that corresponds to a code, as in `google.rpc.Code`.
+/// Returns the HTTP status that corresponds to a gRPC status code, as defined in `google.rpc.Code`.
 #[must_use]
 pub const fn http_status(code: u8) -> u16 {
     match code {
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_have_names_and_numbers() {
+    fn grpc_error_is_parsed_from_name_or_number() {
         for (text, code) in [
             ("UNAVAILABLE", Some(14)),
             ("not_found", Some(5)),

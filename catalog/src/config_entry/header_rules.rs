@@ -1,11 +1,12 @@
-//! Which headers a config entry may change.
+//! Restrictions on the HTTP headers that config entries may modify.
 
 use super::filters::is_token;
 
-/// Header in which a gateway names the caller: the peer's name, a space, and the caller's SPIFFE id.
+/// Header that a gateway sets to identify the caller. The value is the peer name and the caller's SPIFFE id, separated
+/// by a space.
 pub const PEER_CALLER: &str = "x-weft-peer-caller";
 
-/// Headers that entries cannot change, because they frame a message or because the proxy sets them.
+/// Headers that config entries cannot modify, because they control message framing or are set by the proxy.
 const RESERVED: [&str; 15] = [
     "connection",
     "content-length",
@@ -24,13 +25,14 @@ const RESERVED: [&str; 15] = [
     "x-weft-reason",
 ];
 
-/// Whether config entries may set or remove the header with this name.
+/// Returns `true` if config entries may set or remove the header with this name.
 #[must_use]
 pub fn may_change(name: &str) -> bool {
     is_token(name) && !RESERVED.contains(&name.to_ascii_lowercase().as_str())
 }
 
-/// Whether `text` has a character that no header value may contain, such as a line break (RFC 9110 §5.5).
+/// Returns `true` if `text` contains a control character that is invalid in a header value, such as a line break (RFC
+/// 9110 §5.5).
 #[must_use]
 pub fn has_control_character(text: &str) -> bool {
     text.bytes()

@@ -1,8 +1,8 @@
-//! `service-intentions`: which services may call a service.
+//! The `service-intentions` config entry, which defines the services that may call a destination service.
 //!
-//! Owns: the fields and rules of the kind, and the precedence of its sources.
-//! Never: decides about a connection.
-//! Source: Consul docs, "Service intentions".
+//! Defines the entry's fields, validation and source precedence. Intentions are not enforced here.
+//!
+//! See the Consul docs, "Service intentions".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,21 +26,22 @@ form! {
 }
 
 form! {
-    /// JSON Web Tokens that a request must have.
+    /// JWT requirements that a request must satisfy.
     JwtRequirement { providers: Vec<JwtProviderReference> = "Providers" }
 }
 
 impl JwtRequirement {
-    /// The JSON form, as in an entry.
+    /// Serializes the requirement to JSON, as it appears in a config entry.
     #[must_use]
     pub fn json(&self) -> String {
         part_to_json(self)
     }
 
-    /// The inverse of [`Self::json`]. Unknown fields, written by a newer version, are ignored.
+    /// Parses the output of [`Self::json`]. Unknown fields, which a newer version may have written, are ignored.
     ///
     /// # Errors
-    /// [`ConfigEntryError`] if the text is not JSON, or a value has the wrong type.
+    ///
+    /// Returns [`ConfigEntryError`] if `text` is not valid JSON or a value has the wrong type.
     pub fn from_json(text: &str) -> Result<Self, ConfigEntryError> {
         part_from_json(text)
     }
@@ -63,7 +64,7 @@ form! {
 }
 
 form! {
-    /// One source service, and what it is allowed to do.
+    /// A source service and its permissions.
     IntentionSource {
         name: String = "Name",
         action: String = "Action",
@@ -80,7 +81,7 @@ form! {
 }
 
 form! {
-    /// A rule for the requests of a source.
+    /// An L7 rule that allows or denies matching requests from a source.
     IntentionPermission {
         action: String = "Action",
         http: Option<HttpPermission> = "HTTP",
@@ -106,7 +107,7 @@ impl ServiceIntentionsEntry {
             if source.kind.is_empty() {
                 "consul".clone_into(&mut source.kind);
             }
-            // `default/web` is a second spelling of `web`.
+            // Normalize the name, because `default/web` and `web` refer to the same service.
             source.name = ServiceName::parse(&source.name).to_string();
             source.precedence = precedence(&source.name, name);
             let https = source
@@ -146,7 +147,7 @@ impl ServiceIntentionsEntry {
         Ok(())
     }
 
-    /// Whether the intentions have rules about requests, not only connections.
+    /// Returns `true` if any source has L7 permissions, which are evaluated per request rather than per connection.
     #[must_use]
     pub fn needs_http(&self) -> bool {
         self.sources
@@ -154,7 +155,7 @@ impl ServiceIntentionsEntry {
             .any(|source| !source.permissions.is_empty())
     }
 
-    /// The names of all JWT providers that the entry refers to. A name can occur several times.
+    /// Returns the names of all JWT providers that the entry references. May contain duplicates.
     pub fn providers(&self) -> impl Iterator<Item = &str> {
         let of_permissions = self
             .sources
@@ -167,8 +168,9 @@ impl ServiceIntentionsEntry {
     }
 }
 
-/// Consul's precedence of an intention between two keys, from 9 to 1. The destination counts first: 9 to 7 for a service,
-/// 6 to 4 for `shop/*`, 3 to 1 for `*/*`. Within these, the source counts in the same order.
+/// Returns Consul's precedence for an intention, from 9 (highest) to 1. The destination selects the range: 9 to 7 for
+/// an exact service, 6 to 4 for `shop/*`, and 3 to 1 for `*/*`. Within a range, a more specific source has higher
+/// precedence.
 #[must_use]
 pub fn precedence(source: &str, destination: &str) -> u32 {
     let wildcards = |key: &str| {
@@ -258,7 +260,7 @@ impl IntentionPermission {
     }
 }
 
-/// Checks the key of a source or destination.
+/// Validates the use of wildcards in a source or destination name.
 fn check_wildcards(place: &str, key: &str) -> Result<(), ConfigEntryError> {
     let name = ServiceName::parse(key);
     if name.namespace() == WILDCARD && name.name() != WILDCARD {

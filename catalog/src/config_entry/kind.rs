@@ -1,13 +1,11 @@
-//! The kinds of config entries.
+//! Config entry kinds: their names, required ACL permissions, allowed entry names, and whether users may write them.
 //!
-//! Owns: their names, which of them can be written, the permissions that they need, and the names their entries may
-//! have.
-//! Never: knows the fields of a kind.
+//! The fields of each kind are defined in other modules.
 
 use super::{ConfigEntryError, NAME_BYTES_MAX};
 use crate::acl::AclResource;
 
-/// Why a kind cannot be written or read.
+/// Error returned for a config entry kind that cannot be written or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigEntryKindError {
     #[error("invalid config entry kind: {0}")]
@@ -17,12 +15,12 @@ pub enum ConfigEntryKindError {
         "invalid config entry kind: {0}: it is a Consul Enterprise kind, which weft does not have"
     )]
     Enterprise(&'static str),
-    /// Created by the servers; users cannot write it.
+    /// The servers generate entries of this kind, so users cannot write them.
     #[error(
         "invalid config entry kind: {0}: the servers generate it from a gateway and its routes; write those entries instead"
     )]
     CreatedByServers(&'static str),
-    /// Written by the servers while a canary runs.
+    /// Only the servers write `canary` entries.
     #[error("invalid config entry kind: canary: the servers write it; use `weft canary`")]
     Canary,
 }
@@ -46,10 +44,10 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// Every kind of stored entries.
+            /// All kinds that can be stored.
             pub const ALL: &'static [Self] = &[$(Self::$kind),*];
 
-            /// The name in requests.
+            /// Returns the name of the kind as used in API requests.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -69,7 +67,7 @@ kinds! {
     ServiceSplitter = "service-splitter",
     /// Subsets, redirects and failover of a service.
     ServiceResolver = "service-resolver",
-    /// Which services may call a service.
+    /// Defines which services may call a service.
     ServiceIntentions = "service-intentions",
     /// Settings of the whole mesh.
     Mesh = "mesh",
@@ -77,23 +75,23 @@ kinds! {
     JwtProvider = "jwt-provider",
     /// Services that peered clusters may call.
     ExportedServices = "exported-services",
-    /// Traffic into the mesh.
+    /// A gateway for traffic that enters the mesh.
     IngressGateway = "ingress-gateway",
-    /// Traffic out of the mesh.
+    /// A gateway for traffic that leaves the mesh.
     TerminatingGateway = "terminating-gateway",
-    /// Traffic into the mesh, with routes in separate entries.
+    /// A gateway for traffic that enters the mesh. Its routes are defined in separate entries.
     ApiGateway = "api-gateway",
-    /// HTTP requests of an API gateway.
+    /// Routes HTTP requests through an API gateway.
     HttpRoute = "http-route",
-    /// TCP connections of an API gateway.
+    /// Routes TCP connections through an API gateway.
     TcpRoute = "tcp-route",
     /// A certificate as PEM text.
     InlineCertificate = "inline-certificate",
-    /// A certificate as paths of files on the gateway.
+    /// A certificate that is loaded from files on the gateway's host.
     FileSystemCertificate = "file-system-certificate",
-    /// A new version that gets a rising share of a service's requests. Users cannot write it.
+    /// Progress of a gradual rollout of a new service version. Users cannot write this kind.
     Canary = "canary",
-    /// A certificate that the servers get from a certificate authority.
+    /// A certificate that the servers obtain from a CA using ACME.
     AcmeCertificate = "acme-certificate",
 }
 
@@ -103,13 +101,15 @@ const ENTERPRISE: [&str; 3] = [
     "control-plane-request-limit",
     "rate-limit",
 ];
-/// A kind without stored entries: what is bound to an `api-gateway`. It can be read, and not written.
+/// A read-only, computed kind that lists the resources bound to an `api-gateway`. Entries of this kind are not stored.
 pub const BOUND_API_GATEWAY: &str = "bound-api-gateway";
 
 impl Kind {
     /// Parses the name of a kind.
     ///
-    /// Errors: [`ConfigEntryKindError`], also for kinds that exist in Consul but cannot be written here.
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryKindError`] if the kind is unknown, or exists in Consul but cannot be written in weft.
     pub fn parse(text: &str) -> Result<Self, ConfigEntryKindError> {
         if let Some(kind) = Self::ALL.iter().find(|kind| kind.as_str() == text) {
             return Ok(*kind);
@@ -123,8 +123,11 @@ impl Kind {
         Err(ConfigEntryKindError::Unknown(text.to_owned()))
     }
 
-    /// Whether all datacenters share the entries of this kind, so that they are written in the primary one. Exports are
-    /// about the instances of one datacenter. Private keys are sealed for its servers, and a canary is observed there.
+    /// Returns `true` if entries of this kind are shared by all datacenters, and are therefore written in the primary
+    /// datacenter.
+    ///
+    /// The remaining kinds are local to a datacenter: exports refer to its instances, private keys are encrypted for
+    /// its servers, and canaries use its traffic.
     #[must_use]
     pub const fn is_shared(self) -> bool {
         !matches!(
@@ -133,7 +136,7 @@ impl Kind {
         )
     }
 
-    /// Whether it is the kind of a certificate that listeners of an `api-gateway` can serve.
+    /// Returns `true` if this is a certificate kind that `api-gateway` listeners can serve.
     #[must_use]
     pub const fn is_certificate(self) -> bool {
         matches!(
@@ -142,7 +145,7 @@ impl Kind {
         )
     }
 
-    /// The resource whose write permission is needed to change entries of this kind.
+    /// Returns the ACL resource on which write permission is required to modify entries of this kind.
     #[must_use]
     pub const fn resource(self) -> AclResource {
         match self {
@@ -167,8 +170,8 @@ impl Kind {
         }
     }
 
-    /// The resource whose read permission is needed to read entries; `None`: always allowed, because every proxy needs
-    /// them.
+    /// Returns the ACL resource on which read permission is required to read entries of this kind. Returns `None` for
+    /// kinds that need no permission because every proxy reads them.
     #[must_use]
     pub const fn read_resource(self) -> Option<AclResource> {
         match self {
@@ -178,7 +181,7 @@ impl Kind {
         }
     }
 
-    /// The only allowed name of entries of this kind, if it is fixed.
+    /// Returns the required entry name if this kind is a singleton.
     #[must_use]
     pub const fn fixed_name(self) -> Option<&'static str> {
         match self {
@@ -192,7 +195,7 @@ impl Kind {
     pub(super) fn check_name(self, name: String) -> Result<String, ConfigEntryError> {
         if let Some(fixed) = self.fixed_name() {
             return match name.as_str() {
-                // As in Consul, the name can be omitted if there is only one.
+                // As in Consul, the name of a singleton entry may be omitted.
                 "" if self != Self::ExportedServices => Ok(fixed.to_owned()),
                 given if given == fixed => Ok(name),
                 given => Err(ConfigEntryError::invalid(format!(

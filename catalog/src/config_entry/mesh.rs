@@ -1,8 +1,8 @@
-//! `mesh`, `jwt-provider` and `exported-services`: settings of the mesh as a whole.
+//! Fields and validation of the mesh-wide config entries `mesh`, `jwt-provider` and `exported-services`.
 //!
-//! Owns: the fields and rules of the three kinds.
-//! Never: fetches a key set.
-//! Source: Consul docs, "Mesh", "JWT provider", "Exported services".
+//! Remote key sets are not fetched here.
+//!
+//! See the Consul docs, "Mesh", "JWT provider" and "Exported services".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::form::form;
 use super::quantity::GoDuration;
 use super::{ConfigEntryError, not_negative, one_of};
 
-/// TLS versions as Consul writes them, oldest first. The first two choose the version automatically.
+/// TLS versions as spelled by Consul, oldest first. The first two values select the version automatically.
 pub(crate) const TLS_VERSIONS: [&str; 6] =
     ["", "TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"];
 const ESCAPED_SLASHES: [&str; 6] = [
@@ -22,7 +22,7 @@ const ESCAPED_SLASHES: [&str; 6] = [
     "UNESCAPE_AND_FORWARD",
 ];
 const UNDERSCORES: [&str; 4] = ["", "ALLOW", "REJECT_REQUEST", "DROP_HEADER"];
-/// Default tolerance for the validity period of a token, in seconds.
+/// Default clock skew allowed when checking a JWT's validity period, in seconds.
 const CLOCK_SKEW_SECONDS: u32 = 30;
 
 form! {
@@ -61,7 +61,7 @@ form! {
 }
 
 form! {
-    /// How proxies handle HTTP requests.
+    /// Mesh-wide HTTP settings for proxies.
     MeshHttp {
         sanitize_client_cert: bool = "SanitizeXForwardedClientCert" always,
         incoming: Option<MeshHttpIncoming> = "Incoming",
@@ -69,12 +69,12 @@ form! {
 }
 
 form! {
-    /// How proxies handle incoming HTTP requests.
+    /// Settings for inbound HTTP requests.
     MeshHttpIncoming { normalization: Option<RequestNormalization> = "RequestNormalization" }
 }
 
 form! {
-    /// How a request is normalized before intentions are checked.
+    /// Normalization applied to a request before intentions are checked.
     RequestNormalization {
         insecure_disable_path_normalization: bool = "InsecureDisablePathNormalization",
         merge_slashes: bool = "MergeSlashes",
@@ -84,7 +84,7 @@ form! {
 }
 
 form! {
-    /// How peered clusters are reached.
+    /// Settings for connecting to peered clusters.
     PeeringMesh { through_gateways: bool = "PeerThroughMeshGateways" }
 }
 
@@ -124,7 +124,8 @@ impl MeshConfigEntry {
     }
 }
 
-/// Checks that versions are known and in order, and that cipher suites are only set where TLS 1.3 is not the minimum.
+/// Checks that both TLS versions are valid and that `min` does not exceed `max`. Rejects cipher suites if the minimum
+/// version is TLS 1.3.
 pub(crate) fn check_tls(
     place: &str,
     min: &str,
@@ -141,7 +142,7 @@ pub(crate) fn check_tls(
     };
     let low = rank(min);
     let high = rank(max);
-    // The first two entries choose the version automatically and have no order.
+    // Ranks 0 and 1 (empty and `TLS_AUTO`) select the version automatically, so they are excluded from the comparison.
     if low > 1 && high > 1 && low > high {
         return Err(ConfigEntryError::invalid(format!(
             "configuring max version {max} less than the configured min version {min} is invalid ({place})"
@@ -178,7 +179,7 @@ form! {
 }
 
 form! {
-    /// Keys in the entry itself, or in a file.
+    /// A key set that is given inline or read from a file.
     LocalJwtKeys {
         jwks: String = "JWKS",
         filename: String = "Filename",
@@ -199,7 +200,7 @@ form! {
 }
 
 form! {
-    /// Retries of a failed fetch.
+    /// Retry policy for fetching a remote key set.
     JwksRetryPolicy {
         num_retries: u32 = "NumRetries",
         back_off: Option<JwksBackOff> = "RetryPolicyBackOff",
@@ -207,7 +208,7 @@ form! {
 }
 
 form! {
-    /// Time between two retries.
+    /// Backoff between retries of a key set fetch.
     JwksBackOff {
         base: GoDuration = "BaseInterval" nanos,
         max: GoDuration = "MaxInterval" nanos,
@@ -215,7 +216,7 @@ form! {
 }
 
 form! {
-    /// How the host of the keys is reached.
+    /// Connection settings for the JWKS server.
     KeyCluster {
         discovery_type: String = "DiscoveryType",
         tls_certificates: Option<KeyClusterTls> = "TLSCertificates",
@@ -224,7 +225,7 @@ form! {
 }
 
 form! {
-    /// CA that must have signed the certificate of the keys' host.
+    /// CA used to verify the certificate of the JWKS server.
     KeyClusterTls {
         provider_instance: Option<CertificateProvider> = "CaCertificateProviderInstance",
         trusted_ca: Option<TrustedCa> = "TrustedCA",
@@ -250,7 +251,7 @@ form! {
 }
 
 form! {
-    /// Where the token is in a request.
+    /// Location of the JWT in a request.
     JwtLocation {
         header: Option<JwtHeader> = "Header",
         query_param: Option<JwtName> = "QueryParam",
@@ -273,7 +274,7 @@ form! {
 }
 
 form! {
-    /// How the token's payload is forwarded to the service.
+    /// Settings for forwarding the JWT payload to the service.
     JwtForwarding {
         header_name: String = "HeaderName",
         pad: bool = "PadForwardPayloadHeader",
@@ -387,7 +388,7 @@ form! {
     /// A cluster that may call the service.
     ExportedServiceConsumer {
         peer: String = "Peer",
-        /// Another name of `Peer`; empty in stored entries.
+        /// Alias of `Peer`. Always empty in stored entries.
         peer_name: String = "PeerName",
     }
 }

@@ -1,9 +1,9 @@
-//! Config entries: settings of services, proxies and gateways of the mesh.
+//! Config entries, which configure the services, proxies and gateways of the mesh.
 //!
-//! Owns: the typed form of every kind, parsing, canonical form and validation of single entries, and the rules between
-//! entries (`chain`).
-//! Never: stores anything; `apply` does.
-//! Source: Consul docs, "Configuration entries".
+//! This module defines a type for each kind. It parses, canonicalizes and validates individual entries, and `chain`
+//! validates the relationships between entries. The `apply` module stores them.
+//!
+//! See the Consul docs, "Configuration entries".
 
 pub mod acme;
 pub mod api_gateway;
@@ -59,19 +59,19 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// Fields that the server adds to an entry in responses.
 const COMPUTED: [&str; 3] = ["CreateIndex", "ModifyIndex", "Hash"];
 
-/// Why an entry is invalid by itself. Nothing changed.
+/// Error from parsing or validating a single config entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigEntryError {
     /// A value is missing or has the wrong type.
     #[error("{0}")]
     Decode(String),
-    /// The entry has fields that its kind does not have.
+    /// The entry contains fields that are unknown for its kind.
     #[error("{0}")]
     UnknownField(String),
     /// The kind does not exist or cannot be written.
     #[error(transparent)]
     Kind(#[from] ConfigEntryKindError),
-    /// The values have the right types, but break a rule.
+    /// The values have the correct types but fail validation.
     #[error("{0}")]
     Invalid(String),
 }
@@ -81,7 +81,7 @@ impl ConfigEntryError {
         Self::Invalid(text.into())
     }
 
-    /// Stable reason id.
+    /// Returns the stable reason id of this error.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -116,7 +116,7 @@ pub enum ConfigEntryBody {
     AcmeCertificate(Box<acme::AcmeCertificate>),
 }
 
-/// Evaluates an expression for the structure in any variant of [`ConfigEntryBody`].
+/// Matches every variant of [`ConfigEntryBody`] and evaluates the given expression on the inner struct.
 macro_rules! each {
     ($body:expr, $inner:ident => $run:expr) => {
         match $body {
@@ -142,7 +142,7 @@ macro_rules! each {
     };
 }
 
-/// The fields of a kind, except `Kind` and `Name`.
+/// Returns the schema of a kind's fields, excluding `Kind` and `Name`.
 #[must_use]
 pub const fn fields(kind: Kind) -> &'static [FieldSchema] {
     match kind {
@@ -219,7 +219,7 @@ impl ConfigEntryBody {
         })
     }
 
-    /// Applies Consul's defaults, and reduces alternative spellings to one.
+    /// Applies Consul's defaults and converts alternative spellings to their canonical form.
     fn normalise(&mut self, name: &str) {
         match self {
             Self::ServiceDefaults(body) => body.normalise(),
@@ -266,7 +266,7 @@ impl ConfigEntryBody {
         }
     }
 
-    /// The entry as shown in responses, without private keys; `None`: it has none.
+    /// Returns a copy with private keys redacted, or `None` if this kind cannot contain private keys.
     fn without_key(&self) -> Option<Self> {
         match self {
             Self::InlineCertificate(body) => Some(Self::InlineCertificate(body.without_key())),
@@ -277,7 +277,7 @@ impl ConfigEntryBody {
         }
     }
 
-    /// Metadata of the entry, chosen by the user.
+    /// Returns the entry's user-defined metadata.
     #[must_use]
     pub fn meta(&self) -> &std::collections::BTreeMap<String, String> {
         each!(self, body => &body.meta)
@@ -288,9 +288,10 @@ impl ConfigEntryBody {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedConfigEntry {
     pub kind: Kind,
-    /// As written by the user, and outside `default` after its namespace. For most kinds, the service that the entry is about.
+    /// Name as written by the user, prefixed with `namespace/` unless the entry is in `default`. For most kinds, this
+    /// is the name of the service that the entry configures.
     pub name: String,
-    /// Empty: `default`.
+    /// Namespace of the entry. Empty for the `default` namespace.
     namespace: String,
     pub body: ConfigEntryBody,
     /// Catalog index of the first write; 0 if not written yet.
@@ -303,35 +304,42 @@ pub struct ParsedConfigEntry {
     response_json: Arc<str>,
     /// Hash of the content without private keys.
     hash: u64,
-    /// What the leader knows about the certificate of an `acme-certificate`; `None`: nothing yet.
+    /// Certificate state that the leader maintains for an `acme-certificate` entry. `None` until the leader first
+    /// writes it.
     pub acme: Option<Arc<v1::AcmeState>>,
     notices: Vec<SettingNotice>,
 }
 
-// Not derived: prost does not derive it for messages with repeated ones.
+// `Eq` cannot be derived, because prost does not derive it for messages that contain repeated message fields.
 impl Eq for ParsedConfigEntry {}
 
 impl ParsedConfigEntry {
-    /// Parses and validates a user's entry: accepts any case of names, applies defaults, and checks all rules that need
-    /// no other entry.
+    /// Parses and validates an entry submitted by a user. Accepts field names in any case, applies defaults, and runs
+    /// all checks that do not depend on other entries.
     ///
-    /// Errors: [`ConfigEntryError`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the entry is malformed or invalid.
     pub fn parse(value: &Value) -> Result<Self, ConfigEntryError> {
         Self::parse_in("", value)
     }
 
-    /// As [`Self::parse`]; an entry without `Namespace` is in `namespace`.
+    /// Like [`Self::parse`], but uses `namespace` if the entry does not specify a `Namespace`.
     ///
-    /// Errors: [`ConfigEntryError`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the entry is malformed or invalid.
     pub fn parse_in(namespace: &str, value: &Value) -> Result<Self, ConfigEntryError> {
         let (kind, name, body) = Self::decode(namespace, value)?;
         Self::checked(kind, name, body)
     }
 
-    /// The part of [`Self::parse_in`] before [`Self::checked`]. It is cheap, because it compiles no patterns. The name is
-    /// qualified.
+    /// Decodes an entry into its kind, namespace-qualified name and body. This is the first half of [`Self::parse_in`],
+    /// and [`Self::checked`] is the second half. Decoding is cheap because it does not compile patterns.
     ///
-    /// Errors: [`ConfigEntryError`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the entry is malformed.
     pub fn decode(
         namespace: &str,
         value: &Value,
@@ -359,7 +367,7 @@ impl ParsedConfigEntry {
         }
         let name = take_text(&mut rest, "Name")?.unwrap_or_default();
         let name = namespaces::to_keys(kind, namespace, &name, &mut rest)?;
-        // Users may send back an entry as they received it, with the fields that the server adds.
+        // Ignore server-generated fields, so that users can resubmit an entry that they read from the API.
         for computed in COMPUTED {
             rest.retain(|key, _| !same_name(key, computed));
         }
@@ -371,17 +379,21 @@ impl ParsedConfigEntry {
         Ok((kind, name, body))
     }
 
-    /// The part of [`Self::check_at`] that does not depend on the time.
+    /// Runs the checks of [`Self::check_at`] that do not depend on the current time.
     ///
-    /// Errors: [`ConfigEntryError::Invalid`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError::Invalid`] if a check fails.
     pub fn check_write(&self) -> Result<(), ConfigEntryError> {
         write_rules::check(&self.body)
     }
 
-    /// Checks the rules for a user's write at the time `now`, which stored entries need not meet. Returns warnings for
-    /// settings whose time is over.
+    /// Runs the checks that apply to new writes at time `now`, but not to entries that are already stored. Returns
+    /// warnings for settings that have expired.
     ///
-    /// Errors: [`ConfigEntryError::Invalid`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError::Invalid`] if a check fails.
     pub fn check_at(&self, now: UnixMillis) -> Result<Vec<String>, ConfigEntryError> {
         self.check_write()?;
         match &self.body {
@@ -390,10 +402,12 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// An entry with this content, after the same defaults and checks as in [`Self::parse`]. `qualified` is its name with
-    /// the namespace, and the body has keys.
+    /// Builds an entry from `body`, with the same defaults and validation as [`Self::parse`]. `qualified` is the
+    /// namespace-qualified name. References in `body` must already be in their stored `namespace/name` form.
     ///
-    /// Errors: [`ConfigEntryError`].
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the entry is invalid.
     pub fn checked(
         kind: Kind,
         qualified: String,
@@ -433,10 +447,12 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// Parses a stored row, or one that is about to be stored. Unknown fields, written by a newer version, are kept in the JSON and otherwise ignored, so
-    /// that every replica stores the same bytes.
+    /// Parses a row that is stored or about to be stored. Unknown fields from a newer version are ignored but preserved
+    /// in the JSON, so that every replica stores the same bytes.
     ///
-    /// Errors: [`ConfigEntryError`] if the row is not a config entry.
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the row is not a config entry.
     pub fn from_row(row: &v1::ConfigEntry) -> Result<Self, ConfigEntryError> {
         let kind = Kind::parse(&row.kind)?;
         let value: Value = serde_json::from_str(&row.json)
@@ -450,10 +466,12 @@ impl ParsedConfigEntry {
         Ok(entry)
     }
 
-    /// Parses an entry from a response of `GET /v1/config`. It is not validated again: another version may have written
-    /// it.
+    /// Parses an entry from a `GET /v1/config` response. The entry is not validated again, because a different weft
+    /// version may have written it.
     ///
-    /// Errors: [`ConfigEntryError`] if it is not an entry, or of a kind that this version does not know.
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the value is not a config entry or its kind is unknown to this version.
     pub fn from_response(answer: &Value) -> Result<Self, ConfigEntryError> {
         let text = |name: &str| answer[name].as_str().unwrap_or_default().to_owned();
         let mut content = answer.clone();
@@ -478,7 +496,7 @@ impl ParsedConfigEntry {
         })
     }
 
-    /// `value` is `json`, parsed.
+    /// Builds an entry from its canonical JSON. `value` must be the parsed form of `json`.
     fn with_canonical_json(
         kind: Kind,
         name: String,
@@ -513,8 +531,8 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// An `acme-certificate` as agents may have it: without the key of the external account, and without the sealed
-    /// keys, which only servers can open. `None`: the entry is of another kind.
+    /// Returns a copy of an `acme-certificate` entry that is safe to send to agents. The copy omits the external
+    /// account key and the encrypted keys, which only servers can decrypt. Returns `None` for other kinds.
     #[must_use]
     pub(crate) fn for_agents(&self) -> Option<Self> {
         let ConfigEntryBody::AcmeCertificate(_) = &self.body else {
@@ -531,7 +549,7 @@ impl ParsedConfigEntry {
         Some(entry)
     }
 
-    /// The row for replication and snapshots.
+    /// Converts the entry to the row format used for replication and snapshots.
     #[must_use]
     pub fn row(&self) -> v1::ConfigEntry {
         v1::ConfigEntry {
@@ -544,8 +562,9 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// The secret of an entry as it is stored, sealed for the servers or as written: the private key of an
-    /// `inline-certificate`, or the key of an `acme-certificate`'s external account. `None`: the entry has none.
+    /// Returns the entry's secret as stored, either encrypted or in plaintext. The secret is the private key of an
+    /// `inline-certificate` or the external account key of an `acme-certificate`. Returns `None` if the entry has no
+    /// secret.
     #[must_use]
     pub fn stored_secret(&self) -> Option<&str> {
         match &self.body {
@@ -558,9 +577,11 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// Replaces [`Self::stored_secret`] in a row. Rows without one stay as they are.
+    /// Replaces the [`Self::stored_secret`] of a row. Does nothing if the row has no secret.
     ///
-    /// Errors: [`ConfigEntryError`] if the row is not a config entry.
+    /// # Errors
+    ///
+    /// Returns [`ConfigEntryError`] if the row is not a config entry.
     pub fn set_secret(row: &mut v1::ConfigEntry, secret: &str) -> Result<(), ConfigEntryError> {
         let mut entry = Self::from_row(row)?;
         let stored = match &mut entry.body {
@@ -578,49 +599,51 @@ impl ParsedConfigEntry {
         Ok(())
     }
 
-    /// The entry with other indexes.
+    /// Returns the entry with the given create and modify indexes.
     pub(crate) fn at(mut self, create_index: u64, modify_index: u64) -> Self {
         self.create_index = create_index;
         self.modify_index = modify_index;
         self
     }
 
-    /// The name with its namespace. Its text is the name by which ACL rules decide.
+    /// Returns the namespace-qualified name. ACL rules are matched against its string form.
     #[must_use]
     pub fn service_name(&self) -> ServiceName<'_> {
         ServiceName::from_key(&self.namespace, &self.name)
     }
 
-    /// The namespace; `default` is spelled out.
+    /// Returns the entry's namespace. The default namespace is returned as `default`, not as an empty string.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.service_name().namespace()
     }
 
-    /// The content as canonical JSON in its stored form, without indexes.
+    /// Returns the canonical JSON in which the entry is stored, without indexes.
     #[must_use]
     pub fn json(&self) -> &str {
         &self.json
     }
 
-    /// The settings that have no effect.
+    /// Returns notices about the entry's settings that have no effect.
     #[must_use]
     pub fn notices(&self) -> &[SettingNotice] {
         &self.notices
     }
 
-    /// Hash of the content, independent of the indexes and of the form in which a private key is stored.
+    /// Returns a hash of the entry's content. The hash does not depend on the indexes or on how a private key is
+    /// stored.
     #[must_use]
     pub const fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Writes the entry as in Consul's responses. Private keys are left out.
+    /// Serializes the entry in Consul's response format, with private keys redacted.
     pub fn write(&self, json: &mut JsonWriter) {
         self.write_with(json, "");
     }
 
-    /// As [`Self::write`], with computed members: JSON text that is empty or begins with a comma.
+    /// Like [`Self::write`], but appends the fields in `computed`, a JSON fragment that is either empty or starts with
+    /// a comma.
     pub(crate) fn write_with(&self, json: &mut JsonWriter, computed: &str) {
         json.raw(&format!(
             "{}{computed},\"Hash\":{},\"CreateIndex\":{},\"ModifyIndex\":{}}}",
@@ -640,7 +663,7 @@ impl crate::digest::DigestContent for Arc<ParsedConfigEntry> {
     }
 }
 
-/// An entry in Consul's form; `None` if that is the stored one.
+/// Converts an entry's stored JSON to Consul's format. Returns `None` if the two are identical.
 fn consul_form(kind: Kind, name: ServiceName<'_>, stored: &str) -> Option<String> {
     if !stored.contains('/') {
         return None;
@@ -663,7 +686,7 @@ fn canonical(kind: Kind, name: ServiceName<'_>, body: &ConfigEntryBody) -> Strin
     String::from_utf8(json.into_bytes()).expect("only whole strings were written")
 }
 
-/// Removes a top-level string from the members and returns it.
+/// Removes the string field `name` from a JSON object and returns its value.
 fn take_text(
     members: &mut serde_json::Map<String, Value>,
     name: &str,
@@ -693,7 +716,7 @@ const fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// Checks that a value is one of the allowed words.
+/// Checks that `found` is one of the allowed values in `known`.
 fn one_of(place: &str, found: &str, known: &[&str]) -> Result<(), ConfigEntryError> {
     if known.contains(&found) {
         return Ok(());

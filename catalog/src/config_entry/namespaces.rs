@@ -1,11 +1,10 @@
-//! Namespaces in config entries: Consul's form, with `Namespace` beside each name, and the stored form, with keys.
+//! Converts namespace references in config entries between Consul's format and the stored format.
 //!
-//! Owns: where entries refer to services and to other entries, and the conversion of these references in both directions.
-//! Never: checks whether a namespace exists.
-//! Source: Consul docs, "Configuration entries".
+//! Consul's format has a `Namespace` field next to each name. The stored format puts a key such as `shop/db` in the
+//! name field, so that an older agent, which ignores `Namespace`, does not mistake it for `db`. The conversion does not
+//! check whether a namespace exists.
 //!
-//! The stored form has `shop/db` in the field of the name, so that an older agent, which ignores `Namespace`, does not take
-//! it for `db`.
+//! See the Consul docs, "Configuration entries".
 
 use serde_json::{Map, Value};
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default, parse_namespace};
@@ -14,16 +13,17 @@ use super::authorization::EXTENSION;
 use super::form::same_name;
 use super::{ConfigEntryError, Kind};
 
-/// Member of the stored form of an entry that is not in `default`. It also marks the references in it as keys.
+/// JSON field that holds the namespace of a stored entry outside `default`. Its presence also indicates that the
+/// entry's references are already `namespace/name` keys.
 pub(crate) const STORED_NAMESPACE: &str = "StoredNamespace";
 const NAMESPACE: &str = "Namespace";
-/// In a path: every member of a map.
+/// Path segment that matches every key of a map.
 const EACH: &str = "*";
 
 type JsonMembers = Map<String, Value>;
 
 impl Kind {
-    /// Whether entries of this kind can be in another namespace than `default`. The others are about the whole mesh.
+    /// Returns `true` if entries of this kind can exist outside the `default` namespace. Mesh-wide kinds cannot.
     #[must_use]
     pub const fn has_namespaces(self) -> bool {
         !matches!(
@@ -32,7 +32,7 @@ impl Kind {
         )
     }
 
-    /// The paths of the names of services and other entries. Lists need no part of their own.
+    /// Returns the paths of the fields that reference services or other entries. The paths do not include list indexes.
     const fn references(self) -> &'static [&'static str] {
         match self {
             Self::ServiceDefaults => &["UpstreamConfig.Overrides.Name"],
@@ -73,14 +73,15 @@ impl Kind {
         }
     }
 
-    /// Whether a reference may be to all namespaces.
+    /// Returns `true` if references in this kind may use the wildcard namespace `*`.
     const fn allows_all_namespaces(self) -> bool {
         matches!(self, Self::ServiceIntentions | Self::ExportedServices)
     }
 }
 
-/// Converts the members of an entry from Consul's form, and returns its qualified name. `requested`: the namespace of an
-/// entry that names none. The stored form is accepted too.
+/// Converts an entry's fields from Consul's format to the stored format, and returns the entry's qualified name.
+/// `requested` is the namespace to use if the entry does not specify any. Input that is already in the stored format is
+/// also accepted.
 pub(super) fn to_keys(
     kind: Kind,
     requested: &str,
@@ -120,7 +121,8 @@ fn reference_to_key(
     field: &str,
 ) -> Result<(), ConfigEntryError> {
     let written = member(reference, NAMESPACE).and_then(|value| value.as_str().map(str::to_owned));
-    // An entry in `default` keeps the `default` that Terraform's provider expects to read back.
+    // For an entry in `default`, preserve an explicit `Namespace` of `default`, because the Terraform provider expects
+    // to read it back.
     if own.is_in_default() && written.as_deref().is_none_or(is_default) {
         return Ok(());
     }
@@ -128,13 +130,14 @@ fn reference_to_key(
     let name = member(reference, field).and_then(|value| value.as_str().map(str::to_owned));
     let name = match (name.unwrap_or_default(), &written) {
         (name, _) if !name.is_empty() => name,
-        // A route, split or failover that names only a namespace leads to the service with the entry's name there.
+        // A route, split or failover that specifies only a namespace targets the service with the entry's name in that
+        // namespace.
         (_, Some(namespace)) if field == "Service" && !own.is_in(namespace) => {
             own.name().to_owned()
         }
         _ => return Ok(()),
     };
-    // The entry for all namespaces has no own one.
+    // References inherit the entry's namespace, but only a wildcard reference can inherit the wildcard namespace.
     let own = Some(own.namespace()).filter(|own| *own != WILDCARD || name == WILDCARD);
     let target = ServiceName::parse_in(written.as_deref().or(own).unwrap_or_default(), &name);
     let is_all = kind.allows_all_namespaces() && target.name() == WILDCARD;
@@ -145,7 +148,8 @@ fn reference_to_key(
     Ok(())
 }
 
-/// Converts the members of an entry with this name to Consul's form. Returns whether they differ from the stored form.
+/// Converts the fields of the entry named `own` from the stored format to Consul's format. Returns `true` if anything
+/// changed.
 pub(super) fn to_consul_form(kind: Kind, own: ServiceName<'_>, members: &mut JsonMembers) -> bool {
     let mut differs = !own.is_in_default();
     if differs {
@@ -153,7 +157,8 @@ pub(super) fn to_consul_form(kind: Kind, own: ServiceName<'_>, members: &mut Jso
         members.insert("Name".to_owned(), own.name().into());
         members.insert(NAMESPACE.to_owned(), own.namespace().into());
     }
-    // Consul fills in the own namespace, except where a reference is left as it was written.
+    // Like Consul, add the entry's namespace to each reference, except in a `service-resolver`, where references are
+    // shown as written.
     let shows_own = !own.is_in_default() && kind != Kind::ServiceResolver;
     each_reference(kind, members, &mut |reference, field| {
         let key = reference.get(field).and_then(Value::as_str);
@@ -174,7 +179,8 @@ pub(super) fn to_consul_form(kind: Kind, own: ServiceName<'_>, members: &mut Jso
     differs
 }
 
-/// Calls `visit` with each object that refers to a service or an entry, and the field of the name in it.
+/// Calls `visit` for each object that references a service or entry. The second argument is the field that holds the
+/// referenced name.
 fn each_reference(
     kind: Kind,
     members: &mut JsonMembers,
@@ -204,7 +210,7 @@ fn walk(members: &mut JsonMembers, path: &str, visit: &mut dyn FnMut(&mut JsonMe
     }
 }
 
-/// An object, or the objects of a list.
+/// Returns the value itself if it is an object, or the objects that it contains if it is a list.
 fn objects(value: &mut Value) -> Vec<&mut JsonMembers> {
     match value {
         Value::Array(items) => items.iter_mut().flat_map(objects).collect(),
@@ -217,7 +223,7 @@ fn member<'a>(members: &'a mut JsonMembers, name: &str) -> Option<&'a mut Value>
     all.find_map(|(key, value)| same_name(key, name).then_some(value))
 }
 
-/// Removes `Namespace`; `None` if it is absent or empty.
+/// Removes the `Namespace` field and returns its value, or `None` if it is absent or empty.
 fn take_namespace(members: &mut JsonMembers) -> Result<Option<String>, ConfigEntryError> {
     Ok(super::take_text(members, NAMESPACE)?.filter(|text| !text.is_empty()))
 }
@@ -244,7 +250,7 @@ mod tests {
         serde_json::from_slice(&json.into_bytes()).unwrap()
     }
 
-    /// The stored form and the response, after checking that both are read as the same entry again.
+    /// Returns the stored JSON and the API response for an entry. Also asserts that each parses back to the same entry.
     fn forms(written: &Value) -> (Value, Value) {
         let entry = ParsedConfigEntry::parse(written).unwrap();
         let stored = serde_json::from_str(entry.json()).unwrap();
@@ -264,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_stored_as_a_key_and_shown_with_its_namespace() {
+    fn reference_is_stored_qualified_and_returned_with_namespace_field() {
         let split = |more: Value| {
             let mut split = json!({"Weight": 20});
             split
@@ -306,21 +312,21 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_in_default_shows_only_other_namespaces() {
+    fn response_for_default_entry_omits_default_namespace() {
         let (stored, shown) = forms(
             &json!({"Kind": "service-intentions", "Name": "db", "Sources": [
                 {"Name": "api", "Namespace": "default", "Action": "allow"},
                 {"Name": "web", "Namespace": "shop", "Action": "allow"},
             ]}),
         );
-        // An older agent reads this form, and must not find `web` in it.
+        // Older agents read the stored format, and must not mistake this source for `web` in `default`.
         assert_eq!(stored["Sources"][1]["Name"], "shop/web");
         assert!(shown["Namespace"].is_null() && shown["Sources"][0]["Namespace"].is_null());
         assert_eq!(shown["Sources"][1]["Namespace"], "shop");
     }
 
     #[test]
-    fn a_name_with_a_slash_stays_in_default() {
+    fn name_with_slash_remains_in_default_namespace() {
         let (stored, shown) = forms(&json!({"Kind": "service-defaults", "Name": "team/api"}));
         assert_eq!(
             (&stored["Name"], &shown["Name"]),
@@ -335,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_namespace_is_refused() {
+    fn invalid_namespace_usage_is_rejected() {
         for (entry, why) in [
             (
                 json!({"Kind": "mesh", "Namespace": "shop"}),
@@ -359,9 +365,9 @@ mod tests {
         }
     }
 
-    /// A reference that is missing in the table would lead to `default`.
+    /// A field that is missing from `Kind::references` would always resolve to the `default` namespace.
     #[test]
-    fn the_table_has_every_field_that_names_a_service() {
+    fn reference_table_covers_every_service_name_field() {
         fn paths(fields: &[FieldSchema], prefix: &str, all: &mut Vec<String>) {
             for field in fields {
                 let each = if field.is_map { ".*" } else { "" };

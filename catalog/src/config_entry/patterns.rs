@@ -1,8 +1,7 @@
-//! The limit on all regular expressions of a config entry together. A pattern of ten characters can need a mebibyte when it
-//! is compiled, and proxies keep all patterns of an entry.
+//! Limits the total compiled size of the regular expressions in a config entry.
 //!
-//! Owns: where an entry has patterns, and their sum.
-//! Never: runs for a stored entry, or reports an invalid pattern; the validation of each kind does that.
+//! A ten-character pattern can compile to a mebibyte, and proxies keep all patterns of an entry in memory. The check
+//! does not run for stored entries. Syntax errors are reported by each kind's own validation.
 
 use regex_automata::meta::Regex;
 
@@ -15,7 +14,7 @@ use crate::{filter, re2};
 /// Maximum size of all compiled patterns of an entry in bytes.
 const ENTRY_PATTERNS_BYTES_MAX: usize = 64 << 20;
 
-/// Checks the total size of the compiled patterns. Compiles no further ones once it is too large.
+/// Checks the total size of the compiled patterns, and stops compiling as soon as the limit is exceeded.
 pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntryError> {
     let (copies, remedy) = match body {
         ConfigEntryBody::HttpRoute(route) if route.hostnames.len() > 1 => (
@@ -30,7 +29,7 @@ pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntry
         let built = Regex::builder()
             .configure(config)
             .build(&re2::translate(pattern));
-        // A pattern that fails has cost time as well.
+        // Count a pattern that fails to compile at the maximum size, because the attempt still used CPU time.
         bytes = bytes.saturating_add(built.map_or(PATTERN_BYTES_MAX, |regex| {
             regex.memory_usage().saturating_mul(copies)
         }));
@@ -44,7 +43,7 @@ pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntry
     Ok(())
 }
 
-/// All patterns of an entry. Conditions without one give an empty text.
+/// Returns all regular expressions in an entry. Matchers without a regular expression yield an empty string.
 fn patterns(body: &ConfigEntryBody) -> Vec<String> {
     let of_header = |header: &HeaderMatch| header.regex.clone();
     let mut found: Vec<String> = authorizers(body)
@@ -127,7 +126,7 @@ mod tests {
 
     use crate::config_entry::ParsedConfigEntry;
 
-    /// Entries with `count` patterns, in each place where one can be.
+    /// Builds one entry for each location that accepts a pattern. Each entry contains `count` patterns.
     fn entries(count: usize, pattern: &str) -> Vec<Value> {
         let router = |http: Value| json!({"Kind": "service-router", "Name": "db", "Routes": vec![json!({"Match": {"HTTP": http}}); count]});
         let intentions = |http: Value| {
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_that_are_too_large_together_are_refused() {
+    fn entry_is_rejected_when_patterns_exceed_total_size_limit() {
         for (one, many) in entries(1, "/.{900}").iter().zip(entries(100, "/.{900}")) {
             assert_eq!(ParsedConfigEntry::parse(one).err(), None);
             let refusal = ParsedConfigEntry::parse(&many).unwrap_err().to_string();
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_usual_patterns_fit() {
+    fn thousands_of_typical_patterns_fit_within_size_limit() {
         let router = &entries(3_000, r"/api/v1/[^/]+/items/\d+")[0];
         assert_eq!(ParsedConfigEntry::parse(router).err(), None);
     }

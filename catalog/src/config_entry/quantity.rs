@@ -1,7 +1,7 @@
-//! Durations and percentages in exact integers instead of floats.
+//! Durations and percentages, represented as exact integers instead of floats.
 //!
-//! Owns: [`GoDuration`] and [`SplitWeight`]: parsing, comparing and writing them.
-//! Never: decides which values a field allows.
+//! Implements parsing, comparison and serialization of [`GoDuration`] and [`SplitWeight`]. The allowed range is
+//! validated separately for each field.
 
 use serde_json::Value;
 use weft_proto::duration;
@@ -10,10 +10,10 @@ use weft_proto::json::JsonWriter;
 use super::ConfigEntryError;
 use super::form::{ConfigField, EntryReadContext, FieldPath, bad_value, integer, wrong_type};
 
-/// A duration in nanoseconds, written as in Go: `5s`, or a number of nanoseconds.
+/// A duration in Go's format: either a string such as `5s` or a number of nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration {
-    /// Negative only where that turns a timeout off.
+    /// Duration in nanoseconds. May be negative only in fields where a negative value disables a timeout.
     pub nanos: i64,
 }
 
@@ -46,15 +46,16 @@ impl ConfigField for GoDuration {
     }
 }
 
-/// A percentage in hundredths of a percent, so that no float influences a result: 33.33 is 3,333.
+/// A percentage, stored in hundredths of a percent to avoid floating-point arithmetic. For example, 33.33 % is stored
+/// as 3,333.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SplitWeight {
-    /// 10,000 is 100 %. May be out of range until the entry is validated.
+    /// Hundredths of a percent, so 10,000 is 100 %. May be out of range until the entry is validated.
     pub hundredths: i64,
 }
 
 impl SplitWeight {
-    /// The percentage as decimal text: `33.33`, `90`.
+    /// Formats the percentage as a decimal number, such as `33.33` or `90`.
     #[must_use]
     pub fn text(self) -> String {
         let whole = self.hundredths / 100;
@@ -102,7 +103,7 @@ impl ConfigField for SplitWeight {
     }
 }
 
-/// Parses decimal text to hundredths; rounds by the third digit after the decimal point.
+/// Parses a decimal string into hundredths, rounding to the nearest hundredth.
 fn hundredths(text: &str) -> Option<i64> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_exact() {
+    fn percentages_parse_and_format_exactly() {
         for (text, expected) in [
             ("33.33", Some(3_333)),
             ("100", Some(10_000)),

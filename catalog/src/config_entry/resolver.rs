@@ -1,8 +1,9 @@
-//! `service-resolver`: subsets, redirects, failover and load balancing of a service.
+//! Fields and validation of the `service-resolver` config entry, which configures a service's subsets, redirects,
+//! failover and load balancing.
 //!
-//! Owns: the fields and rules of the kind.
-//! Never: looks at other entries; `chain` does.
-//! Source: Consul docs, "Service resolver".
+//! Checks that involve other entries are in `chain`.
+//!
+//! See the Consul docs, "Service resolver".
 
 use std::collections::BTreeMap;
 
@@ -93,7 +94,7 @@ form! {
 }
 
 form! {
-    /// A part of a request that is hashed to choose an instance, or a split of a `service-splitter`.
+    /// Selects the request attribute that is hashed to choose an instance or a `service-splitter` split.
     HashPolicy {
         field: String = "Field",
         field_value: String = "FieldValue",
@@ -259,7 +260,7 @@ fn check_subset(name: &str, subset: &ServiceSubset) -> Result<(), ConfigEntryErr
     parsed.check::<InstanceHealth<'_>>().map_err(refuse)
 }
 
-/// A target in a peered cluster cannot have a subset or datacenter.
+/// Checks that a target in a peered cluster does not also specify a subset or datacenter.
 fn peer_alone(place: &str, target: &ServiceRedirect) -> Result<(), ConfigEntryError> {
     if target.peer.is_empty() {
         return Ok(());

@@ -1,8 +1,9 @@
-//! `service-router` and `service-splitter`: destinations of a service's requests.
+//! Fields and validation of the `service-router` and `service-splitter` config entries, which control where a service's
+//! requests are sent.
 //!
-//! Owns: the fields and rules of both kinds.
-//! Never: looks at other entries; `chain` does.
-//! Source: Consul docs, "Service router", "Service splitter".
+//! Checks that involve other entries are in `chain`.
+//!
+//! See the Consul docs, "Service router" and "Service splitter".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,9 +19,10 @@ use super::quantity::{GoDuration, SplitWeight};
 use super::resolver::HashPolicy;
 use super::{ConfigEntryError, not_negative, regex};
 
-/// Maximum time from a write until the end of its faults, so that none is forgotten.
+/// Limit on how far in the future an injected fault may expire, so that a forgotten fault does not stay active
+/// indefinitely.
 pub const FAULT_AHEAD_MAX: Duration = Duration::from_hours(24);
-/// Maximum time by which a fault delays a request.
+/// Maximum delay that fault injection may add to a request.
 const FAULT_DELAY_MAX: Duration = Duration::from_mins(10);
 
 form! {
@@ -41,7 +43,7 @@ form! {
 }
 
 form! {
-    /// Conditions for requests, and their destination.
+    /// A route: request match conditions and the destination for matching requests.
     ServiceRoute {
         matching: Option<RouteMatch> = "Match",
         destination: Option<RouteDestination> = "Destination",
@@ -54,7 +56,7 @@ form! {
 }
 
 form! {
-    /// Conditions on a request; all of them must match.
+    /// HTTP match conditions. A request must satisfy all of them.
     HttpMatch {
         path_exact: String = "PathExact",
         path_prefix: String = "PathPrefix",
@@ -119,7 +121,7 @@ form! {
 }
 
 form! {
-    /// A service that gets copies of a route's requests. The responses to them are discarded.
+    /// A service that receives mirrored copies of a route's requests. Its responses are discarded.
     RouteMirror {
         service: String = "Service",
         service_subset: String = "ServiceSubset",
@@ -128,7 +130,8 @@ form! {
 }
 
 form! {
-    /// Faults for a share of a route's requests, to test how callers cope with them. They end by themselves.
+    /// Fault injection for a percentage of a route's requests, used to test the resilience of callers. The faults
+    /// expire at `Until`.
     RouteFault {
         until: String = "Until",
         header: Vec<HeaderMatch> = "Header",
@@ -146,7 +149,7 @@ form! {
 }
 
 form! {
-    /// Answers requests with an error instead of sending them.
+    /// Responds with an error instead of forwarding the request.
     RouteAbort {
         http_status: u32 = "HTTPStatus",
         grpc_status: String = "GRPCStatus",
@@ -164,7 +167,7 @@ form! {
 }
 
 form! {
-    /// A percentage of the requests, and their destination.
+    /// A percentage of a service's traffic and the destination that receives it.
     ServiceSplit {
         weight: SplitWeight = "Weight" always,
         service: String = "Service",
@@ -177,16 +180,17 @@ form! {
 }
 
 impl HttpMatch {
-    /// The JSON form, as in an entry.
+    /// Serializes the match to JSON, as it appears in a config entry.
     #[must_use]
     pub fn json(&self) -> String {
         part_to_json(self)
     }
 
-    /// The inverse of [`Self::json`]. Unknown fields, written by a newer version, are ignored.
+    /// Parses the output of [`Self::json`]. Unknown fields, which a newer version may have written, are ignored.
     ///
     /// # Errors
-    /// [`ConfigEntryError`] if the text is not JSON, or a value has the wrong type.
+    ///
+    /// Returns [`ConfigEntryError`] if `text` is not valid JSON or a value has the wrong type.
     pub fn from_json(text: &str) -> Result<Self, ConfigEntryError> {
         part_from_json(text)
     }
@@ -212,7 +216,8 @@ impl ServiceRouter {
             .try_for_each(|(at, route)| check_route(&format!("Route[{at}]"), route))
     }
 
-    /// Checks the ends of the faults against the time of the write. Returns warnings for those that are over.
+    /// Checks that no fault expires more than `FAULT_AHEAD_MAX` after `now`. Returns a warning for each fault that has
+    /// already expired.
     pub(crate) fn check_at(&self, now: UnixMillis) -> Result<Vec<String>, ConfigEntryError> {
         let mut warnings = Vec::new();
         for (at, route) in self.routes.iter().enumerate() {
@@ -270,7 +275,7 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
         )));
     }
     destination.check_filters(place, rewritable)?;
-    // A negative RequestTimeout or IdleTimeout turns it off.
+    // `RequestTimeout` and `IdleTimeout` may be negative, which disables the timeout.
     let one = destination.per_try_timeout;
     let all = destination.request_timeout;
     not_negative(&format!("{place} PerTryTimeout"), one)?;
@@ -297,7 +302,8 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
 }
 
 impl RouteDestination {
-    /// `has_prefix`: the route matches a path or its prefix.
+    /// Validates the destination's rewrite, CORS and redirect settings. `has_prefix` is true if the route sets
+    /// `PathExact` or `PathPrefix`.
     fn check_filters(&self, place: &str, has_prefix: bool) -> Result<(), ConfigEntryError> {
         if !self.path_rewrite.is_empty() {
             check_new_path(
@@ -350,7 +356,7 @@ impl RouteMirror {
 }
 
 impl RouteFault {
-    /// Time at which the faults end; `None`: `Until` is not a time.
+    /// Returns the time at which the faults expire, or `None` if `Until` is not a valid timestamp.
     #[must_use]
     pub fn end(&self) -> Option<UnixMillis> {
         from_rfc3339(&self.until)
@@ -407,7 +413,7 @@ impl RouteFault {
     }
 }
 
-/// A share of 0 is refused: the setting would have no effect.
+/// Checks that a percentage is between 0.01 and 100. Zero is rejected because the setting would have no effect.
 fn check_percentage(place: &str, share: SplitWeight) -> Result<(), ConfigEntryError> {
     if (1..=10_000).contains(&share.hundredths) {
         return Ok(());
@@ -418,7 +424,7 @@ fn check_percentage(place: &str, share: SplitWeight) -> Result<(), ConfigEntryEr
     )))
 }
 
-/// At most one of the three path conditions may be set, and paths must begin with `/`.
+/// Checks that at most one of the three path matchers is set, and that paths start with `/`.
 pub(crate) fn check_paths(
     place: &str,
     exact: &str,
@@ -445,7 +451,7 @@ pub(crate) fn check_paths(
     regex(&format!("{place} PathRegex"), pattern)
 }
 
-/// Exactly one condition must be set, and it must be one of `known`.
+/// Checks that a header match sets exactly one match type, and that this type is listed in `known`.
 pub(crate) fn check_header(
     place: &str,
     header: &HeaderMatch,

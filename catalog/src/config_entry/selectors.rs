@@ -1,4 +1,4 @@
-//! The selectors of config entries in `filter=` expressions.
+//! The config entry fields that `filter=` expressions can select.
 
 use super::ParsedConfigEntry;
 use crate::filter::{Selectable, SelectedValue, SelectorType};

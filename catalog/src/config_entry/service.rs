@@ -1,8 +1,9 @@
-//! `service-defaults` and `proxy-defaults`: settings of a service and of all proxies.
+//! Fields and validation of the `service-defaults` and `proxy-defaults` config entries, plus types shared with other
+//! kinds.
 //!
-//! Owns: the fields and rules of both kinds, and the structures that other kinds use too.
-//! Never: merges them into a proxy's settings; the HTTP API does.
-//! Source: Consul docs, "Service defaults", "Proxy defaults".
+//! The HTTP API merges these defaults into a proxy's configuration.
+//!
+//! See the Consul docs, "Service defaults" and "Proxy defaults".
 
 use std::collections::BTreeMap;
 
@@ -14,9 +15,9 @@ use super::{ConfigEntryError, not_negative, one_of};
 
 /// Protocols that allow routing individual requests.
 pub(crate) const L7: [&str; 3] = ["http", "http2", "grpc"];
-/// Allowed protocols of a service; empty: the protocol in proxy-defaults.
+/// Allowed service protocols. An empty string inherits the protocol from `proxy-defaults`.
 pub(crate) const PROTOCOLS: [&str; 5] = ["", "tcp", "http", "http2", "grpc"];
-/// Largest `MaxRequestHeadersKB`, as in Envoy.
+/// Maximum value of `MaxRequestHeadersKB`. Matches Envoy's limit.
 pub const REQUEST_HEADERS_KB_MAX: u32 = 8_192;
 const PROXY_MODES: [&str; 3] = ["", "direct", "transparent"];
 const MESH_GATEWAY_MODES: [&str; 4] = ["", "none", "local", "remote"];
@@ -24,7 +25,7 @@ const MUTUAL_TLS_MODES: [&str; 4] = ["", "default", "strict", "permissive"];
 const ACCESS_LOG_SINKS: [&str; 4] = ["", "file", "stderr", "stdout"];
 
 form! {
-    /// Which gateway forwards traffic to other clusters.
+    /// Selects the mesh gateway that forwards traffic to other clusters.
     MeshGateway { mode: String = "Mode" }
 }
 
@@ -65,7 +66,7 @@ form! {
 }
 
 form! {
-    /// Outlier detection: when an instance of an upstream is temporarily ejected.
+    /// Outlier detection settings, which control when an upstream instance is temporarily ejected.
     PassiveHealthCheck {
         interval: GoDuration = "Interval" nanos,
         max_failures: u32 = "MaxFailures",
@@ -79,7 +80,7 @@ form! {
 }
 
 form! {
-    /// How a service's proxies handle one upstream, or all of them.
+    /// Proxy settings for a single upstream, or the defaults for all upstreams of a service.
     UpstreamConfig {
         name: String = "Name",
         peer: String = "Peer",
@@ -103,7 +104,7 @@ form! {
 }
 
 form! {
-    /// Addresses outside the mesh that the service stands for.
+    /// Addresses outside the mesh that the service represents.
     ExternalDestination {
         addresses: Vec<String> = "Addresses",
         port: u32 = "Port",
@@ -116,7 +117,7 @@ form! {
 }
 
 form! {
-    /// Rate limits of each instance.
+    /// Per-instance rate limits.
     InstanceRateLimits {
         requests_per_second: u32 = "RequestsPerSecond",
         requests_max_burst: u32 = "RequestsMaxBurst",
@@ -125,7 +126,7 @@ form! {
 }
 
 form! {
-    /// Rate limits of each instance for some paths.
+    /// Per-instance rate limit for requests that match a path.
     RouteRateLimit {
         path_exact: String = "PathExact",
         path_prefix: String = "PathPrefix",
@@ -223,7 +224,7 @@ impl PrioritizeByLocality {
 }
 
 impl ProxyDefaults {
-    /// `Config.protocol` in lower case; empty if not set.
+    /// Returns `Config.protocol` in lowercase, or an empty string if it is not set.
     #[must_use]
     pub fn protocol(&self) -> String {
         let mut members = self.config.map.iter();
@@ -390,7 +391,7 @@ impl ServiceDefaults {
     }
 }
 
-/// Refuses unknown protocols: their connections would be treated as TCP, without applying any rule about requests.
+/// Rejects unknown protocols. Such traffic would be treated as plain TCP, which bypasses all L7 rules.
 fn check_protocol(protocol: &str) -> Result<(), ConfigEntryError> {
     if PROTOCOLS.contains(&protocol) {
         return Ok(());

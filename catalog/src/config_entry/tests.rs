@@ -1,4 +1,4 @@
-//! Accepted forms of each kind, their canonical form, and refusals of what is not a config entry.
+//! Tests of config entry parsing: accepted spellings, the canonical form, and errors for malformed input.
 
 mod refusals;
 
@@ -20,7 +20,7 @@ fn stored(text: &str) -> String {
     }
 }
 
-/// (entry, part of the refusal)
+/// Asserts that each entry is rejected. Each case is a pair of the entry's JSON and a substring of the expected error.
 #[track_caller]
 fn refused(cases: &[(&str, &str)]) {
     for (text, expected) in cases {
@@ -32,7 +32,7 @@ fn refused(cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn spellings_become_one() {
+fn alternative_spellings_are_normalized_to_canonical_json() {
     for (text, expected) in [
         (
             r#"{"kind":"service-defaults","name":"api","protocol":"HTTP","mesh_gateway":{"mode":"local"},"expose":{"paths":[{"path":"/x","local_path_port":"80"}]},"meta":{"n":1}}"#,
@@ -143,7 +143,7 @@ fn spellings_become_one() {
 }
 
 #[test]
-fn a_written_weight_of_zero_stays() {
+fn explicit_zero_weight_is_preserved_unless_all_weights_are_zero() {
     for (services, expected) in [
         (r#"{"Name":"a"},{"Name":"b"}"#, [Some(1), Some(1)]),
         (
@@ -158,7 +158,7 @@ fn a_written_weight_of_zero_stays() {
             r#"{"Name":"a"},{"Name":"b","Weight":0}"#,
             [Some(1), Some(0)],
         ),
-        // As clients in Go send weights that were not set.
+        // Go clients send 0 for unset weights, so all-zero weights default to 1.
         (
             r#"{"Name":"a","Weight":0},{"Name":"b","Weight":0}"#,
             [Some(1), Some(1)],
@@ -180,7 +180,7 @@ fn a_written_weight_of_zero_stays() {
 }
 
 #[test]
-fn unknown_fields_are_named_with_the_known_one_that_is_near() {
+fn unknown_field_error_suggests_similar_field_name() {
     let error =
         parse(r#"{"Kind":"service-defaults","Name":"web","Protcol":"http","X":1}"#).unwrap_err();
     assert_eq!(error.reason(), "config.field.unknown");
@@ -209,7 +209,7 @@ fn unknown_fields_are_named_with_the_known_one_that_is_near() {
 }
 
 #[test]
-fn a_value_that_is_no_entry_gets_its_error() {
+fn malformed_entry_is_rejected_with_expected_error() {
     refused(&[
         (
             r#"{"Name":"x"}"#,
@@ -276,7 +276,7 @@ fn a_value_that_is_no_entry_gets_its_error() {
 }
 
 #[test]
-fn a_private_key_is_kept_and_not_shown() {
+fn private_key_is_stored_but_redacted_in_responses() {
     let pem = |label: &str| format!("-----BEGIN {label}-----\\nAAAA\\n-----END {label}-----\\n");
     let text = format!(
         r#"{{"Kind":"inline-certificate","Name":"c","Certificate":"{}","PrivateKey":"{}"}}"#,
@@ -293,7 +293,7 @@ fn a_private_key_is_kept_and_not_shown() {
     assert_eq!(shown["PrivateKey"], gateway_certificate::HIDDEN);
     let error = ParsedConfigEntry::parse(&shown).unwrap_err();
     assert!(error.to_string().contains("set the actual key"), "{error}");
-    // Another form of the key is no other content.
+    // Replacing the key with its encrypted form must not change the content hash.
     let mut row = entry.row();
     ParsedConfigEntry::set_secret(&mut row, "sealed").unwrap();
     let stored = ParsedConfigEntry::from_row(&row).unwrap();
@@ -302,7 +302,7 @@ fn a_private_key_is_kept_and_not_shown() {
 }
 
 #[test]
-fn agents_get_no_key_of_an_ordered_certificate() {
+fn acme_certificate_sent_to_agents_contains_no_secrets() {
     let text = r#"{"Kind":"acme-certificate","Name":"c","Hostnames":["a.example"],"EAB":{"KeyID":"id","HMACKey":"c2VjcmV0"}}"#;
     let sealed = v1::SealedKey {
         sealed: "sealed".into(),
@@ -337,7 +337,7 @@ fn agents_get_no_key_of_an_ordered_certificate() {
 }
 
 #[test]
-fn an_entry_has_a_bound() {
+fn oversized_or_deeply_nested_entry_is_rejected() {
     let text = format!(
         r#"{{"Kind":"service-defaults","Name":"x","Meta":{{"a":"{}"}}}}"#,
         "x".repeat(CONFIG_ENTRY_BYTES_MAX)
@@ -391,7 +391,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn no_body_panics_and_what_is_taken_is_taken_again(kind in prop::sample::select(Kind::ALL), body in any_json()) {
+    fn parser_does_not_panic_and_accepted_entries_round_trip(kind in prop::sample::select(Kind::ALL), body in any_json()) {
         let mut body = match body {
             Value::Object(map) => Value::Object(map),
             other => json!({"Routes": other}),

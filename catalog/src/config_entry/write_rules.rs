@@ -1,7 +1,8 @@
-//! Refuses values that no proxy can put into an HTTP message, such as a path with a line break.
+//! Rejects values that are not valid in an HTTP message, such as a path that contains a line break.
 //!
-//! Earlier releases accepted these values, so the rules apply only to a user's new write, before it is proposed. Stored
-//! entries, log entries, bootstrap entries and entries of peers are not checked. Proxies ignore such values there.
+//! Earlier releases accepted these values, so the checks apply only to new writes from users, before they are proposed.
+//! Stored entries, log entries, bootstrap entries and entries imported from peers are not checked; proxies ignore
+//! invalid values in them.
 
 use super::api_gateway::{HttpFilters, HttpRoute, ResponseFilters};
 use super::authorization::ExtAuthz;
@@ -133,7 +134,7 @@ fn check_authorizer(place: &str, authorizer: &ExtAuthz) -> RuleResult {
     }
 }
 
-/// The name and the path of a generated cookie become part of a `Set-Cookie` header.
+/// Validates the name and path of generated cookies, which become part of a `Set-Cookie` header.
 fn check_cookies(place: &str, policies: &[HashPolicy]) -> RuleResult {
     for (at, policy) in policies.iter().enumerate() {
         if let Some(cookie) = &policy.cookie {
@@ -161,7 +162,7 @@ fn check_headers(place: &str, headers: &HeaderModifiers) -> RuleResult {
     for (field, values) in [("Add", &headers.add), ("Set", &headers.set)] {
         for (name, value) in values {
             check_name(&format!("{place}.{field}"), name)?;
-            // The value is not quoted, because it may be a credential.
+            // Omit the value from the error message, because it may be a credential.
             if has_control_character(value) {
                 let problem = "has a value with a line break or another control character: remove that character";
                 return refuse_value(&format!("{place}.{field}"), name, problem);
@@ -219,7 +220,8 @@ mod tests {
         json!({"Kind": "http-route", "Name": "web", "Parents": [{"Name": "edge"}], "Rules": [rule]})
     }
 
-    /// The error of a new write of an entry that still loads from storage.
+    /// Asserts that `entry` can be loaded from storage, then returns the error, if any, from validating it as a new
+    /// write.
     fn write_error(entry: &Value) -> Option<String> {
         let parsed = ParsedConfigEntry::parse(entry).unwrap();
         let stored = ParsedConfigEntry::from_row(&parsed.row()).unwrap();
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_http_cannot_express_are_refused_only_in_new_writes() {
+    fn invalid_http_values_are_rejected_only_in_new_writes() {
         let split = json!({"Set": {"x-a": "secret\r\nx-b: 1"}});
         let cookie =
             json!([{"Field": "cookie", "FieldValue": "id", "CookieConfig": {"Path": "/\n"}}]);
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_http_is_accepted() {
+    fn valid_headers_and_path_rewrite_are_accepted() {
         let headers = json!({"Set": {"Host": "a", "x-name": "größer\t✓"}, "Remove": ["x-old"]});
         let entry = router(&json!({"PrefixRewrite": "/a%20b/", "RequestHeaders": headers}));
         assert_eq!(write_error(&entry), None);

@@ -1,7 +1,4 @@
-//! Tokens of a filter expression.
-//!
-//! Owns: splitting the text into tokens, and their positions.
-//! Never: knows precedence.
+//! Lexer for filter expressions. Splits the input into tokens and records their positions.
 
 use super::RecordFilterError;
 
@@ -72,7 +69,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<SpannedToken>, RecordFilterError>
     Ok(tokens)
 }
 
-// Wider than in Consul: an unquoted value may contain dashes, slashes and colons.
+// This is more permissive than Consul: an unquoted value may contain dashes, slashes and colons.
 fn is_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-' | '/' | ':' | '+')
 }

@@ -1,8 +1,9 @@
-//! Expressions of the `filter=` parameter over the fields of records.
+//! Parses and evaluates the expressions of the `filter=` query parameter.
 //!
-//! Owns: the grammar, and the meaning of each operator for each type of field.
-//! Never: converts a record to JSON; a [`Selectable`] returns only the requested field.
-//! Source: Consul HTTP API, "Filtering".
+//! Defines the grammar and the semantics of each operator for each field type. Records are not converted to JSON; a
+//! [`Selectable`] returns only the requested field.
+//!
+//! See the Consul HTTP API, "Filtering".
 
 mod lexer;
 mod parser;
@@ -21,7 +22,7 @@ pub const FILTER_BYTES_MAX: usize = 4 << 10;
 /// Maximum depth of nested parentheses and negations.
 pub const FILTER_DEPTH_MAX: usize = 32;
 
-/// Why an expression was refused.
+/// Error returned for an invalid filter expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFilterError {
     /// The expression is longer than [`FILTER_BYTES_MAX`].
@@ -48,32 +49,32 @@ pub enum RecordFilterError {
         expected: &'static str,
         found: String,
     },
-    /// The records do not have this field.
+    /// The selector does not name a field of the record type.
     #[error("Selector \"{selector}\" is not valid")]
     Selector {
-        /// As written, with dots.
+        /// The selector in dotted notation.
         selector: String,
     },
     /// The operator cannot be used with this field.
     #[error("Invalid match operator \"{operator}\" for selector \"{selector}\"")]
     Operator {
-        /// As written, with dots.
+        /// The selector in dotted notation.
         selector: String,
         operator: &'static str,
     },
     /// The value has the wrong type for this field.
     #[error("Failed to convert value \"{value}\" for selector \"{selector}\" to {wanted}")]
     Value {
-        /// As written, with dots.
+        /// The selector in dotted notation.
         selector: String,
         value: String,
-        /// `a number` or `a boolean`.
+        /// The expected type: `a number` or `a boolean`.
         wanted: &'static str,
     },
     /// The pattern of `matches` is not a valid RE2 expression.
     #[error("Failed to compile regular expression \"{pattern}\"")]
     Pattern { pattern: String },
-    /// The pattern of `matches` exceeds a limit, alone or with the others.
+    /// The pattern of `matches` exceeds a size limit, either alone or together with the filter's other patterns.
     #[error(
         "Failed to compile regular expression \"{pattern}\": the filter's patterns are too large; use fewer repetitions, or fewer character classes with (?i)"
     )]
@@ -106,9 +107,10 @@ pub enum SelectedValue<'a> {
     Texts(&'a [String]),
     /// A map with string values.
     Map(&'a BTreeMap<String, String>),
-    /// A map of a node or a service.
+    /// A `CompactMap` field of a node or service, such as `Meta`.
     CompactMap(&'a CompactMap),
-    /// The names in a list or map whose values cannot be selected as a whole.
+    /// The keys of a map or the element names of a list, used for collections that cannot be represented by the other
+    /// variants.
     Names(&'a [&'a str]),
     /// The map does not have the selected key.
     Missing,
@@ -116,13 +118,13 @@ pub enum SelectedValue<'a> {
 
 /// A record type that can be filtered.
 pub trait Selectable {
-    /// The type of the selected field; `None` if there is no such selector.
+    /// Returns the type of the selected field, or `None` if the selector is unknown.
     fn kind(selector: &[&str]) -> Option<SelectorType>
     where
         Self: Sized;
 
-    /// Calls `test` with each selected value (several for a list of records) until it returns true. Returns whether it
-    /// did.
+    /// Returns `true` if `test` returns `true` for any selected value. A selector yields several values if it passes
+    /// through a list of records.
     fn any(&self, selector: &[&str], test: &mut dyn FnMut(SelectedValue<'_>) -> bool) -> bool;
 }
 
@@ -153,7 +155,7 @@ enum FilterOperator {
     Empty,
 }
 
-/// A literal as written, with its value as a number and as a boolean, if it has one.
+/// A literal's source text, plus its numeric and boolean values if it can be parsed as such.
 #[derive(Clone, Debug)]
 struct FilterLiteral {
     text: String,
@@ -161,23 +163,28 @@ struct FilterLiteral {
     boolean: Option<bool>,
 }
 
-/// Parses an expression that is stored, or is about to be.
+/// Parses an expression from a config entry or other stored record.
 ///
-/// Errors: [`RecordFilterError`], with the position of syntax errors.
+/// # Errors
+///
+/// Returns [`RecordFilterError`] if the expression is invalid. Syntax errors include their position.
 pub fn parse(expression: &str) -> Result<RecordFilter, RecordFilterError> {
     parser::parse(tokens_of(expression)?, PatternBudget::STORED).map(RecordFilter)
 }
 
-/// Like [`parse`], for the filter of a request: its patterns together have a limit.
+/// Like [`parse`], but for a filter in an API request. Also limits the combined cost of the filter's patterns.
 ///
-/// Errors: [`RecordFilterError`].
+/// # Errors
+///
+/// Returns [`RecordFilterError`] if the expression is invalid or its patterns are too costly.
 pub fn parse_request(expression: &str) -> Result<RecordFilter, RecordFilterError> {
     let tokens = tokens_of(expression)?;
     let budget = PatternBudget::of_request(&tokens);
     parser::parse(tokens, budget).map(RecordFilter)
 }
 
-/// The patterns of `matches` in an expression, without compiling them. Of an unquoted pattern, only its first word.
+/// Returns the patterns of all `matches` operators in an expression, without compiling them. For an unquoted pattern,
+/// only the first word is returned.
 pub(crate) fn patterns_of(expression: &str) -> Vec<String> {
     use lexer::FilterToken::{Text, Word};
     let tokens = tokens_of(expression).unwrap_or_default();
@@ -199,15 +206,17 @@ fn tokens_of(expression: &str) -> Result<Vec<lexer::SpannedToken>, RecordFilterE
 }
 
 impl RecordFilter {
-    /// Checks that `T` has every selector of the expression, with a suitable type. Call it once before filtering, so
-    /// that an invalid filter is refused even for an empty list.
+    /// Checks that every selector in the expression exists in `T` and has a suitable type. Call this once before
+    /// filtering, so that an invalid filter is rejected even for an empty list.
     ///
-    /// Errors: [`RecordFilterError::Selector`], [`RecordFilterError::Operator`], [`RecordFilterError::Value`].
+    /// # Errors
+    ///
+    /// Returns [`RecordFilterError::Selector`], [`RecordFilterError::Operator`] or [`RecordFilterError::Value`].
     pub fn check<T: Selectable>(&self) -> Result<(), RecordFilterError> {
         self.0.check(&T::kind)
     }
 
-    /// Whether a record matches the expression. Only reads the selected fields.
+    /// Returns `true` if the record matches the expression. Reads only the selected fields.
     #[must_use]
     pub fn matches(&self, record: &impl Selectable) -> bool {
         self.0.matches(record)
@@ -295,7 +304,7 @@ impl FilterMatch {
     }
 
     fn matches(&self, record: &impl Selectable) -> bool {
-        // Avoids an allocation: a selector has few parts, so they fit on the stack.
+        // Selectors have few parts, so use a stack array to avoid an allocation.
         let mut parts = [""; 8];
         let count = self.selector.len().min(parts.len());
         for (part, text) in parts.iter_mut().zip(&self.selector) {
@@ -308,7 +317,7 @@ impl FilterMatch {
 }
 
 impl FilterOperator {
-    /// A missing value is empty, and not equal to anything.
+    /// Returns `true` if `value` satisfies the operator. A missing value is empty and not equal to anything.
     fn holds(&self, value: SelectedValue<'_>) -> bool {
         match (self, value) {
             (Self::Empty, SelectedValue::Missing) => true,

@@ -1,7 +1,6 @@
-//! Recursive descent parser of filter expressions. Precedence: `not` before `and` before `or`.
+//! Recursive descent parser for filter expressions. `not` binds tighter than `and`, which binds tighter than `or`.
 //!
-//! Owns: the grammar.
-//! Never: knows which selectors exist.
+//! Selectors are not validated here.
 
 use super::lexer::{FilterToken, SpannedToken, syntax};
 use super::patterns::PatternBudget;
@@ -183,7 +182,7 @@ impl FilterParser {
         Err(self.wrong("one of ==, !=, in, contains, matches, is"))
     }
 
-    /// A value: quoted, or words joined by dots (`v1.2`, `10.0.0.7`).
+    /// Parses a value, which is either a quoted string or words joined by dots (`v1.2`, `10.0.0.7`).
     fn value(&mut self) -> Result<String, RecordFilterError> {
         let mut value = match self.peek() {
             FilterToken::Word(_) | FilterToken::Text(_) => self.take_text(),
@@ -198,7 +197,8 @@ impl FilterParser {
                 _ => return Err(self.wrong("a name")),
             }
         }
-        // Brackets can only belong to a selector: the caller then parses the same tokens again as one.
+        // Do not consume brackets here. They only occur in selectors, and the caller then reparses the same tokens as a
+        // selector.
         Ok(value)
     }
 

@@ -1,7 +1,6 @@
-//! Compiles the patterns of `matches`.
+//! Compiles the patterns of the `matches` operator, with limits on their cost.
 //!
-//! Owns: the limits of that work. Callers without a token can send filters, and 4 KiB of patterns could take seconds.
-//! Never: knows the grammar around a pattern.
+//! Unauthenticated callers can send filters, and compiling 4 KiB of patterns could otherwise take seconds.
 
 use regex::Regex;
 
@@ -12,24 +11,24 @@ use super::lexer::{FilterToken, SpannedToken};
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of all compiled patterns of a request in bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of character classes in those patterns of a request that ignore case. Adding the other case to a class
-/// of all of Unicode takes milliseconds.
+/// Maximum number of character classes in a request's case-insensitive patterns. Case-folding a class that spans all of
+/// Unicode takes milliseconds.
 const FOLDED_CLASSES_MAX: usize = 32;
 
-/// What the patterns of one expression may cost.
+/// Limits on the cost of compiling the patterns in one expression.
 pub(super) struct PatternBudget {
     bytes_each: usize,
     folded_classes_left: usize,
 }
 
 impl PatternBudget {
-    /// For an expression that is stored, and whose author has the right to write it.
+    /// Budget for stored expressions. It is less strict, because their authors have write permission.
     pub(super) const STORED: Self = Self {
         bytes_each: PATTERN_BYTES_MAX,
         folded_classes_left: usize::MAX,
     };
 
-    /// For the expression of a request, which consists of `tokens`.
+    /// Returns the budget for a request's filter expression, given its `tokens`.
     pub(super) fn of_request(tokens: &[SpannedToken]) -> Self {
         let is_matches =
             |it: &&SpannedToken| matches!(&it.token, FilterToken::Word(word) if word == "matches");
@@ -55,7 +54,7 @@ impl PatternBudget {
     }
 }
 
-/// An upper bound of the number of character classes that ignore case.
+/// Returns an upper bound on the number of case-insensitive character classes in `pattern`.
 fn folded_classes(pattern: &str) -> usize {
     let sets_flag_i = |group: &str| {
         let mut flags = group

@@ -1,8 +1,8 @@
-//! The selectors that each record type has in `filter=` expressions.
+//! The `filter=` selectors of nodes, services, flattened service instances, instances with health checks, and checks.
 //!
-//! Owns: the selectors of nodes, services, instances (flat), instances with health, and checks.
-//! Never: evaluates an operator.
-//! Source: Consul HTTP API, "Filtering".
+//! Selectors only extract field values; operators are evaluated in the parent module.
+//!
+//! See the Consul HTTP API, "Filtering".
 
 use weft_proto::compact_map::CompactMap;
 use weft_proto::v1::{Check, Node, Service, ServiceAddress};
@@ -54,8 +54,8 @@ fn addresses_kind(rest: &[&str]) -> Option<SelectorType> {
     }
 }
 
-/// Tests a field that is stored as JSON, which is only parsed if a selector needs it. Missing members have the zero
-/// value of `kind`, like fields of records.
+/// Tests a field that is stored as JSON. The JSON is only parsed if a selector needs it. A missing key is treated as
+/// the zero value of `kind`, like an unset record field.
 fn in_json(
     json: &str,
     rest: &[&str],
@@ -100,7 +100,7 @@ fn walk_json(
         (Json::String(text), []) => test(SelectedValue::Text(text)),
         (Json::Bool(boolean), []) => test(SelectedValue::Bool(*boolean)),
         (Json::Number(number), []) => test(number.as_i64().map_or(zero, SelectedValue::Number)),
-        // No upstreams: no element can match.
+        // The proxy has no upstreams, so a selector on an upstream's field cannot match.
         (_, ["Upstreams", _, ..]) => false,
         _ => test(zero),
     }
@@ -204,7 +204,7 @@ impl Selectable for Service {
     }
 }
 
-/// Maps a flat `Service…` selector to the name in a service record.
+/// Maps a flattened selector such as `ServicePort` to the corresponding field of the service record.
 fn service_selector(first: &str) -> Option<&str> {
     match first {
         "ServiceName" => Some("Service"),

@@ -55,7 +55,7 @@ fn check<T: Selectable>(record: &T, expression: &str, expected: bool) {
 }
 
 #[test]
-fn services_match_as_written() {
+fn filter_expressions_evaluate_correctly_on_service_record() {
     let cases = [
         ("Service == web", true),
         ("Service == \"web\"", true),
@@ -97,7 +97,7 @@ fn services_match_as_written() {
         ("Proxy.Upstreams.LocalBindPort == 0", true),
         ("Proxy.Mode == \"\"", true),
         ("Proxy.MeshGateway.Mode is empty", true),
-        // Precedence: `not` before `and` before `or`.
+        // `not` binds tighter than `and`, which binds tighter than `or`.
         ("Service == api and Port == 1 or Port == 8080", true),
         ("Port == 8080 or Service == api and Port == 1", true),
         ("(Port == 8080 or Service == api) and Port == 1", false),
@@ -110,9 +110,9 @@ fn services_match_as_written() {
     }
 }
 
-/// The fields of a missing proxy section have their zero values, and it has no upstreams.
+/// A missing proxy section behaves like a section with zero-valued fields and no upstreams.
 #[test]
-fn a_field_missing_from_json_is_zero() {
+fn missing_json_field_is_treated_as_zero_value() {
     for proxy_json in ["", "null", "{}", r#"{"Upstreams":null}"#] {
         let service = Service {
             proxy_json: proxy_json.into(),
@@ -137,7 +137,7 @@ fn a_field_missing_from_json_is_zero() {
 }
 
 #[test]
-fn a_list_of_records_supports_only_is_empty() {
+fn record_list_rejects_contains_in_and_equality_operators() {
     for expression in [
         "Checks contains alive",
         "alive in Checks",
@@ -155,7 +155,7 @@ fn a_list_of_records_supports_only_is_empty() {
 }
 
 #[test]
-fn each_form_has_its_own_selectors() {
+fn each_record_type_supports_expected_selectors() {
     let node = node();
     let service = service();
     let checks = [check_of("a", "passing"), check_of("b", "critical")];
@@ -201,7 +201,7 @@ fn each_form_has_its_own_selectors() {
 }
 
 #[test]
-fn an_invalid_filter_gets_its_error() {
+fn invalid_filter_is_rejected_with_expected_error() {
     let error = |expression: &str| {
         parse(expression)
             .and_then(|filter| filter.check::<Service>())
@@ -259,7 +259,7 @@ fn an_invalid_filter_gets_its_error() {
 }
 
 #[test]
-fn limits_hold() {
+fn filter_is_rejected_when_too_long_or_too_deeply_nested() {
     let nested = |depth: usize| format!("{}Service == web{}", "(".repeat(depth), ")".repeat(depth));
     check(&*service(), &nested(FILTER_DEPTH_MAX), true);
     assert!(matches!(
@@ -277,7 +277,7 @@ fn limits_hold() {
 }
 
 #[test]
-fn patterns_of_a_request_share_limits() {
+fn patterns_in_request_filter_share_cost_budget() {
     for (pattern, count, is_accepted) in [
         (r"^\w{1,64}$", 140, true),
         (r"\pL{10}", 8, true),

@@ -1,7 +1,7 @@
-//! Conditions about the certificates that the servers get from certificate authorities.
+//! Status conditions for ACME certificates.
 //!
-//! Owns: the `Status` of an `acme-certificate`, and what that of a gateway says about renewals.
-//! Never: orders a certificate; the leader does.
+//! Builds the `Status` of an `acme-certificate`, and the renewal failure conditions in a gateway's status. The leader
+//! orders the certificates.
 
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -11,7 +11,7 @@ use super::GatewayCondition;
 use crate::config_entry::api_gateway::ApiGateway;
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
-/// The `Status` of an `acme-certificate`.
+/// Returns the `Status` conditions of an `acme-certificate`.
 pub(super) fn conditions(entry: &ParsedConfigEntry) -> Vec<GatewayCondition> {
     let nothing = v1::AcmeState::default();
     let state = entry.acme.as_deref().unwrap_or(&nothing);
@@ -31,7 +31,8 @@ pub(super) fn conditions(entry: &ParsedConfigEntry) -> Vec<GatewayCondition> {
     out
 }
 
-/// Conditions of a gateway about the certificates that could not be renewed. `find`: reads an `acme-certificate`.
+/// Returns a condition for each of the gateway's certificates that failed to renew. `find` looks up an
+/// `acme-certificate` by name.
 pub(super) fn renewal_conditions<'a>(
     gateway: &ApiGateway,
     mut find: impl FnMut(&str) -> Option<&'a ParsedConfigEntry>,
@@ -50,7 +51,8 @@ pub(super) fn renewal_conditions<'a>(
     failures.collect()
 }
 
-/// The condition that a certificate could not be renewed; `None`: it is in order, or there is none yet.
+/// Returns a `RenewalFailed` condition if the last renewal failed. Returns `None` if there is no failure or no
+/// certificate has been issued yet.
 fn renewal_failure(entry: &ParsedConfigEntry, kind: &str, name: &str) -> Option<GatewayCondition> {
     let state = entry
         .acme

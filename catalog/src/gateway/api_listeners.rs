@@ -1,8 +1,9 @@
-//! The listeners of an `api-gateway` with the routes and certificates that are bound to them.
+//! Resolves the listeners of an `api-gateway`, with their bound routes and certificates.
 //!
-//! Owns: which routes a listener has, which listeners share a port, and what keeps one from being served.
-//! Never: translates a rule; [`super::http_rules`] does.
-//! Source: Consul docs, "API gateway".
+//! Also groups listeners that share a port, and detects problems that prevent a listener from being served. Route rules
+//! are translated in [`super::http_rules`].
+//!
+//! See the Consul docs, "API gateway".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,38 +18,40 @@ use crate::config_entry::api_gateway::{
 };
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
-/// Why a listener with `SDS` accepts no connection.
+/// Error message for a listener that is configured with `SDS`, which weft does not support.
 pub(super) const NO_SDS: &str =
     "SDS: certificates cannot be fetched from a secret discovery service, so no client can connect";
 
-/// A listener of the entry.
+/// A gateway listener with its resolved routes and certificates.
 #[derive(Clone, Debug)]
 pub(super) struct ListenerState<'a> {
     pub(super) listener: &'a ApiListener,
-    /// Normalised.
+    /// The listener's host name, normalized by `normalise`.
     pub(super) hostname: String,
     pub(super) has_tls: bool,
-    /// Sorted by kind and name.
+    /// Accepted routes, sorted by kind and name.
     pub(super) routes: Vec<GatewayRoute<'a>>,
-    /// HTTP routes that are not accepted. Their requests get an error: a wider rule may lack their restrictions.
+    /// HTTP routes that were not accepted. Matching requests receive an error rather than falling through to a broader
+    /// rule, which may be less restrictive.
     pub(super) refused_routes: Vec<GatewayRoute<'a>>,
-    /// Those that can be used.
+    /// Kind and name of the listener's usable certificates.
     pub(super) certificates: Vec<(Kind, String)>,
-    /// The authorities that clients need a certificate of; `None`: they need none.
+    /// The config entry with the CA certificates that verify clients, or `None` if client certificates are not
+    /// required.
     pub(super) client_authority: Option<(Kind, String)>,
-    /// What is wrong with its certificates.
+    /// Error messages about the listener's unusable certificates.
     pub(super) certificate_problems: Vec<String>,
-    /// Why its port does not serve it.
+    /// Description of the conflict, if any, that prevents the listener from being served on its port.
     pub(super) conflict: Option<String>,
 }
 
-/// The listeners of a gateway, in the order of the entry.
+/// The listeners of a gateway, in the order in which the config entry lists them.
 #[derive(Clone, Debug)]
 pub(super) struct ApiGatewayListeners<'a> {
     pub(super) entry: &'a ParsedConfigEntry,
     pub(super) gateway: &'a ApiGateway,
     pub(super) states: Vec<ListenerState<'a>>,
-    /// Positions of the listeners with equal port, protocol and host name, which are served as one.
+    /// Indexes into `states`, grouped by port, protocol and host name. Each group is served as a single listener.
     pub(super) groups: Vec<Vec<usize>>,
 }
 
@@ -69,7 +72,7 @@ impl<'a> ApiGatewayListeners<'a> {
             let (certificates, certificate_problems) = match &authority {
                 Ok(_) if has_tls => usable_certificates(gateway, listener, facts),
                 Ok(_) => Default::default(),
-                // Without a certificate to serve, no client can connect.
+                // If client validation is unusable, serve no certificate, so that no client can connect.
                 Err(why) => (Vec::new(), vec![format!("FrontendTLS: {why}")]),
             };
             ListenerState {
@@ -135,8 +138,9 @@ impl<'a> ApiGatewayListeners<'a> {
         }
     }
 
-    /// A port has one protocol, that of its first listener, and either all of its listeners use TLS or none. A TCP
-    /// port forwards to one route. Entries of older versions may break these rules.
+    /// Marks listeners that conflict on a port. The listeners of a port must use the first listener's protocol and must
+    /// agree on whether to use TLS. A TCP port can have only one route. Entries written by older versions may violate
+    /// these rules.
     fn find_conflicts(&mut self) {
         let mut ports: BTreeMap<u32, (&ApiListener, bool)> = BTreeMap::new();
         for state in &self.states {
@@ -184,7 +188,7 @@ impl<'a> ApiGatewayListeners<'a> {
         }
     }
 
-    /// The routes of a group without duplicates, sorted by kind and name.
+    /// Returns the routes of a listener group, deduplicated and sorted by kind and name.
     pub(super) fn routes_of(&self, group: &[usize]) -> Vec<GatewayRoute<'a>> {
         let states = group.iter().filter_map(|at| self.states.get(*at));
         let routes = states.flat_map(|state| &state.routes);
@@ -194,7 +198,7 @@ impl<'a> ApiGatewayListeners<'a> {
         sorted.into_values().collect()
     }
 
-    /// `Status.Conditions` of the gateway.
+    /// Returns the gateway's `Status.Conditions`.
     pub(super) fn conditions(&self) -> Vec<GatewayCondition> {
         let gateway = self.entry.name.as_str();
         let broken = self.states.iter();
@@ -251,8 +255,8 @@ impl<'a> ApiGatewayListeners<'a> {
     }
 }
 
-/// Checks whether a listener of the gateway accepts a route whose parent has this `SectionName`. The error says why none
-/// does.
+/// Checks that a gateway listener that matches the `SectionName` `section` accepts `route`. The error explains why no
+/// listener accepts it.
 pub(super) fn check_parent(
     entry: &ParsedConfigEntry,
     gateway: &ApiGateway,
@@ -279,13 +283,13 @@ pub(super) fn check_parent(
     }))
 }
 
-/// Whether a parent's `SectionName` means a listener. An empty one means all.
+/// Returns `true` if a parent reference's `SectionName` selects `listener`. An empty name selects all listeners.
 fn is_section(section: &str, listener: &ApiListener) -> bool {
     section.is_empty() || section == listener.name
 }
 
-/// The config entry with the authorities of client certificates; `None`: clients need no certificate. The error says why
-/// no client can connect.
+/// Returns the config entry with the CA certificates that verify the listener's clients, or `None` if client
+/// certificates are not required. Returns an error message if the settings prevent all clients from connecting.
 fn client_authority(
     gateway: &ApiGateway,
     listener: &ApiListener,
@@ -317,7 +321,7 @@ fn client_authority(
     Err(format!("{kind} {name:?} {why}, so no client can connect"))
 }
 
-/// The certificates that a listener can serve, and what is wrong with the others.
+/// Returns the certificates that a listener can serve, and an error message for each unusable certificate.
 fn usable_certificates(
     gateway: &ApiGateway,
     listener: &ApiListener,

@@ -1,8 +1,9 @@
 //! Binds routes to gateways.
 //!
-//! Owns: [`bind`], the plan of a gateway, and [`route_status`], the conditions of a route.
-//! Never: reads the state; [`GatewayFacts`] has all that is needed besides the entries.
-//! Source: Consul docs, "API gateway", "Ingress gateway"; Kubernetes Gateway API.
+//! [`bind`] computes a gateway's effective configuration, and [`route_status`] computes a route's status conditions.
+//! Neither reads the catalog directly: inputs other than the config entries come from [`GatewayFacts`].
+//!
+//! See the Consul docs, "API gateway" and "Ingress gateway", and the Kubernetes Gateway API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,24 +24,24 @@ use crate::config_entry::gateway::IngressTls;
 use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
-/// Maximum number of routes that are reported for one gateway.
+/// Maximum number of unserved routes reported for one gateway.
 const UNSERVED_MAX: usize = 16;
 
-/// Key of `Meta` with which a gateway redirects requests to HTTPS.
+/// `Meta` key that makes a gateway redirect HTTP requests to HTTPS.
 const HTTPS_REDIRECT: &str = "weft-https-redirect";
 
-/// What binding needs to know besides the entries of the gateway and of its routes.
+/// Catalog data that route binding needs in addition to the gateway and route entries.
 pub trait GatewayFacts {
-    /// Protocol of a service, in lower case; `tcp` if none is set.
+    /// Returns the protocol of a service in lowercase. Defaults to `tcp`.
     fn protocol(&self, service: &str) -> String;
-    /// The services in the mesh, of all namespaces, which the wildcards of an ingress gateway stand for.
+    /// Returns the mesh services in all namespaces. Used to expand the wildcards of an ingress gateway.
     fn services(&self) -> Vec<String>;
     fn certificate(&self, kind: Kind, name: &str) -> CertificateState;
-    /// State of an entry that is used for the certificates of authorities, which needs no private key.
+    /// Returns the state of a certificate entry when it is used as a CA bundle, which needs no private key.
     fn authority(&self, kind: Kind, name: &str) -> CertificateState {
         self.certificate(kind, name)
     }
-    /// Whether intentions deny all calls of the gateway to a service.
+    /// Returns `true` if intentions deny all traffic from the gateway to the service.
     fn is_denied(&self, _gateway: &str, _service: &str) -> bool {
         false
     }
@@ -51,14 +52,16 @@ pub trait GatewayFacts {
 pub enum CertificateState {
     /// There is no such entry.
     Missing,
-    /// It has no certificate, or no key for it.
+    /// The entry lacks a valid certificate or the matching private key.
     Invalid,
     Usable,
 }
 
-/// The listeners of a gateway with all routes that are bound to them. A route, service or certificate that cannot be
-/// used is left out, and changes nothing else. `routes`: all `http-route` and `tcp-route` entries, in any order; an
-/// ingress gateway needs none. Entries of other kinds have no listeners.
+/// Binds routes to a gateway and returns its listeners. An unusable route, service or certificate is skipped without
+/// affecting the rest.
+///
+/// `routes` contains all `http-route` and `tcp-route` entries in any order, and is ignored for an ingress gateway.
+/// Returns no listeners if `gateway` is neither an API gateway nor an ingress gateway.
 #[must_use]
 pub fn bind(
     gateway: &ParsedConfigEntry,
@@ -102,8 +105,8 @@ fn unserved_routes(
     sentences.take(UNSERVED_MAX).collect()
 }
 
-/// The conditions of an `http-route` or `tcp-route`, as in Consul's `Status`. `gateways`: the `api-gateway` entries that
-/// its parents name; others do not matter.
+/// Returns the conditions of an `http-route` or `tcp-route`, as in Consul's `Status`. `gateways` must contain the
+/// `api-gateway` entries that the route lists as parents. Additional entries are ignored.
 #[must_use]
 pub fn route_status(
     route: &ParsedConfigEntry,
@@ -172,7 +175,8 @@ fn accepted_text(route: GatewayRoute<'_>) -> String {
     }
 }
 
-/// A condition that Consul does not have: intentions deny the calls of a gateway to some of its services.
+/// Returns an `IntentionDenied` condition if intentions deny traffic from the gateway to any of `services`. Consul has
+/// no such condition.
 pub(super) fn denied_calls(
     resource: (&str, &str, &str),
     services: &[&str],
@@ -194,12 +198,13 @@ pub(super) fn denied_calls(
     (!denied.is_empty()).then(|| GatewayCondition::new(condition, message, resource))
 }
 
-/// Whether the entry asks for redirects to HTTPS.
+/// Returns `true` if the gateway entry enables redirects to HTTPS.
 pub(super) fn wants_https(entry: &ParsedConfigEntry) -> bool {
     entry.body.meta().get(HTTPS_REDIRECT).map(String::as_str) == Some("true")
 }
 
-/// Listeners with equal port, protocol and host name as one. `None`: there is nothing to serve.
+/// Merges listeners with the same port, protocol and host name into one. Returns `None` if the group has a conflict, or
+/// is a non-HTTP listener without routes.
 fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Option<BoundListener> {
     let states = || group.iter().filter_map(|at| listeners.states.get(*at));
     let first = states().next()?;
@@ -254,7 +259,8 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
     })
 }
 
-/// TLS settings of merged listeners, without the certificates: what none of them sets comes from the gateway.
+/// Returns the TLS settings for a group of merged listeners, excluding certificates. Settings that no listener
+/// specifies are inherited from the gateway.
 fn tls_settings(gateway: &ApiGateway, listeners: &[&ApiListener], is_broken: bool) -> BoundTls {
     let text = |own: fn(&ApiListener) -> &String, general: &String| {
         let mut set = listeners.iter().map(|listener| own(listener));
@@ -270,7 +276,8 @@ fn tls_settings(gateway: &ApiGateway, listeners: &[&ApiListener], is_broken: boo
     BoundTls {
         certificates: Vec::new(),
         client_authority: None,
-        // Clients expect the certificate that is configured, not another one while it is broken.
+        // Do not fall back to the mesh certificate if a configured certificate is invalid, because clients expect the
+        // configured certificate.
         uses_mesh_certificate: general.enabled && !names_certificates && !is_broken,
         min_version: text(|listener| &listener.tls.min_version, &general.min_version),
         max_version: text(|listener| &listener.tls.max_version, &general.max_version),
@@ -278,7 +285,8 @@ fn tls_settings(gateway: &ApiGateway, listeners: &[&ApiListener], is_broken: boo
     }
 }
 
-/// The second routes are not accepted: their rules keep their requests, but call no service.
+/// Groups the rules of a listener's routes by host name. Rules from the `refused` routes still match requests, but do
+/// not forward them to any service.
 fn bound_hosts(
     listener: &str,
     routes: &[GatewayRoute<'_>],
@@ -309,7 +317,7 @@ fn bound_hosts(
         names.dedup();
         for name in names {
             let all = hosts.entry(HostOrder::new(&name)).or_default();
-            // Connections have one destination: that of the route whose name is first.
+            // A TCP connection has a single destination, so only the first TCP route in name order is used.
             if matches!(route.body, RouteBody::Http(_)) || all.is_empty() {
                 all.extend(rules.iter().cloned());
             }

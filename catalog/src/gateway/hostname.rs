@@ -1,15 +1,16 @@
-//! Host names of listeners and routes: which requests both accept, and which name is more specific.
+//! Intersects the host names of listeners and routes, and orders host names by specificity.
 //!
-//! Owns: the comparison of `*`, `*.example.com`, `web.ingress.*` and `api.example.com`.
-//! Never: looks at a request.
-//! Source: Kubernetes Gateway API, "Hostname".
+//! Supports the forms `*`, `*.example.com`, `web.ingress.*` and `api.example.com`. Matching of individual requests
+//! happens elsewhere.
+//!
+//! See "Hostname" in the Kubernetes Gateway API.
 
 use std::cmp::Reverse;
 
-/// Stands for all host names.
+/// Wildcard that matches all host names.
 pub(super) const ANY_HOST: &str = "*";
 
-/// The name in lower case, without a port and a final dot. Empty names stand for all.
+/// Lowercases a host name and strips its port and trailing dot. An empty name becomes `*`.
 pub(super) fn normalise(hostname: &str) -> String {
     let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let host = match hostname.rsplit_once(':') {
@@ -22,7 +23,7 @@ pub(super) fn normalise(hostname: &str) -> String {
     }
 }
 
-/// The requests that fit both normalised names; `None`: there are none.
+/// Returns the intersection of two normalized host name patterns, or `None` if they do not overlap.
 pub(super) fn intersect<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
     if covers(one, other) {
         Some(other)
@@ -31,7 +32,7 @@ pub(super) fn intersect<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
     }
 }
 
-/// Whether `wide` accepts everything that `narrow` does.
+/// Returns `true` if the pattern `wide` matches every host that `narrow` matches.
 fn covers(wide: &str, narrow: &str) -> bool {
     if wide == ANY_HOST || wide == narrow {
         return true;
@@ -40,7 +41,7 @@ fn covers(wide: &str, narrow: &str) -> bool {
     suffix.is_some_and(|suffix| narrow.len() > suffix.len() && narrow.ends_with(suffix))
 }
 
-/// Orders normalised names from the most specific one to `*`.
+/// Sort key that orders normalized host names from most to least specific.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HostOrder {
     wildcard: HostWildcard,
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_names_intersect_in_the_narrower_one() {
+    fn intersect_returns_more_specific_hostname() {
         for (one, other, expected) in [
             ("*", "*", Some("*")),
             ("*", "a.example.com", Some("a.example.com")),
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_name_is_first() {
+    fn hostnames_sort_from_most_to_least_specific() {
         let sorted = [
             "api.example.com",
             "a.example.com",

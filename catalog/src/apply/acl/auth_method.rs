@@ -48,7 +48,7 @@ pub(super) fn set(
                     "the Type field of an Auth Method is immutable",
                 ));
             }
-            // Tokens and binding rules contain the name as it was written first.
+            // Keep the original spelling of the name, because tokens and binding rules refer to it.
             method.name.clone_from(&known.name);
             method.r#type.clone_from(&known.r#type);
             method.create_index = known.create_index;
@@ -62,8 +62,8 @@ pub(super) fn set(
     Ok(unit())
 }
 
-/// Deletes an auth method, its binding rules, and all tokens of its logins. An unknown name is ignored, so that a
-/// request can be repeated.
+/// Deletes an auth method, its binding rules, and all tokens created by logging in with it. An unknown name is ignored,
+/// so the operation is idempotent.
 pub(super) fn delete(change: &mut StateChange<'_>, name: &str) -> CatalogCommandResult {
     let name = keys::name(name);
     for token in change.state.acl.referring(AclLink::TokenMethod, &name) {

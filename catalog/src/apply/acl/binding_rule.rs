@@ -74,7 +74,7 @@ pub(super) fn set(
     Ok(unit())
 }
 
-/// Deletes a binding rule. An unknown id is ignored, so that a request can be repeated.
+/// Deletes a binding rule. An unknown id is ignored, so the operation is idempotent.
 pub(super) fn delete(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult {
     change.drop_acl_binding_rule(&keys::name(id));
     Ok(unit())

@@ -1,7 +1,6 @@
-//! The first rows: built-in policies, the anonymous token, and the first management token.
+//! ACL initialization: creates the built-in policies, the anonymous token and the first management token.
 //!
-//! Owns: that the first management token can only be created once, unless an operator proves access to a server's disk
-//! by the reset index.
+//! Bootstrapping succeeds only once, unless an operator supplies the reset index to prove access to a server's disk.
 
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
@@ -11,7 +10,7 @@ use crate::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, built_in};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
 
-/// Creates the built-in rows and the given tokens, as far as they do not exist.
+/// Creates the built-in rows and the given tokens, skipping any that already exist.
 pub(super) fn initialize(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -23,10 +22,10 @@ pub(super) fn initialize(
             tokens.push(new_token(change, now, token)?);
         }
     }
-    // From here on, nothing is refused.
+    // Validation is complete, so the command cannot be rejected after this point.
     create_built_in_rows(change, now);
     for token in tokens {
-        // The command may have a secret twice.
+        // Check again, because the command may contain two tokens with the same secret.
         if !is_known(change, &token) {
             change.put_acl_token(token);
         }

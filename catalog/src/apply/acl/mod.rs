@@ -1,8 +1,9 @@
-//! Changes of tokens, policies, roles, auth methods and binding rules.
+//! Applies commands that modify tokens, policies, roles, auth methods and binding rules.
 //!
-//! Owns: unique names, links between rows, what an update keeps, and the limits.
-//! Never: sees a secret, parses rules, or checks whether the caller may do this; that happens before proposing.
-//! Source: Consul HTTP API, "ACLs". Refusals have the texts of Consul where it has one.
+//! Enforces unique names, valid references between rows, immutable fields and limits. Secrets are hashed, rules are
+//! parsed and the caller is authorized before the command is proposed.
+//!
+//! See the Consul HTTP API, "ACLs". Error messages match Consul's where Consul has an equivalent.
 
 mod auth_method;
 mod binding_rule;
@@ -23,7 +24,7 @@ use crate::refusal::{CatalogCommandResult, conflict, internal, invalid};
 use crate::rows::StateChange;
 use crate::state::AclTables;
 
-/// Maximum number of tokens, including those of logins.
+/// Maximum number of tokens, including tokens created by logins.
 pub const ACL_TOKENS_MAX: usize = 65_536;
 /// Maximum number of policies.
 pub const ACL_POLICIES_MAX: usize = 16_384;
@@ -67,7 +68,7 @@ pub(crate) fn command(
     }
 }
 
-/// Checks that the row to update exists, or that the one to create does not. Returns the row to update.
+/// Checks that the row exists for an update, or does not exist for a create. Returns the existing row, if any.
 fn row_to_update<T>(
     known: Option<&Arc<T>>,
     update: bool,
@@ -103,7 +104,7 @@ fn check_size(row: &impl prost::Message) -> Result<(), v1::Refusal> {
     ))
 }
 
-/// A refusal because another row has this name, which must be unique without regard to case.
+/// Builds the error for a name that another row already uses. Names are compared case-insensitively.
 fn name_taken(reason: &'static str, kind: &str, name: &str, update: bool) -> v1::Refusal {
     let message = if update {
         let row = kind.to_ascii_lowercase();
@@ -114,14 +115,15 @@ fn name_taken(reason: &'static str, kind: &str, name: &str, update: bool) -> v1:
     internal(reason, message)
 }
 
-/// Ids of the policies that a token or role refers to, without duplicates. All of them must exist.
+/// Deduplicates the policy ids that a token or role references. Fails if a policy does not exist.
 fn linked_policies(acl: &AclTables, ids: &[String]) -> Result<Vec<String>, v1::Refusal> {
-    // A command that creates the built-in policies can contain tokens for them.
+    // Treat built-in policies as existing, because the command that creates them can also contain tokens that reference
+    // them.
     let exists = |id: &str| acl.policies.contains_key(id) || built_in::policy_name(id).is_some();
     linked_rows(ids, "acl.policy.unknown", "policy", exists)
 }
 
-/// Ids of the roles that a token refers to, without duplicates. All of them must exist.
+/// Deduplicates the role ids that a token references. Fails if a role does not exist.
 fn linked_roles(acl: &AclTables, ids: &[String]) -> Result<Vec<String>, v1::Refusal> {
     linked_rows(ids, "acl.role.unknown", "role", |id| {
         acl.roles.contains_key(id)

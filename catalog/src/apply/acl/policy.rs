@@ -48,7 +48,7 @@ pub(super) fn set(
     Ok(unit())
 }
 
-/// Deletes a policy and all links to it. An unknown id is ignored, so that a request can be repeated.
+/// Deletes a policy and all references to it. An unknown id is ignored, so the operation is idempotent.
 pub(super) fn delete(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult {
     let id = keys::name(id);
     if let Some(name) = built_in::policy_name(&id) {
@@ -94,7 +94,8 @@ fn check_form(wanted: &v1::AclPolicy) -> Result<(), v1::Refusal> {
     Ok(())
 }
 
-/// Names are unique without regard to case. Those of built-in policies are taken before these policies exist.
+/// Checks that the policy name is unique, ignoring case. The names of built-in policies are reserved even before those
+/// policies are created.
 fn check_name(
     acl: &AclTables,
     wanted: &v1::AclPolicy,
@@ -113,7 +114,7 @@ fn check_name(
     Ok(())
 }
 
-/// Built-in policies can be renamed and described, but their effect cannot change.
+/// Rejects changes to the rules or datacenters of a built-in policy. Its name and description may be changed.
 fn check_built_in(wanted: &v1::AclPolicy, known: &v1::AclPolicy) -> Result<(), v1::Refusal> {
     let Some(name) = built_in::policy_name(&known.id) else {
         return Ok(());

@@ -65,7 +65,7 @@ pub(super) fn set(
     Ok(unit())
 }
 
-/// Deletes a role and all links to it. An unknown id is ignored, so that a request can be repeated.
+/// Deletes a role and all references to it. An unknown id is ignored, so the operation is idempotent.
 pub(super) fn delete(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult {
     let id = keys::name(id);
     for token in change.state.acl.referring(AclLink::TokenRole, &id) {

@@ -31,7 +31,7 @@ pub(super) fn set(
     Ok(unit())
 }
 
-/// Deletes tokens. Unknown ids are ignored, so that a request can be repeated.
+/// Deletes tokens. Unknown ids are ignored, so the operation is idempotent.
 pub(super) fn delete(
     change: &mut StateChange<'_>,
     now: UnixMillis,
@@ -58,7 +58,7 @@ pub(super) fn delete(
     Ok(unit())
 }
 
-/// Checks a token that does not exist yet, and completes it.
+/// Validates a new token and fills in its creation time and indexes.
 pub(super) fn new_token(
     change: &StateChange<'_>,
     now: UnixMillis,
@@ -94,7 +94,7 @@ pub(super) fn new_token(
     }
     check_room("ACL tokens", acl.tokens.len(), ACL_TOKENS_MAX)?;
     let mut token = with_checked_links(acl, wanted)?;
-    // The key may have been removed since the secret was encrypted.
+    // The encryption key may have been removed since the secret was encrypted.
     if acl.indexes.secrets_key.is_empty() {
         token.sealed_secret.clear();
     }
@@ -106,7 +106,7 @@ pub(super) fn new_token(
     Ok(token)
 }
 
-/// The token as it is after an update. What cannot change keeps its value, whether the update has it or not.
+/// Builds the updated token. Immutable fields are always copied from the existing token.
 fn updated_token(
     change: &StateChange<'_>,
     now: UnixMillis,
@@ -135,7 +135,7 @@ fn updated_token(
     })
 }
 
-/// Refuses an update that would change something that cannot change. What it leaves out is not a change.
+/// Rejects an update that changes an immutable field. An omitted field does not count as a change.
 fn check_unchanged(wanted: &v1::AclToken, known: &v1::AclToken) -> Result<(), v1::Refusal> {
     let id = &known.accessor_id;
     let other_secret = !wanted.secret_hash.is_empty() && wanted.secret_hash != known.secret_hash;
@@ -155,7 +155,8 @@ fn check_unchanged(wanted: &v1::AclToken, known: &v1::AclToken) -> Result<(), v1
     Err(internal("acl.token.immutable", message))
 }
 
-/// The token with the ids of the rows that it refers to, which must exist.
+/// Returns a copy of the token with normalized policy and role ids. Fails if a referenced policy, role or auth method
+/// does not exist.
 fn with_checked_links(acl: &AclTables, wanted: &v1::AclToken) -> Result<v1::AclToken, v1::Refusal> {
     check_size(wanted)?;
     let method = &wanted.auth_method;

@@ -1,7 +1,7 @@
 //! Keeps revoked machines locked out across a restore (ADR 70).
 //!
-//! An archive that is older than a revocation still contains the machine's node and ACL tokens. They are removed by the same
-//! command that installs the archive, so they are never in effect.
+//! An archive that predates a revocation still contains the machine's node and ACL tokens. The command that installs
+//! the archive also removes them, so they never become active.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ pub(super) fn merge(change: &mut StateChange<'_>, ours: &CatalogState, commit: &
         let by_secret = ours
             .revocation_of_secret(&token.secret_hash)
             .map(|row| keys::name(&row.node));
-        // A token that was still in use before the restore was created after the revocation.
+        // Skip tokens that were still valid before the restore, because they were created after the revocation.
         let by_identity = identity_node(token, &commit.datacenter)
             .map(keys::name)
             .filter(|node| {
@@ -74,7 +74,8 @@ pub(super) fn merge(change: &mut StateChange<'_>, ours: &CatalogState, commit: &
     keep_held_leaves(change.state, ours);
 }
 
-/// The later of two revocations of a name, with the tokens and services of both.
+/// Merges two revocations of the same node name. Returns the later revocation, extended with the tokens and services of
+/// the earlier revocation.
 fn merged_row(own: &v1::RevokedNode, archived: Option<v1::RevokedNode>) -> v1::RevokedNode {
     let Some(archived) = archived else {
         return own.clone();
@@ -95,8 +96,9 @@ fn merged_row(own: &v1::RevokedNode, archived: Option<v1::RevokedNode>) -> v1::R
     later
 }
 
-/// Adds the leaf certificates that the archive knows of. If the archive brings its CA, the machine was revoked on servers
-/// that knew none of its services.
+/// Adds the services that the machine holds leaf certificates for, according to the archive, to its revocation. If the
+/// archive's CA is restored too, also adds the services that the machine's proxies and tokens could use, because the
+/// servers that revoked it had no record of them.
 fn add_archived_leaves(
     restored: &CatalogState,
     row: &mut v1::RevokedNode,
@@ -113,7 +115,8 @@ fn add_archived_leaves(
     row.needs_cut_off |= add_services(row, services);
 }
 
-/// Removes the identities of revoked machines from the record of their name, and notes a successor that is in it.
+/// Removes revoked identities from the machine record, keeping only successors that joined under the same name. Stores
+/// the newest successor's key in `row`.
 fn keep_only_successors(restored: &mut CatalogState, row: &mut v1::RevokedNode) {
     let Some(mut record) = restored.machine(&row.node).cloned() else {
         return;
@@ -129,7 +132,8 @@ fn keep_only_successors(restored: &mut CatalogState, row: &mut v1::RevokedNode) 
     restored.put_machine(record);
 }
 
-/// Certificates that were issued since the archive was saved stay valid, even if the restore removes their machine's token.
+/// Carries the records of leaf certificates over into the restored state. Certificates issued after the archive was
+/// saved remain valid, even if the restore removes their machine's token.
 fn keep_held_leaves(restored: &mut CatalogState, ours: &CatalogState) {
     let issued = ours
         .leaf_holders

@@ -1,7 +1,8 @@
-//! Preserves the primary datacenter's token deletions and cut-offs during a restore in a secondary datacenter.
+//! Preserves the primary datacenter's token deletions and certificate cut-offs during a restore in a secondary
+//! datacenter.
 //!
-//! The leader compares everything with the primary datacenter after a restore, but that datacenter may be unreachable. Until
-//! then, an archive must not make credentials valid again that were withdrawn there.
+//! After a restore the leader resynchronizes with the primary datacenter, which may be unreachable. Until it succeeds,
+//! the archive must not reactivate credentials that the primary datacenter has withdrawn.
 
 use weft_proto::v1;
 
@@ -11,7 +12,8 @@ use crate::rows::StateChange;
 use crate::state::CatalogState;
 use crate::{MESH_CUT_OFFS_MAX, keys};
 
-/// `ours`: the state before the restore.
+/// Reapplies the token deletions and certificate cut-offs of `ours`, the state before the restore, to the restored
+/// state.
 pub(super) fn keep_withdrawals(change: &mut StateChange<'_>, ours: &CatalogState) {
     let mut roots = ours.mesh_ca.values().flat_map(|ca| &ca.roots);
     // A datacenter that still uses its own root has not replicated anything from the primary datacenter.
@@ -24,11 +26,13 @@ pub(super) fn keep_withdrawals(change: &mut StateChange<'_>, ours: &CatalogState
 
 fn omit_deleted_tokens(change: &mut StateChange<'_>, ours: &CatalogState) {
     let is_global = |token: &v1::AclToken| !token.local && token.accessor_id != ANONYMOUS_ACCESSOR;
-    // New servers that have not reached the primary datacenter need the archive's tokens.
+    // Without any global token, these are new servers that have not replicated from the primary datacenter yet, so they
+    // need the archive's tokens.
     if !ours.acl.tokens.values().any(|token| is_global(token)) {
         return;
     }
-    // Without token replication, the copies are marked, and other global tokens belong to this datacenter.
+    // If token replication is disabled, tokens from the primary datacenter are marked as `copied`, and unmarked global
+    // tokens belong to this datacenter.
     let marks_copies = ours.acl.tokens.values().any(|token| token.copied);
     let tokens = change.state.acl.tokens.values();
     let deleted: Vec<_> = tokens

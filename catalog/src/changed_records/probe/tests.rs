@@ -21,7 +21,7 @@ impl World {
         world
     }
 
-    /// Applies a command. Returns a line for each change.
+    /// Applies a command and returns a one-line description of each resulting change.
     fn changes(&mut self, command: Command) -> Vec<String> {
         self.log += 1;
         let stamped = v1::Stamped {
@@ -70,7 +70,7 @@ fn line(change: &RecordChange) -> String {
     }
 }
 
-/// Registers a node (name and id) with a service, and checks with these statuses.
+/// Builds a command that registers a node, a service, and one check for each status in `checks`.
 fn registration((name, id): (&str, &str), service: &str, checks: &[&str]) -> Command {
     let checks = checks.iter().enumerate().map(|(at, status)| v1::Check {
         id: format!("c{at}"),
@@ -95,7 +95,7 @@ fn registration((name, id): (&str, &str), service: &str, checks: &[&str]) -> Com
 }
 
 #[test]
-fn only_what_is_different_is_a_change() {
+fn reregistration_reports_only_modified_records() {
     let mut world = World::new();
     assert_eq!(
         world.register(("N1", "a"), "web", &["passing", "critical"]),
@@ -114,11 +114,11 @@ fn only_what_is_different_is_a_change() {
 }
 
 #[test]
-fn a_removed_or_renamed_node_takes_its_services_along() {
+fn removing_or_renaming_node_reports_its_services_as_removed() {
     let mut world = World::new();
     world.register(("n1", "a"), "web", &["critical"]);
     world.register(("n1", "a"), "db", &[]);
-    // The machine gets another name, and a service on it.
+    // Register the same node id under a new name, with one service.
     assert_eq!(
         world.register(("n2", "a"), "web", &[]),
         [
@@ -141,7 +141,7 @@ fn a_removed_or_renamed_node_takes_its_services_along() {
 }
 
 #[test]
-fn a_transaction_changes_what_it_names_or_nothing() {
+fn transaction_reports_changes_only_when_committed() {
     let mut world = World::new();
     world.register(("n1", "a"), "web", &["passing"]);
     let check = |status: &str| {
@@ -170,7 +170,7 @@ fn a_transaction_changes_what_it_names_or_nothing() {
 }
 
 #[test]
-fn config_entries_have_both_versions() {
+fn config_entry_change_contains_old_and_new_version() {
     use v1::ConfigEntryVerb::{Delete, Set};
     let mut world = World::new();
     let mut write = |verb: v1::ConfigEntryVerb, protocol: &str| {
@@ -192,7 +192,7 @@ fn config_entries_have_both_versions() {
 }
 
 #[test]
-fn the_entries_of_a_deleted_namespace_are_changes() {
+fn deleting_namespace_reports_its_config_entries_as_removed() {
     use v1::NamespaceVerb::{Create, Delete, DeleteWithEntries};
     let mut world = World::new();
     let shop = |verb: v1::NamespaceVerb| {
@@ -226,7 +226,7 @@ fn the_entries_of_a_deleted_namespace_are_changes() {
 }
 
 #[test]
-fn acl_records_have_a_name_and_nothing_else() {
+fn acl_policy_change_contains_name_but_not_rules() {
     let mut world = World::new();
     let mut change = |op| {
         let op = Some(op);
@@ -257,7 +257,7 @@ fn acl_records_have_a_name_and_nothing_else() {
 }
 
 #[test]
-fn the_ca_changes_with_its_active_root() {
+fn root_rotation_and_new_cut_offs_are_reported() {
     let row = |root: &str, cut_off: &[&str]| v1::MeshCa {
         roots: vec![v1::MeshRoot {
             id: root.to_owned(),

@@ -1,7 +1,7 @@
-//! The table of settings: every field of every kind of config entry, and of service registrations with their proxy.
+//! The settings table, which records the effect of every field of config entries and service registrations.
 //!
-//! Owns: which settings take effect. A change that implements or drops a setting must update its row here.
-//! A test checks that the table has every field that the parsers know.
+//! Update a setting's row when implementing or removing the setting. A test checks that the table covers every field
+//! that the parsers accept.
 
 use serde_json::Value;
 
@@ -50,10 +50,10 @@ const fn refused(
     SettingRow::new(SettingEffect::Refused, fields, why).when(values, when)
 }
 
-/// Fields that all kinds have.
+/// Fields common to all config entry kinds.
 pub(super) const COMMON: SettingRow = applied("Kind Name");
 
-/// The rows of a kind. If a field has several rows, the first one that applies to its value counts.
+/// Returns the table rows for a kind. If a field has several rows, the first row that matches its value is used.
 pub(super) fn of(kind: Kind) -> &'static [SettingRow] {
     match kind {
         Kind::ServiceDefaults => SERVICE_DEFAULTS,
@@ -76,7 +76,7 @@ pub(super) fn of(kind: Kind) -> &'static [SettingRow] {
     }
 }
 
-/// Written by the servers only.
+/// Fields of the `canary` entry, which only the servers write.
 const CANARY: &[SettingRow] = &[
     applied("Steps Every MaxErrors MaxLatency MinRequests Before Subsets.*.Filter Subsets.*.OnlyPassing Meta"),
     applied("Service ServiceSubset").within("Target Baseline"),
@@ -95,7 +95,7 @@ const JWT_PROVIDER: &[SettingRow] = &[
         "each thread of a proxy keeps up to 2,048 verified tokens",
     ),
     applied("Local.JWKS Local.Filename").within("JSONWebKeySet"),
-    // The server name is always sent, and keys are always fetched ahead of requests.
+    // `UseSNI` and `FetchAsynchronously` count as applied, because weft always sends SNI and always prefetches keys.
     applied("URI RequestTimeoutMs CacheDuration FetchAsynchronously UseSNI")
         .within("JSONWebKeySet.Remote"),
     ignored("NumRetries", FETCHES).within("JSONWebKeySet.Remote.RetryPolicy"),
@@ -229,11 +229,11 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
 const PROXY_CONFIG: SettingRow = applied(
     "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms local_keep_alive_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers tracing_ca outage_timeout_ms",
 );
-/// Settings of gateways for clients outside the mesh.
+/// Proxy `Config` keys for gateways that serve clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(
     "connect_timeout_ms trusted_proxies proxy_protocol envoy_gateway_bind_addresses envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
 );
-/// Settings in the bootstrap configuration of an Envoy. weft's own proxy has metrics and traces without them.
+/// Settings for Envoy's bootstrap configuration. weft's built-in proxy provides metrics and traces without them.
 const ENVOY_BOOTSTRAP: SettingRow = ignored(
     "envoy_statsd_url envoy_dogstatsd_url envoy_stats_tags envoy_stats_flush_interval envoy_prometheus_bind_addr envoy_stats_bind_addr envoy_ready_bind_addr envoy_tracing_json envoy_stats_config_json envoy_extra_stats_sinks_json envoy_extra_static_clusters_json envoy_extra_static_listeners_json",
     super::ENVOY_BOOTSTRAP_ONLY).reason("proxy.envoy_setting");
@@ -296,7 +296,8 @@ const RESOLVER: &[SettingRow] = &[
         number(value).is_some_and(|count| ![0, 2].contains(&count))
     }),
     applied("Policy SlowStartWindow LeastRequestConfig.ChoiceCount").within("LoadBalancer"),
-    // Rendezvous hashing distributes as evenly as the largest ring, so any ring size is satisfied (ADR 24).
+    // weft uses rendezvous hashing, which balances as evenly as the largest ring, so it satisfies any configured ring
+    // size (ADR 24).
     applied("MinimumRingSize MaximumRingSize").within("LoadBalancer.RingHashConfig"),
     applied("Field FieldValue SourceIP Terminal").within("LoadBalancer.HashPolicies"),
     applied("Session TTL Path").within("LoadBalancer.HashPolicies.CookieConfig"),
@@ -384,7 +385,7 @@ const HTTP_ROUTE: &[SettingRow] = &[
     applied("Match Name Value").within("Rules.Matches.Query"),
     applied("Name VerifyClaims.Path VerifyClaims.Value")
         .within("Rules.Filters.JWT.Providers Rules.Services.Filters.JWT.Providers"),
-    // The status of the route reports these.
+    // This row never matches, because these filters are reported in the route's status instead.
     ignored("URLRewrite RetryFilter TimeoutFilter", SEVERAL_SERVICES)
         .within("Rules.Services.Filters")
         .when("in a rule with several services", |_, _| false),
@@ -429,7 +430,7 @@ const ACME_CERTIFICATE: &[SettingRow] = &[
 /// Fields of a service registration, named as in API requests.
 pub(super) const REGISTRATION: &[SettingRow] = &[
     applied("ID Name Tags Address Port Meta TaggedAddresses EnableTagOverride SocketPath Check Checks"),
-    // ACLs do not exist yet, so the token is not needed for permissions.
+    // The ACL token used for the registration.
     applied("Token"),
     applied("Locality.Region Locality.Zone Weights.Passing Weights.Warning Ports.Name Ports.Port Ports.Default"),
     applied("Connect.Native Connect.SidecarService"),
@@ -476,7 +477,8 @@ PROXY_ENVOY.within("Proxy.Config"),
     PASSIVE.within("Proxy.Upstreams.Config.passive_health_check"),
 ];
 
-/// Whether requests must not be served without this Envoy extension: it is required, or does authorization.
+/// Returns `true` if it is unsafe to serve requests without this Envoy extension, because it is marked as required or
+/// performs authorization.
 fn is_required_extension(extension: &Value, _: &str) -> bool {
     let mut members = extension.as_object().into_iter().flatten();
     members.any(|(key, value)| {
@@ -493,13 +495,13 @@ fn old_tls_version(value: &Value, _: &str) -> bool {
     matches!(value.as_str(), Some("TLSv1_0" | "TLSv1_1"))
 }
 
-/// Whether the value is a text other than the known ones, ignoring case.
+/// Returns `true` if the value does not equal any of the `known` strings, ignoring case.
 fn is_other(value: &Value, known: &[&str]) -> bool {
     let text = value.as_str().unwrap_or_default();
     !known.iter().any(|known| known.eq_ignore_ascii_case(text))
 }
 
-/// The value as a number; also accepts a number in quotes.
+/// Parses the value as an integer. Also accepts a numeric string.
 fn number(value: &Value) -> Option<u64> {
     match value {
         Value::String(text) => text.parse().ok(),

@@ -1,4 +1,4 @@
-//! Compares the table with the fields of the parsers, and tests the reports about config entries.
+//! Tests that the settings table matches the parsers' fields, and that settings without effect are reported.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::config_entry::form::FieldSchema;
 use crate::config_entry::{ParsedConfigEntry, fields};
 use crate::mesh::registration;
 
-/// Collects the paths of all plain values within `members`.
+/// Collects the paths of all leaf fields in `members`.
 fn values(members: &[FieldSchema], place: &str, into: &mut Vec<String>) {
     for member in members {
         let path = format!("{place}{}", member.key);
@@ -22,7 +22,7 @@ fn values(members: &[FieldSchema], place: &str, into: &mut Vec<String>) {
 }
 
 #[test]
-fn every_field_that_is_read_has_a_row() {
+fn settings_table_covers_every_parsed_field() {
     let mut missing = Vec::new();
     let mut check = |what: &str, rows: &[SettingRow], members: &[FieldSchema], place: &str| {
         let tree = SettingTree::of(rows);
@@ -30,7 +30,7 @@ fn every_field_that_is_read_has_a_row() {
         values(members, place, &mut read);
         let without = read.iter().filter(|field| !tree.covers(field));
         missing.extend(without.map(|field| format!("{what} {field}")));
-        // A row without a field in the parsers is a typing mistake, or a leftover of a removed field.
+        // Check the reverse too: a row that matches no parsed field is a typo or refers to a removed field.
         let patterns = rows.iter().flat_map(SettingRow::paths);
         let is_opaque = |path: &String| path.split('.').any(|name| name == "Config");
         let patterns = patterns.filter(|path| path.starts_with(place) && !is_opaque(path));
@@ -63,7 +63,7 @@ fn notices(entry: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_setting_without_effect_is_reported_with_its_path() {
+fn ignored_setting_is_reported_with_field_path() {
     for (entry, expected) in [
         (
             json!({"Kind": "service-defaults", "Protocol": "http", "MeshGateway": {}, "Expose": {}, "Meta": {"a": "b"}}),
@@ -126,7 +126,7 @@ fn a_setting_without_effect_is_reported_with_its_path() {
                 "Services": [{"Name": "a", "Weight": 1, "Filters": {"URLRewrite": {"Path": "/"}}}]}]}),
             &[],
         ),
-        // A setting of a newer version.
+        // An unknown setting, as a newer version might write it.
         (
             json!({"Kind": "service-splitter", "Sticky": true}),
             &["proxy.setting Sticky"],
@@ -137,7 +137,7 @@ fn a_setting_without_effect_is_reported_with_its_path() {
 }
 
 #[test]
-fn an_entry_is_read_from_an_answer() {
+fn entry_is_parsed_from_api_response() {
     let written = json!({"Kind": "service-defaults", "Name": "web", "ExternalSNI": "a"});
     let written = ParsedConfigEntry::parse(&written).unwrap().at(7, 9);
     let mut answer = weft_proto::json::JsonWriter::with_capacity(512);
@@ -146,7 +146,7 @@ fn an_entry_is_read_from_an_answer() {
     let read = ParsedConfigEntry::from_response(&answer).unwrap();
     assert_eq!(read.notices(), written.notices());
     assert_eq!((read.create_index, read.modify_index), (7, 9));
-    // Responses do not contain private keys, and entries that are refused today may have been stored earlier.
+    // Parsing must succeed even if the private key is missing, or if the stored entry would be rejected as a new write.
     for (answer, notices) in [
         (
             json!({"Kind": "inline-certificate", "Name": "edge", "Certificate": "a", "ModifyIndex": 9}),
@@ -164,7 +164,7 @@ fn an_entry_is_read_from_an_answer() {
 }
 
 #[test]
-fn an_extension_that_guards_is_refused_and_what_is_stored_is_named() {
+fn required_envoy_extension_is_rejected_on_write_and_reported_if_stored() {
     for (extension, is_refused) in [
         (json!({"Name": "builtin/lua", "Required": true}), true),
         (json!({"Name": "builtin/lua"}), false),
@@ -190,7 +190,7 @@ fn an_extension_that_guards_is_refused_and_what_is_stored_is_named() {
 }
 
 #[test]
-fn authorization_takes_effect_in_entries_and_is_refused_in_a_registration() {
+fn ext_authz_is_accepted_in_config_entry_but_rejected_in_registration() {
     let service = json!({"GrpcService": {"Target": {"URI": "localhost:9191"}}});
     let extensions = json!([{"Name": "builtin/ext-authz", "Arguments": {"Config": service}}]);
     let entry = json!({"Kind": "service-defaults", "Name": "x", "EnvoyExtensions": extensions});
@@ -206,7 +206,7 @@ fn authorization_takes_effect_in_entries_and_is_refused_in_a_registration() {
 }
 
 #[test]
-fn registrations_are_read_in_every_spelling() {
+fn registration_notices_support_all_field_name_spellings() {
     let named = |registration: Value| -> Vec<String> {
         let notices = registration_notices(&registration, "dc1").into_iter();
         notices.map(|notice| notice.field).collect()
@@ -228,14 +228,14 @@ fn registrations_are_read_in_every_spelling() {
 }
 
 #[test]
-fn notices_are_bounded_and_refusals_are_not_lost() {
+fn rejected_setting_is_reported_even_when_notice_limit_is_reached() {
     let mut extensions = vec![json!({"Name": "builtin/lua"}); 100];
     extensions.push(json!({"Name": "builtin/lua", "Required": true}));
     let entry = json!({"Kind": "service-defaults", "EnvoyExtensions": extensions});
     assert_eq!(notices(&entry).len(), NOTICES_MAX + 1);
 }
 
-/// The fields of a row as text: `a`, `b` of `c`.
+/// Formats a row's fields and their parent objects as Markdown.
 fn names(row: &SettingRow) -> String {
     let quoted = |names: &str| {
         let names = names.split_whitespace().map(|name| format!("`{name}`"));
@@ -248,7 +248,7 @@ fn names(row: &SettingRow) -> String {
     }
 }
 
-/// The page of the guide with the effect of every setting, by kind.
+/// Generates the documentation page that lists the effect of every setting, grouped by kind.
 fn page() -> String {
     let mut out = String::from(HEAD);
     let kinds = Kind::ALL
@@ -293,15 +293,15 @@ the agent. *Refused*: a write with it fails, because ignoring it would be unsafe
 This page is generated from the table that the program uses.
 ";
 
-/// `WEFT_WRITE_PAGE=1 cargo test` updates the page.
+/// Run `WEFT_WRITE_PAGE=1 cargo test` to regenerate the documentation page.
 #[test]
-fn the_guide_has_the_table() {
+fn settings_reference_page_matches_table() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/src/reference/settings.md"
     );
     let stored = std::fs::read_to_string(path).unwrap();
-    // The test of the matrix generates the rest.
+    // The last section of the page is generated by the settings matrix test, so leave it unchanged.
     let (table, limits) = stored.split_at(stored.find("\n## Where a setting").unwrap());
     if std::env::var_os("WEFT_WRITE_PAGE").is_some() {
         std::fs::write(path, page() + limits).unwrap();

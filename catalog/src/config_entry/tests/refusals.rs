@@ -1,4 +1,4 @@
-//! The rules of each kind: entries that break one, and the texts of the refusals.
+//! Validation tests for each config entry kind: invalid entries and their expected error messages.
 
 use weft_proto::ids::UnixMillis;
 
@@ -6,7 +6,7 @@ use super::{refused, stored};
 use crate::config_entry::intentions;
 
 #[test]
-fn defaults_are_judged() {
+fn invalid_service_and_proxy_defaults_are_rejected() {
     refused(&[
         (
             r#"{"Kind":"service-defaults","Name":"*"}"#,
@@ -108,7 +108,7 @@ fn defaults_are_judged() {
 }
 
 #[test]
-fn routes_and_splits_are_judged() {
+fn invalid_routers_and_splitters_are_rejected() {
     let route = |inside: &str| {
         format!(r#"{{"Kind":"service-router","Name":"web","Routes":[{{{inside}}}]}}"#)
     };
@@ -214,7 +214,7 @@ fn routes_and_splits_are_judged() {
 }
 
 #[test]
-fn resolvers_are_judged() {
+fn invalid_resolvers_are_rejected() {
     let with = |inside: &str| format!(r#"{{"Kind":"service-resolver","Name":"web",{inside}}}"#);
     for (inside, expected) in [
         (r#""Redirect":{}"#, "Redirect is empty"),
@@ -328,7 +328,7 @@ fn resolvers_are_judged() {
 }
 
 #[test]
-fn intentions_are_judged() {
+fn invalid_intentions_are_rejected() {
     let with = |inside: &str| {
         format!(r#"{{"Kind":"service-intentions","Name":"db","Sources":[{inside}]}}"#)
     };
@@ -401,7 +401,7 @@ fn intentions_are_judged() {
 }
 
 #[test]
-fn invalid_gateways_and_routes_are_refused() {
+fn invalid_gateways_and_routes_are_rejected() {
     let many_rules = format!(
         r#"{{"Kind":"http-route","Name":"r","Hostnames":["a.example"{}],"Rules":[{}{{}}]}}"#,
         r#","b.example""#.repeat(100),
@@ -517,7 +517,7 @@ fn invalid_gateways_and_routes_are_refused() {
 }
 
 #[test]
-fn other_invalid_routes_and_mesh_entries_are_refused() {
+fn invalid_tcp_routes_certificates_and_mesh_entries_are_rejected() {
     refused(&[
         (
             r#"{"Kind":"tcp-route","Name":"r","Services":[{"Name":"a"},{"Name":"b"}]}"#,
@@ -599,7 +599,7 @@ fn other_invalid_routes_and_mesh_entries_are_refused() {
 }
 
 #[test]
-fn faults_end_and_do_something() {
+fn fault_injection_requires_expiry_and_valid_delay_or_abort() {
     let route = |fault: &str| {
         format!(
             r#"{{"Kind":"service-router","Name":"web","Routes":[{{"Destination":{{"Fault":{fault}}}}}]}}"#
@@ -655,7 +655,7 @@ fn faults_end_and_do_something() {
         &route(endless),
         "Until must be the time at which the faults end",
     )]);
-    // Names as in Istio.
+    // Istio's spelling of the field names is also accepted.
     let istio = with(
         r#""abort":{"httpStatus":500,"percentage":0.5},"delay":{"fixedDelay":"7s","percentage":"10"}"#,
     );
@@ -676,7 +676,7 @@ fn faults_end_and_do_something() {
 }
 
 #[test]
-fn a_mirror_is_another_service_or_subset() {
+fn mirror_requires_destination_and_nonzero_percentage() {
     for (mirror, expected) in [
         (
             "{}",
