@@ -94,7 +94,7 @@ impl TokenAuthorizer {
         name: &[u8],
         access: AclAccess,
     ) -> Option<LabelRule<'_>> {
-        if self.may_everybody_list(resource, access) {
+        if self.is_unrestricted_listing(resource, access) {
             return None;
         }
         self.rules.deciding(resource, name, access)
@@ -102,7 +102,7 @@ impl TokenAuthorizer {
 
     /// Returns `true` if the request is a key listing that needs no permission. Such a listing returns only the keys
     /// that the token may read.
-    fn may_everybody_list(&self, resource: AclResource, access: AclAccess) -> bool {
+    fn is_unrestricted_listing(&self, resource: AclResource, access: AclAccess) -> bool {
         resource == AclResource::KeyPrefix
             && access != AclAccess::Write
             && !self.defaults.key_list_policy
@@ -117,7 +117,7 @@ impl TokenAuthorizer {
         access: AclAccess,
     ) -> AclDecision {
         match rule {
-            Some(rule) => by_rule(rule.gives(access)),
+            Some(rule) => by_rule(rule.grants(access)),
             None => AclDecision {
                 allowed: self.defaults.allow && resource != AclResource::Acl,
                 reason: "acl.default_policy",
@@ -129,7 +129,7 @@ impl TokenAuthorizer {
 
 impl Authorizer for TokenAuthorizer {
     fn allows(&self, resource: AclResource, name: &[u8], access: AclAccess) -> AclDecision {
-        if self.may_everybody_list(resource, access) {
+        if self.is_unrestricted_listing(resource, access) {
             return by_rule(true);
         }
         // Reading all keys under a prefix requires `list` access.
@@ -157,7 +157,9 @@ impl Authorizer for TokenAuthorizer {
         let covering = self
             .decision(AclResource::Key, rules.longest_prefix(prefix), read)
             .allowed;
-        let has_exception = rules.below(prefix).any(|rule| rule.gives(read) != covering);
+        let has_exception = rules
+            .below(prefix)
+            .any(|rule| rule.grants(read) != covering);
         (covering || has_exception, covering && !has_exception)
     }
 

@@ -9,7 +9,7 @@ use weft_proto::service_name::{WILDCARD, is_default};
 use weft_proto::v1::{self, AclRuleAccess};
 
 use super::merged_rules::{
-    LabelRule, NamespaceBlock, given_access, intention_access, split_name, subject,
+    LabelRule, NamespaceBlock, granted_access, intention_access, split_name, subject,
 };
 use super::{AclAccess, AclResource, Authorizer as _, TokenAuthorizer, rule_text};
 
@@ -51,7 +51,7 @@ impl TokenAuthorizer {
     pub fn explain(&self, resource: AclResource, name: &[u8], access: AclAccess) -> DecisionPath {
         let decision = self.allows(resource, name, access);
         let deciding = self.deciding_rule(resource, name, access);
-        let mut rules = self.rules_about(resource, name, access, deciding);
+        let mut rules = self.matching_rules(resource, name, access, deciding);
         let place = deciding.and_then(|deciding| {
             rules
                 .iter()
@@ -66,7 +66,7 @@ impl TokenAuthorizer {
     }
 
     /// Returns the rules from all sources that match a request, highest precedence first.
-    fn rules_about(
+    fn matching_rules(
         &self,
         resource: AclResource,
         name: &[u8],
@@ -138,15 +138,15 @@ fn precedence(
         AclResource::Intention => rule.intentions(),
         _ => AclRuleAccess::Unspecified,
     };
-    let access = given_access(rule);
+    let access = granted_access(rule);
     (is_own, !rule.prefix, rule.label.len(), intentions, access)
 }
 
 /// Returns `true` if `rule` supplied the label and access level of the merged rule `deciding`.
 fn is_part_of(rule: &v1::AclRule, deciding: LabelRule<'_>, resource: AclResource) -> bool {
     let access = match resource {
-        AclResource::Intention => intention_access(given_access(rule), rule.intentions()),
-        _ => given_access(rule),
+        AclResource::Intention => intention_access(granted_access(rule), rule.intentions()),
+        _ => granted_access(rule),
     };
     subject(rule).is_some_and(|(about, prefix, label)| {
         prefix == deciding.prefix

@@ -180,12 +180,14 @@ pub fn service_rules(name: &str) -> Vec<AclRule> {
         read_all(AclRuleResource::Service),
         read_all(AclRuleResource::Node),
     ];
-    own.into_iter().chain(read_siblings(name)).collect()
+    own.into_iter()
+        .chain(read_namespace_services(name))
+        .collect()
 }
 
 /// Retargets a service rule from the `default` namespace to the service `name`, by setting the rule's namespace and
 /// label.
-fn rule_about(name: ServiceName<'_>, rule: AclRule) -> AclRule {
+fn rule_for_service(name: ServiceName<'_>, rule: AclRule) -> AclRule {
     let label = name.name().to_owned();
     if name.is_in_default() {
         return AclRule { label, ..rule };
@@ -211,7 +213,7 @@ pub fn in_namespace_of_label(rule: AclRule) -> AclRule {
     let name = ServiceName::parse(&label);
     let is_all = ["", WILDCARD].contains(&name.name());
     let name = if is_all { name.sibling("") } else { name };
-    rule_about(
+    rule_for_service(
         name,
         AclRule {
             prefix: is_all,
@@ -225,11 +227,11 @@ pub fn in_namespace_of_label(rule: AclRule) -> AclRule {
 pub(crate) fn write_all_namespaces() -> AclRule {
     let mut rule = rule_for_all(AclRuleResource::Service, AclRuleAccess::Write);
     rule.set_intentions(AclRuleAccess::Write);
-    rule_about(ServiceName::new(WILDCARD, ""), rule)
+    rule_for_service(ServiceName::new(WILDCARD, ""), rule)
 }
 
 fn write_service(name: &str) -> AclRule {
-    rule_about(
+    rule_for_service(
         ServiceName::parse(name),
         write_one(AclRuleResource::Service, ""),
     )
@@ -237,9 +239,9 @@ fn write_service(name: &str) -> AclRule {
 
 /// Returns a rule that grants read access to all services in the namespace of `name`, or `None` if that namespace is
 /// `default`.
-fn read_siblings(name: &str) -> Option<AclRule> {
+fn read_namespace_services(name: &str) -> Option<AclRule> {
     let all = Some(ServiceName::parse(name).sibling("")).filter(|all| !all.is_in_default())?;
-    Some(rule_about(all, read_all(AclRuleResource::Service)))
+    Some(rule_for_service(all, read_all(AclRuleResource::Service)))
 }
 
 /// Returns the rules of a node identity. They allow the agent to register its node and to discover all services.
@@ -285,11 +287,11 @@ pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule
             write_service(variable_name),
         ]
         .into_iter()
-        .chain(read_siblings(variable_name))
+        .chain(read_namespace_services(variable_name))
         .collect(),
         NAMESPACE_READ_TEMPLATE => {
             let namespace = parse_namespace(variable_name).ok()?;
-            vec![rule_about(
+            vec![rule_for_service(
                 ServiceName::new(&namespace, ""),
                 read_all(Resource::Service),
             )]

@@ -117,7 +117,7 @@ impl RuleTables {
             let (access, intentions) = merged
                 .entry((NamespaceBlock::of(rule), subject))
                 .or_default();
-            *access = given_access(rule).max(*access);
+            *access = granted_access(rule).max(*access);
             *intentions = rule.intentions().max(*intentions);
         }
         let mut tables: [LabelRules; RESOURCES] = std::array::from_fn(|_| LabelRules::default());
@@ -205,8 +205,8 @@ impl MergedRules {
         let mut anywhere = self
             .in_blocks(resource)
             .filter_map(|rules| rules.any(access));
-        let gives = anywhere.find(|rule| rule.gives(access));
-        gives.or_else(|| self.any_in(DEFAULT_NAMESPACE, resource, access))
+        let grants = anywhere.find(|rule| rule.grants(access));
+        grants.or_else(|| self.any_in(DEFAULT_NAMESPACE, resource, access))
     }
 
     /// Returns the rule that decides whether `access` is granted to every name in `namespace`. Pass `*` to check all
@@ -223,7 +223,7 @@ impl MergedRules {
             .filter_map(|rules| rules.all(access));
         // If `namespace` is `*`, only a `namespace_prefix ""` block matches it.
         refusals
-            .find(|rule| !rule.gives(access))
+            .find(|rule| !rule.grants(access))
             .or_else(|| self.first_in(namespace, resource, access, |rules| rules.all(access)))
     }
 
@@ -249,7 +249,7 @@ impl MergedRules {
         // give such a token access to the services of any new namespace.
         in_blocks(namespace).or_else(|| {
             let for_all = outside.get(b"", true);
-            for_all.filter(|rule| self.allows_by_default && !rule.gives(access))
+            for_all.filter(|rule| self.allows_by_default && !rule.grants(access))
         })
     }
 
@@ -365,23 +365,23 @@ impl<'a> ResourceRules<'a> {
     /// and no rule under the prefix may deny writes.
     fn find_for_tree(self, prefix: &[u8]) -> Option<LabelRule<'a>> {
         let covering = self.longest_prefix(prefix);
-        if covering.is_some_and(|rule| !rule.gives(AclAccess::Write)) {
+        if covering.is_some_and(|rule| !rule.grants(AclAccess::Write)) {
             return covering;
         }
         self.below(prefix)
-            .find(|rule| !rule.gives(AclAccess::Write))
+            .find(|rule| !rule.grants(AclAccess::Write))
             .or(covering)
     }
 
     /// Returns the rule that decides whether `access` is granted to at least one name.
     fn any(self, access: AclAccess) -> Option<LabelRule<'a>> {
-        let gives = self.below(b"").find(|rule| rule.gives(access));
-        gives.or_else(|| self.get(b"", true))
+        let grants = self.below(b"").find(|rule| rule.grants(access));
+        grants.or_else(|| self.get(b"", true))
     }
 
     /// Returns the rule that decides whether `access` is granted to every name.
     fn all(self, access: AclAccess) -> Option<LabelRule<'a>> {
-        let refuses = self.below(b"").find(|rule| !rule.gives(access));
+        let refuses = self.below(b"").find(|rule| !rule.grants(access));
         refuses.or_else(|| self.get(b"", true))
     }
 
@@ -398,7 +398,7 @@ impl<'a> ResourceRules<'a> {
 
 impl LabelRule<'_> {
     /// Returns `true` if the rule grants `access`.
-    pub(super) const fn gives(self, access: AclAccess) -> bool {
+    pub(super) const fn grants(self, access: AclAccess) -> bool {
         match self.access {
             AclRuleAccess::Write => true,
             AclRuleAccess::List => !matches!(access, AclAccess::Write),
@@ -434,7 +434,7 @@ pub(super) fn subject(rule: &v1::AclRule) -> Option<(AclResource, bool, Cow<'_, 
 }
 
 /// Returns the access level that a rule grants. A level that is unknown to this version is treated as `Deny`.
-pub(super) fn given_access(rule: &v1::AclRule) -> AclRuleAccess {
+pub(super) fn granted_access(rule: &v1::AclRule) -> AclRuleAccess {
     match rule.access() {
         AclRuleAccess::Unspecified => AclRuleAccess::Deny,
         access => access,

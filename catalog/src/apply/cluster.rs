@@ -51,11 +51,11 @@ pub(crate) fn reap(
 }
 
 fn remove_tombstones(state: &mut CatalogState, up_to: u64) {
-    let forgot = remove_up_to_index(&mut state.key_tombstones, up_to)
+    let removed_count = remove_up_to_index(&mut state.key_tombstones, up_to)
         + remove_up_to_index(&mut state.tree_tombstones, up_to)
         + remove_up_to_index(&mut state.removed_nodes, up_to)
         + remove_up_to_index(&mut state.removed_services, up_to);
-    if forgot > 0 {
+    if removed_count > 0 {
         state.scalars.reaped = state.scalars.reaped.max(up_to);
     }
     remove_stale_mesh_scopes(state);
@@ -65,7 +65,7 @@ fn remove_tombstones(state: &mut CatalogState, up_to: u64) {
 /// of the state hash, so they must not affect the result of the command.
 fn remove_stale_mesh_scopes(state: &mut CatalogState) {
     let reaped = state.scalars.reaped;
-    let is_there = |key: &NamePair| {
+    let has_rows = |key: &NamePair| {
         let links = state
             .gateway_links
             .range(NameTripleRef(&key.0, &key.1, "")..);
@@ -73,13 +73,13 @@ fn remove_stale_mesh_scopes(state: &mut CatalogState) {
         is_linked
             || (*key.0 == *CONNECT_SCOPE && state.instances_by_mesh_service.contains_key(&key.1))
     };
-    let gone: Vec<NamePair> = state
+    let stale_keys: Vec<NamePair> = state
         .mesh_scopes
         .iter()
-        .filter(|(key, index)| **index <= reaped && !is_there(key))
+        .filter(|(key, index)| **index <= reaped && !has_rows(key))
         .map(|(key, _)| key.clone())
         .collect();
-    for key in gone {
+    for key in stale_keys {
         state.mesh_scopes.remove(&key);
     }
 }

@@ -18,7 +18,7 @@ use crate::refusal::{CatalogCommandResult, applied, invalid};
 use crate::rows::StateChange;
 
 /// Fields that are preserved when an intention is replaced by name, because clients may have stored its id.
-const KEPT_KEYS: [&str; 3] = ["LegacyID", "LegacyCreateTime", "LegacyUpdateTime"];
+const PRESERVED_FIELDS: [&str; 3] = ["LegacyID", "LegacyCreateTime", "LegacyUpdateTime"];
 
 type Members<'a> = BTreeMap<&'a str, &'a RawValue>;
 
@@ -107,7 +107,10 @@ impl StoredSource {
         let own: Members<'_> = serde_json::from_str(&self.json).ok()?;
         let old: Members<'_> = serde_json::from_str(&old.json).ok()?;
         let mut json = self.json.strip_suffix('}')?.to_owned();
-        for key in KEPT_KEYS.into_iter().filter(|key| !own.contains_key(key)) {
+        for key in PRESERVED_FIELDS
+            .into_iter()
+            .filter(|key| !own.contains_key(key))
+        {
             json.extend(old.get(key).map(|value| format!(",\"{key}\":{value}")));
         }
         self.json = json + "}";

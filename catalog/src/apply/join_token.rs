@@ -71,7 +71,7 @@ fn create_token(
             "The TTL of a join token must be between 1 ms and 7 days, or up to 365 days for a group",
         ));
     }
-    let limit = make_room(change, now);
+    let limit = evict_obsolete_tokens(change, now);
     if change.state.join_tokens.len() >= limit {
         return Err(conflict(
             "join_token.too_many",
@@ -267,7 +267,7 @@ fn revoke_token(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult 
 }
 
 /// Evicts obsolete join tokens and returns the token limit for the current cluster version.
-fn make_room(change: &mut StateChange<'_>, now: UnixMillis) -> usize {
+fn evict_obsolete_tokens(change: &mut StateChange<'_>, now: UnixMillis) -> usize {
     if change.state.cluster_version() < MACHINES_MIN_VERSION {
         remove_expired_tokens(change, now);
         return VERSION_5_TOKENS_MAX;

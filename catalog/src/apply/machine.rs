@@ -36,7 +36,7 @@ pub(crate) fn command(
         Some(Op::Renew(command)) => renew(change, now, command)?,
         Some(Op::ChangeServices(command)) => change_services(change, now, command)?,
         Some(Op::Cleanup(command)) => clean_up(change, now, command),
-        Some(Op::LeafIssued(command)) => super::revoke::note_leaf(change, command)?,
+        Some(Op::LeafIssued(command)) => super::revoke::record_leaf(change, command)?,
         Some(Op::CutOff(command)) => super::revoke::set_cut_off(change, command),
         None => {
             return Err(invalid(
@@ -127,13 +127,13 @@ pub(super) fn admit(
         record.identities.remove(at);
     }
     if is_group {
-        keep_newest(change, &mut record, 0);
+        retain_newest_identities(change, &mut record, 0);
     }
     if is_group || !record.owner_key.is_empty() {
         record.owner_key = redeem.used_by.clone();
     }
     record.joining_since_millis = now.get().max(1);
-    put_with_newest(change, record, identity, credentials);
+    store_with_new_identity(change, record, identity, credentials);
     Ok(())
 }
 
@@ -205,7 +205,7 @@ fn renew(
     if is_successor {
         super::revoke::admit_successor(change, node, &command.key_hash);
     }
-    put_with_newest(change, record, identity, &credentials);
+    store_with_new_identity(change, record, identity, &credentials);
     Ok(())
 }
 
@@ -263,13 +263,13 @@ fn insert_token(change: &mut StateChange<'_>, mut token: v1::AclToken) -> Result
 }
 
 /// Appends `identity` to the record as its newest identity, issues a new grant for it, and stores the record.
-fn put_with_newest(
+fn store_with_new_identity(
     change: &mut StateChange<'_>,
     mut record: v1::MachineRecord,
     mut identity: v1::MachineIdentity,
     credentials: &v1::MachineCredentials,
 ) {
-    keep_newest(change, &mut record, IDENTITIES_MAX - 1);
+    retain_newest_identities(change, &mut record, IDENTITIES_MAX - 1);
     if change.state.grant_issuer.is_none() {
         change.state.grant_issuer = Some(Arc::new(v1::GrantIssuer {
             id: change.state.cluster_id().to_owned(),
@@ -287,11 +287,15 @@ fn put_with_newest(
         0
     };
     record.identities.push(identity);
-    put_present(change, record);
+    store_as_present(change, record);
 }
 
 /// Removes all but the newest `count` identities and deletes their ACL tokens.
-fn keep_newest(change: &mut StateChange<'_>, record: &mut v1::MachineRecord, count: usize) {
+fn retain_newest_identities(
+    change: &mut StateChange<'_>,
+    record: &mut v1::MachineRecord,
+    count: usize,
+) {
     let excess = record.identities.len().saturating_sub(count);
     if excess > 0 {
         machine::withdraw_grants(record, change.state.cluster_time());
@@ -302,7 +306,7 @@ fn keep_newest(change: &mut StateChange<'_>, record: &mut v1::MachineRecord, cou
 }
 
 /// Marks the machine as present, reactivates its suspended ACL tokens, and stores its record.
-fn put_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
+fn store_as_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
     record.absent_since_millis = 0;
     record.departed = false;
     for identity in &mut record.identities {
@@ -321,7 +325,7 @@ fn put_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
 
 /// Records that a machine has become a member. This also reactivates the token of an agent that cannot request a
 /// renewal itself.
-pub(super) fn note_registration(change: &mut StateChange<'_>, command: &v1::Register) {
+pub(super) fn record_registration(change: &mut StateChange<'_>, command: &v1::Register) {
     let record = command
         .node
         .as_ref()
@@ -334,12 +338,12 @@ pub(super) fn note_registration(change: &mut StateChange<'_>, command: &v1::Regi
             joining_since_millis: 0,
             ..record.clone()
         };
-        put_present(change, record);
+        store_as_present(change, record);
     }
 }
 
 /// Invalidates the grants and suspended tokens of a revoked machine. Undoing the revocation does not restore them.
-pub(super) fn note_revocation(change: &mut StateChange<'_>, node: &str) {
+pub(super) fn record_revocation(change: &mut StateChange<'_>, node: &str) {
     if change.state.cluster_version() >= MACHINES_MIN_VERSION {
         let mut record = record_of(change.state, node);
         machine::withdraw_grants(&mut record, change.state.cluster_time());
@@ -428,7 +432,7 @@ fn clean_up(change: &mut StateChange<'_>, now: UnixMillis, command: &v1::Machine
             continue;
         };
         match change.state.cleanup_step(&record, now) {
-            Some(CleanupStep::MarkPresent) => put_present(change, record),
+            Some(CleanupStep::MarkPresent) => store_as_present(change, record),
             Some(CleanupStep::MarkAbsent) => {
                 record.absent_since_millis = now.get().max(1);
                 change.state.put_machine(record);
@@ -514,7 +518,7 @@ pub(super) fn adopt_tokens(change: &mut StateChange<'_>) {
 
 /// Merges this cluster's machine records into a restored state, so that an older archive cannot make a withdrawn grant
 /// valid again.
-pub(super) fn keep_in_restore(ours: &CatalogState, restored: &mut CatalogState) {
+pub(super) fn merge_into_restored(ours: &CatalogState, restored: &mut CatalogState) {
     for record in ours.machines.values() {
         let mut record = v1::MachineRecord::clone(record);
         if let Some(archived) = restored.machine(&record.node) {

@@ -294,7 +294,7 @@ impl Catalog {
         };
         match command {
             Command::Register(command) => register::register(&mut change, command)
-                .inspect(|_| machine::note_registration(&mut change, command)),
+                .inspect(|_| machine::record_registration(&mut change, command)),
             Command::Machine(command) => machine::command(&mut change, now, command),
             Command::Deregister(command) => deregister::deregister(&mut change, now, command),
             Command::Kv(command) => kv::command(&mut change, now, command),

@@ -72,7 +72,7 @@ fn set(change: &mut StateChange<'_>, mut row: v1::Namespace) -> CatalogCommandRe
     }
     row.modify_index = change.index;
     change.state.namespaces.insert(key, Arc::new(row));
-    note_change(change);
+    mark_changed(change);
     Ok(applied(true))
 }
 
@@ -123,11 +123,11 @@ fn delete(change: &mut StateChange<'_>, name: &str, with_entries: bool) -> Catal
     let changes = changes.collect();
     config_entry::batch(change, &v1::ConfigEntryBatch { changes })?;
     change.state.namespaces.remove(name);
-    note_change(change);
+    mark_changed(change);
     Ok(applied(true))
 }
 
-fn note_change(change: &mut StateChange<'_>) {
+fn mark_changed(change: &mut StateChange<'_>) {
     change.state.scalars.tables.operator = change.index;
     change.touched.table(TableTopic::Operator);
 }

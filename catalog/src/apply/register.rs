@@ -120,7 +120,7 @@ fn check_command(
         ));
     }
     if writes_node && !replaces {
-        name_is_free(state, wanted)?;
+        check_name_available(state, wanted)?;
     }
     let node = keys::fold(&wanted.name);
     let service = command.service.as_ref();
@@ -137,9 +137,9 @@ fn check_command(
             continue;
         }
         let id = keys::fold(&check.service_id);
-        let comes = service.is_some_and(|service| keys::fold(service_id(service)) == id);
-        let is_there = !replaces && state.services.contains_key(&NamePairRef(&node, &id));
-        if !comes && !is_there {
+        let is_in_command = service.is_some_and(|service| keys::fold(service_id(service)) == id);
+        let is_registered = !replaces && state.services.contains_key(&NamePairRef(&node, &id));
+        if !is_in_command && !is_registered {
             return Err(missing_service());
         }
     }
@@ -172,7 +172,7 @@ fn missing_service() -> v1::Refusal {
 
 /// Rejects a node name that belongs to another machine, unless that machine has failed. Nodes without a `serfHealth`
 /// check are not protected, because they were registered externally rather than through gossip.
-fn name_is_free(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refusal> {
+fn check_name_available(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refusal> {
     check_not_revoked(state, &wanted.name)?;
     if wanted.id.is_empty() {
         return Ok(());
@@ -223,7 +223,7 @@ fn write_node(
     now: UnixMillis,
     wanted: &v1::Node,
 ) -> Result<(), v1::Refusal> {
-    name_is_free(change.state, wanted)?;
+    check_name_available(change.state, wanted)?;
     let key = keys::name(&wanted.name);
     let known = change.state.nodes.get(&key);
     if known.is_some_and(|known| is_same_node(known, wanted)) {

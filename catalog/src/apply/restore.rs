@@ -278,7 +278,7 @@ fn install(
             restored.revoked_nodes.insert(v1::RevokedNode::clone(row));
         }
     }
-    super::machine::keep_in_restore(ours, &mut restored);
+    super::machine::merge_into_restored(ours, &mut restored);
     if checks_credentials && ours.is_replacement_of(&restored) {
         super::machine::accept_later_grants(&mut restored);
     }
@@ -312,7 +312,7 @@ fn install(
     if checks_credentials {
         revocations::merge(change, ours, commit);
         if commit.is_secondary {
-            secondary::keep_withdrawals(change, ours);
+            secondary::reapply_withdrawals(change, ours);
         }
     }
     super::machine::adopt_tokens(change);

@@ -62,7 +62,7 @@ pub(crate) fn command(
     add_services(&mut row, mesh_identities(change.state, node));
     deregister::remove_node(change, now, &keys::name(node));
     remove_join_tokens(change.state, node);
-    super::machine::note_revocation(change, node);
+    super::machine::record_revocation(change, node);
     if !command.datacenter.is_empty() {
         // Give each revocation of a node a unique timestamp, because restores and the leader use it to identify the
         // revocation.
@@ -203,7 +203,7 @@ pub(super) fn admit_successor(change: &mut StateChange<'_>, node: &str, key_hash
 }
 
 /// Records a leaf certificate that the leader has signed, unless its machine is revoked.
-pub(super) fn note_leaf(
+pub(super) fn record_leaf(
     change: &mut StateChange<'_>,
     command: &v1::LeafIssued,
 ) -> Result<(), v1::Refusal> {

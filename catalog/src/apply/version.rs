@@ -122,7 +122,7 @@ fn has_token_fields_of_version_5(command: &v1::AclCommand) -> bool {
     }
 }
 
-fn names_recovery_key(command: &v1::MeshCaCommand) -> bool {
+fn sets_recovery_key(command: &v1::MeshCaCommand) -> bool {
     command
         .wanted
         .as_ref()
@@ -137,7 +137,7 @@ fn needs_machine_records(command: &v1::JoinTokenCommand) -> bool {
     }
 }
 
-fn names_services(command: &v1::JoinTokenCommand) -> bool {
+fn lists_services(command: &v1::JoinTokenCommand) -> bool {
     matches!(&command.op, Some(v1::join_token_command::Op::Create(create)) if !create.services.is_empty() || !create.gateways.is_empty())
 }
 
@@ -184,14 +184,14 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
         _ if has_fields_of_version_7(command) => CREDENTIALS_MIN_VERSION,
         _ if uses_namespaces(command) => 6,
-        Command::ConfigEntry(command) if names_client_networks(command) => 6,
-        Command::ConfigEntries(batch) if batch.changes.iter().any(names_client_networks) => 6,
+        Command::ConfigEntry(command) if sets_client_networks(command) => 6,
+        Command::ConfigEntries(batch) if batch.changes.iter().any(sets_client_networks) => 6,
         Command::ConfigEntry(command) if is_canary(command) => CANARY_MIN_VERSION,
-        Command::ConfigEntry(command) if names_acme_profile(command) => 5,
-        Command::ConfigEntry(command) if is_about_acme(command) => ACME_MIN_VERSION,
+        Command::ConfigEntry(command) if sets_acme_profile(command) => 5,
+        Command::ConfigEntry(command) if is_acme_entry(command) => ACME_MIN_VERSION,
         Command::RestoreCommit(commit) if commit.takes_ca => RECOVERY_KEY_MIN_VERSION,
         Command::MeshCa(command) if uses_vault(command) => CA_PROVIDERS_MIN_VERSION,
-        Command::MeshCa(command) if names_recovery_key(command) => RECOVERY_KEY_MIN_VERSION,
+        Command::MeshCa(command) if sets_recovery_key(command) => RECOVERY_KEY_MIN_VERSION,
         Command::Acl(command) if has_token_fields_of_version_5(command) => {
             TOKEN_SECRETS_MIN_VERSION
         }
@@ -204,7 +204,7 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Intention(_) | Command::ConfigEntries(_) => 5,
         Command::JoinToken(command) if needs_machine_records(command) => MACHINES_MIN_VERSION,
         Command::Machine(_) => MACHINES_MIN_VERSION,
-        Command::JoinToken(command) if names_services(command) => 5,
+        Command::JoinToken(command) if lists_services(command) => 5,
         Command::MeshCa(command) if has_intermediate(command) => INTERMEDIATE_MIN_VERSION,
         Command::Register(_)
         | Command::Deregister(_)
@@ -279,14 +279,14 @@ fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
 fn uses_namespaces(command: &Command) -> bool {
     let has_namespace = |command: &v1::ConfigEntryCommand| {
         let mut entries = command.entry.iter();
-        entries.any(|entry| names_namespace(&entry.json))
+        entries.any(|entry| references_namespace(&entry.json))
     };
     match command {
         Command::ConfigEntry(command) => has_namespace(command),
         Command::ConfigEntries(batch) => batch.changes.iter().any(has_namespace),
         Command::Intention(command) => matches!(
             &command.change,
-            Some(v1::intention_command::Change::Put(json)) if names_namespace(json)
+            Some(v1::intention_command::Change::Put(json)) if references_namespace(json)
         ),
         Command::Acl(v1::AclCommand {
             op: Some(v1::acl_command::Op::PolicySet(policy)),
@@ -297,7 +297,7 @@ fn uses_namespaces(command: &Command) -> bool {
 }
 
 /// Returns `true` if the stored JSON of a config entry specifies a namespace or contains a `namespace/*` wildcard.
-fn names_namespace(json: &str) -> bool {
+fn references_namespace(json: &str) -> bool {
     let mut names = json.split("\"Name\":\"").skip(1);
     json.contains(&format!("\"{STORED_NAMESPACE}\":"))
         || names.any(|rest| {
@@ -312,22 +312,22 @@ pub(super) fn has_namespace_rules(policy: &v1::AclPolicy) -> bool {
     rules.any(|rule| rule.resource() == v1::AclRuleResource::NamespacedService)
 }
 
-fn names_client_networks(command: &v1::ConfigEntryCommand) -> bool {
+fn sets_client_networks(command: &v1::ConfigEntryCommand) -> bool {
     command
         .entry
         .iter()
         .any(|entry| entry.json.contains("\"AllowedClientNetworks\":["))
 }
 
-fn names_acme_profile(command: &v1::ConfigEntryCommand) -> bool {
-    is_about_acme(command)
+fn sets_acme_profile(command: &v1::ConfigEntryCommand) -> bool {
+    is_acme_entry(command)
         && command
             .entry
             .iter()
             .any(|entry| entry.json.contains("\"Profile\":"))
 }
 
-fn is_about_acme(command: &v1::ConfigEntryCommand) -> bool {
+fn is_acme_entry(command: &v1::ConfigEntryCommand) -> bool {
     let entry = command.entry.as_ref();
     entry.is_some_and(|entry| entry.kind == Kind::AcmeCertificate.as_str())
 }

@@ -6,8 +6,8 @@ use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-use super::decide::{advanced, given_up, returned};
-use super::split::WHOLE;
+use super::decide::{advanced, rollback_abandoned, rolled_back};
+use super::split::FULL_SHARE;
 use super::{CanaryEntry, CanaryState};
 use crate::refusal::conflict;
 
@@ -63,16 +63,16 @@ pub fn change_canary(
         CanaryChange::Pause => Ok(with_state(CanaryState::Paused)),
         CanaryChange::Resume => Ok(with_state(CanaryState::Running)),
         CanaryChange::Promote => promoted(),
-        CanaryChange::PromoteFully if canary.share.hundredths == WHOLE => promoted(),
+        CanaryChange::PromoteFully if canary.share.hundredths == FULL_SHARE => promoted(),
         CanaryChange::PromoteFully => {
             let mut next = promoted()?;
             next.step = u32::try_from(canary.steps.len()).unwrap_or(u32::MAX);
-            next.share.hundredths = WHOLE;
+            next.share.hundredths = FULL_SHARE;
             Ok(next)
         }
         CanaryChange::Abort => {
             let why = ("canary.aborted", "requested by a user".to_owned());
-            Ok(returned(canary, CanaryState::Aborted, why, now))
+            Ok(rolled_back(canary, CanaryState::Aborted, why, now))
         }
     }
 }
@@ -85,8 +85,8 @@ pub fn refuse_write(canary: &CanaryEntry, refusal: &v1::Refusal, now: UnixMillis
         refusal.message
     );
     if canary.is_active() {
-        returned(canary, CanaryState::Failed, ("canary.refused", text), now)
+        rolled_back(canary, CanaryState::Failed, ("canary.refused", text), now)
     } else {
-        given_up(canary, &text)
+        rollback_abandoned(canary, &text)
     }
 }

@@ -10,8 +10,10 @@ use weft_base::saturating_millis;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
-use super::figures::{broken_limit, unreached};
-use super::split::{is_healthy, is_own, is_start, resolver_of, splitter_for, splitter_of};
+use super::figures::{detect_unreachable, exceeded_limit};
+use super::split::{
+    is_canary_splitter, is_healthy, is_initial_splitter, resolver_of, splitter_for, splitter_of,
+};
 use super::traffic::CanaryTraffic;
 use super::{CanaryCheck, CanaryCounts, CanaryEntry, CanaryState, target_instances};
 use crate::config_entry::quantity::SplitWeight;
@@ -20,11 +22,11 @@ use crate::config_entry::routing::ServiceSplitter;
 use crate::read::StateReader;
 
 /// Age, in traffic steps, at which request counts are persisted in the canary entry. Servers retain only 60 steps.
-const COUNTED_AFTER_STEPS: i64 = 40;
+const PERSIST_AFTER_STEPS: i64 = 40;
 /// Number of most recent traffic steps that are not persisted in the entry, because agents may still report them.
 const OPEN_STEPS: i64 = 8;
 /// Delay after the end of a traffic step by which all agents have reported it (two reporting intervals).
-const REPORTED_AFTER_MILLIS: u64 = 10_000;
+const REPORT_DELAY_MILLIS: u64 = 10_000;
 
 /// The inputs for deciding a canary's next action.
 #[derive(Clone, Debug)]
@@ -119,7 +121,7 @@ impl<'a> CanaryFacts<'a> {
 
     /// Like [`Self::counts`], but only includes traffic steps that all agents have finished reporting.
     fn complete_counts(&self, canary: &CanaryEntry) -> CanaryCounts {
-        let reported = UnixMillis(self.now.get().saturating_sub(REPORTED_AFTER_MILLIS));
+        let reported = UnixMillis(self.now.get().saturating_sub(REPORT_DELAY_MILLIS));
         let open = CanaryTraffic::step_at(reported).min(self.traffic_step);
         self.counts_until(canary, open - 1)
     }
@@ -161,7 +163,7 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
         };
     }
     let end = |reason, message| {
-        let entry = returned(canary, CanaryState::Failed, (reason, message), facts.now);
+        let entry = rolled_back(canary, CanaryState::Failed, (reason, message), facts.now);
         save(entry)
     };
     if facts.healthy_instances == 0 {
@@ -173,8 +175,8 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
         return CanaryAction::Wait(CanaryWait::Reports);
     };
     let counts = facts.counts(canary);
-    let failure = broken_limit(service, canary, &counts)
-        .or_else(|| unreached(service, canary, &facts.complete_counts(canary)));
+    let failure = exceeded_limit(service, canary, &counts)
+        .or_else(|| detect_unreachable(service, canary, &facts.complete_counts(canary)));
     if let Some((reason, message)) = failure {
         return end(reason, message);
     }
@@ -185,7 +187,7 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
     if is_over && is_enough && canary.canary_state() == Some(CanaryState::Running) {
         return save(advanced(service, canary, counts, facts.now));
     }
-    if facts.traffic_step - canary.counted_until > COUNTED_AFTER_STEPS {
+    if facts.traffic_step - canary.counted_until > PERSIST_AFTER_STEPS {
         return save(with_counted(
             canary,
             traffic,
@@ -205,9 +207,9 @@ fn save(entry: CanaryEntry) -> CanaryAction {
 
 /// Returns the next write that is needed to apply the entry's pending traffic share to the splitter.
 fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> CanaryAction {
-    let is_return = canary.share.hundredths == 0 && !canary.is_active();
+    let is_rollback = canary.share.hundredths == 0 && !canary.is_active();
     let wanted = splitter_for(canary, canary.share);
-    if facts.splitter == Some(&wanted) || (is_return && is_at_start(canary, facts)) {
+    if facts.splitter == Some(&wanted) || (is_rollback && needs_no_rollback(canary, facts)) {
         return save(CanaryEntry {
             pending: false,
             since: rfc3339(facts.now),
@@ -216,11 +218,11 @@ fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -
             ..canary.clone()
         });
     }
-    if !is_own(canary, facts.splitter) {
+    if !is_canary_splitter(canary, facts.splitter) {
         return save(if canary.is_active() {
             stopped(service, canary, facts.now)
         } else {
-            given_up(canary, &edited(service))
+            rollback_abandoned(canary, &external_edit_message(service))
         });
     }
     let known = facts.resolver.cloned().unwrap_or_default();
@@ -237,8 +239,10 @@ fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -
 }
 
 /// Returns `true` if the canary ended before it changed the splitter, so that no rollback is needed.
-fn is_at_start(canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> bool {
-    canary.checks.is_empty() && canary.since.is_empty() && is_start(canary, facts.splitter)
+fn needs_no_rollback(canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> bool {
+    canary.checks.is_empty()
+        && canary.since.is_empty()
+        && is_initial_splitter(canary, facts.splitter)
 }
 
 /// Returns the entry advanced past the current step, because the new version passed the step or an operator skipped it.
@@ -271,7 +275,7 @@ pub(super) fn advanced(
 }
 
 /// Returns the entry updated to end the canary and roll all traffic back to the baseline version.
-pub(super) fn returned(
+pub(super) fn rolled_back(
     canary: &CanaryEntry,
     state: CanaryState,
     (reason, message): (&str, String),
@@ -300,17 +304,17 @@ fn ended(
     }
 }
 
-fn edited(service: &str) -> String {
+fn external_edit_message(service: &str) -> String {
     format!("service-splitter/{service} was changed outside the canary, and is left unchanged")
 }
 
 fn stopped(service: &str, canary: &CanaryEntry, now: UnixMillis) -> CanaryEntry {
-    let why = ("canary.splitter_changed", edited(service));
+    let why = ("canary.splitter_changed", external_edit_message(service));
     ended(canary, CanaryState::Stopped, why, now)
 }
 
 /// Returns the entry updated to abandon a rollback that cannot be applied. Appends `why` to its message.
-pub(super) fn given_up(canary: &CanaryEntry, why: &str) -> CanaryEntry {
+pub(super) fn rollback_abandoned(canary: &CanaryEntry, why: &str) -> CanaryEntry {
     CanaryEntry {
         pending: false,
         message: format!("{}; {why}", canary.message),

@@ -51,7 +51,7 @@ fn bound(at: usize) -> u64 {
 
 /// Checks the new version against the error and latency limits. Returns a reason id and a message if a limit is
 /// exceeded.
-pub(super) fn broken_limit(
+pub(super) fn exceeded_limit(
     service: &str,
     canary: &CanaryEntry,
     counts: &CanaryCounts,
@@ -66,7 +66,7 @@ pub(super) fn broken_limit(
         let text = format!(
             "{name} has an error rate of {} % over {} requests (limit {} %)",
             percent(errors, requests),
-            grouped(requests),
+            with_thousands_separators(requests),
             canary.max_errors.text()
         );
         return Some(("canary.errors", text));
@@ -74,7 +74,7 @@ pub(super) fn broken_limit(
     if let Some(limit) = latency_limit(canary, counts)
         && requests >= min_requests
         && let Some(latency) = p99_micros(target).filter(|latency| *latency > limit)
-        && is_often_slower(target, limit)
+        && has_enough_slow_requests(target, limit)
     {
         let why = match canary.max_latency.nanos {
             0 => format!(", 1.5 times that of {}", canary.baseline.label(service)),
@@ -83,7 +83,7 @@ pub(super) fn broken_limit(
         let text = format!(
             "{name} has a p99 latency of {} over {} requests (limit {}{why})",
             time(latency),
-            grouped(requests),
+            with_thousands_separators(requests),
             time(limit)
         );
         return Some(("canary.latency", text));
@@ -94,7 +94,7 @@ pub(super) fn broken_limit(
 /// Returns a reason id and a message if the new version receives far fewer requests than its share and callers see
 /// errors instead. This compares counts from different agents, so `counts` must only cover a period that all agents
 /// have reported.
-pub(super) fn unreached(
+pub(super) fn detect_unreachable(
     service: &str,
     canary: &CanaryEntry,
     counts: &CanaryCounts,
@@ -111,9 +111,9 @@ pub(super) fn unreached(
         let text = format!(
             "{} received {} of about {} requests, and {} got no response",
             canary.target.label(service),
-            grouped(requests),
-            grouped(expected),
-            grouped(lost)
+            with_thousands_separators(requests),
+            with_thousands_separators(expected),
+            with_thousands_separators(lost)
         );
         ("canary.unreachable", text)
     })
@@ -137,7 +137,7 @@ fn latency_limit(canary: &CanaryEntry, counts: &CanaryCounts) -> Option<u64> {
 
 /// Returns `true` if at least 2 % of the requests, and at least `SLOW_REQUESTS_MIN`, fall into the bucket that contains
 /// `limit` or a slower bucket. This prevents single outliers from dominating the percentile of a small sample.
-fn is_often_slower(figures: &CanaryFigures, limit: u64) -> bool {
+fn has_enough_slow_requests(figures: &CanaryFigures, limit: u64) -> bool {
     let first = REQUEST_BOUNDS_MICROS.partition_point(|bound| *bound <= limit);
     let slow = figures.durations.iter().skip(first);
     let slow: u64 = slow.map(|number| count(*number)).sum();
@@ -158,7 +158,7 @@ fn percent(part: u64, all: u64) -> String {
 }
 
 /// Formats a number with thousands separators, for example `1,204`.
-pub(super) fn grouped(number: u64) -> String {
+pub(super) fn with_thousands_separators(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {

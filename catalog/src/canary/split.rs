@@ -13,7 +13,7 @@ use crate::read::StateReader;
 use crate::service_instance::InstanceHealth;
 
 /// A traffic share of 100 %, in hundredths of a percent.
-pub(super) const WHOLE: i64 = 10_000;
+pub(super) const FULL_SHARE: i64 = 10_000;
 
 /// Builds the splitter that sends `share` of the traffic to the new version. All other settings are copied from the
 /// splitter that existed before the canary.
@@ -32,7 +32,7 @@ pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceS
     // List the new version first, so that users assigned to it by a hash policy remain on it as its share increases.
     let sides = [
         (target, &canary.target, share.hundredths),
-        (present, &canary.baseline, WHOLE - share.hundredths),
+        (present, &canary.baseline, FULL_SHARE - share.hundredths),
     ];
     let splits = sides.into_iter().filter(|(.., hundredths)| *hundredths > 0);
     let splits = splits.map(|(known, side, hundredths)| ServiceSplit {
@@ -49,7 +49,10 @@ pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceS
 }
 
 /// Returns `true` if the splitter is unchanged from before the canary, or sends all traffic to the baseline version.
-pub(super) fn is_start(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>) -> bool {
+pub(super) fn is_initial_splitter(
+    canary: &CanaryEntry,
+    splitter: Option<&ServiceSplitter>,
+) -> bool {
     let nothing = SplitWeight::default();
     splitter == canary.splitter_before().as_ref()
         || splitter.is_some_and(|splitter| *splitter == splitter_for(canary, nothing))
@@ -57,9 +60,10 @@ pub(super) fn is_start(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>)
 
 /// Returns `true` if the splitter is in its initial state or matches one of the canary's steps, i.e. it was not edited
 /// externally.
-pub(super) fn is_own(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>) -> bool {
+pub(super) fn is_canary_splitter(canary: &CanaryEntry, splitter: Option<&ServiceSplitter>) -> bool {
     let mut steps = canary.steps.iter();
-    is_start(canary, splitter) || steps.any(|step| splitter == Some(&splitter_for(canary, *step)))
+    is_initial_splitter(canary, splitter)
+        || steps.any(|step| splitter == Some(&splitter_for(canary, *step)))
 }
 
 /// Returns `true` if neither the instance nor its node has a critical check.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
 
-use super::figures::{broken_limit, grouped, unreached};
+use super::figures::{detect_unreachable, exceeded_limit, with_thousands_separators};
 use super::*;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{Catalog, ReadTrace};
@@ -16,12 +16,12 @@ const MINUTE: u64 = 60_000;
 
 /// Simulates a leader that drives a canary. Only the catalog persists between actions, as if the leader changed after
 /// each action.
-struct CanaryWorld {
+struct CanaryFixture {
     catalog: Catalog,
     now: UnixMillis,
 }
 
-impl CanaryWorld {
+impl CanaryFixture {
     /// Creates a catalog with two healthy instances of `db`, with versions v1 and v2.
     fn new() -> Self {
         let mut world = Self {
@@ -201,7 +201,7 @@ fn series(
 
 #[test]
 fn healthy_version_is_promoted_through_all_steps() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2", "Steps": [5, 50], "Every": "5m"}));
     assert_eq!(world.splits(), "", "the leader has not seen it yet");
     for splits in ["v2 5, not-v2 95", "v2 50, not-v2 50", "v2 100"] {
@@ -224,7 +224,7 @@ fn healthy_version_is_promoted_through_all_steps() {
 
 #[test]
 fn version_with_high_error_rate_is_rolled_back() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2"}));
     assert_eq!(world.run(0), CanaryWait::Time);
     world.pass(5 * MINUTE);
@@ -248,7 +248,7 @@ fn version_with_high_error_rate_is_rolled_back() {
 
 #[test]
 fn canary_stops_without_overwriting_manually_edited_splitter() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2"}));
     assert_eq!(world.run(0), CanaryWait::Time);
     world.set(json!({"Kind": "service-splitter", "Name": "db", "Splits": [
@@ -260,7 +260,7 @@ fn canary_stops_without_overwriting_manually_edited_splitter() {
 
 #[test]
 fn version_without_requests_or_healthy_instances_is_not_promoted() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2", "MinRequests": 1000}));
     assert_eq!(world.run(0), CanaryWait::Time);
     world.pass(60 * MINUTE);
@@ -291,9 +291,9 @@ fn version_without_requests_or_healthy_instances_is_not_promoted() {
 
 #[test]
 fn operator_can_pause_promote_and_abort_canary() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2"}));
-    let change = |world: &mut CanaryWorld, change| {
+    let change = |world: &mut CanaryFixture, change| {
         let next = change_canary("db", &world.canary(), change, world.now)?;
         world.write_body(Kind::Canary, ConfigEntryBody::Canary(Box::new(next)));
         Ok::<_, v1::Refusal>(world.run(0))
@@ -390,12 +390,12 @@ fn invalid_canary_request_is_rejected() {
             "canary.subsets_overlap",
         ),
     ] {
-        let mut world = CanaryWorld::new();
+        let mut world = CanaryFixture::new();
         entries.into_iter().for_each(|entry| world.set(entry));
         let refusal = world.plan(&request).unwrap_err();
         assert_eq!(refusal.reason, reason, "{request}: {}", refusal.message);
     }
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&to_v2);
     let refusal = world.plan(&to_v2).unwrap_err();
     assert_eq!(refusal.reason, "canary.running");
@@ -403,7 +403,7 @@ fn invalid_canary_request_is_rejected() {
 
 #[test]
 fn version_is_marked_unreachable_only_after_report_delay() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2", "Steps": [50], "Every": "5m"}));
     let without_v2 = |step| {
         let callers = v1::CallSeries {
@@ -424,7 +424,7 @@ fn version_is_marked_unreachable_only_after_report_delay() {
 
 #[test]
 fn exceeded_limits_produce_expected_failure_messages() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2", "Steps": [50]}));
     let mut canary = world.canary();
     let figures = |requests: i64, errors: i64, bucket: usize| {
@@ -444,7 +444,8 @@ fn exceeded_limits_produce_expected_failure_messages() {
             baseline,
             callers,
         };
-        let broken = broken_limit("db", &canary, &counts).or(unreached("db", &canary, &counts));
+        let broken =
+            exceeded_limit("db", &canary, &counts).or(detect_unreachable("db", &canary, &counts));
         assert_eq!(broken.map_or(String::new(), |(_, text)| text), expected);
     };
     let good = || figures(1_000, 0, FAST);
@@ -465,14 +466,14 @@ fn exceeded_limits_produce_expected_failure_messages() {
     check(none(), good(), figures(1_000, 490, FAST), 0, text);
     check(none(), good(), figures(1_000, 10, FAST), 0, "");
     assert_eq!(
-        [7, 1_204, 1_000_000].map(grouped),
+        [7, 1_204, 1_000_000].map(with_thousands_separators),
         ["7", "1,204", "1,000,000"]
     );
 }
 
 #[test]
 fn prepared_version_receives_no_traffic_until_healthy() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     assert!(world.plan(&json!({"To": "v3"})).is_err());
     world.start(&json!({"To": "v3", "Prepare": true}));
     assert_eq!(world.run(0), CanaryWait::Instances);
@@ -490,9 +491,9 @@ fn prepared_version_receives_no_traffic_until_healthy() {
 
 #[test]
 fn requests_are_not_counted_while_share_change_is_pending() {
-    let mut world = CanaryWorld::new();
+    let mut world = CanaryFixture::new();
     world.start(&json!({"To": "v2"}));
-    let counts = |world: &CanaryWorld| {
+    let counts = |world: &CanaryFixture| {
         let canary = world.canary();
         let mut traffic = CanaryTraffic::default();
         let reported = [series("v2", canary.counted_until + 1, [200, 0], FAST)];

@@ -104,7 +104,7 @@ impl ChangedRows {
         }
         let checks = self.checks.drain(..).filter(|row| {
             is_status_changed(row.before.as_deref(), row.after.as_deref())
-                && (row.after.is_some() || !went_with_others(state, row))
+                && (row.after.is_some() || !was_removed_with_parent(state, row))
         });
         to.extend(checks.map(|row| RecordChange::Check {
             before: row.before,
@@ -134,7 +134,7 @@ fn merge_rows<K: Ord, V>(rows: &mut Vec<RowChange<K, V>>) {
 }
 
 /// Returns `true` if the check was removed together with its service or node.
-fn went_with_others(state: &CatalogState, row: &RowChange<NodeRowKey, v1::Check>) -> bool {
+fn was_removed_with_parent(state: &CatalogState, row: &RowChange<NodeRowKey, v1::Check>) -> bool {
     let Some(check) = &row.before else {
         return false;
     };

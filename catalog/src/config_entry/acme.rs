@@ -84,7 +84,7 @@ impl AcmeCertificate {
             ));
         }
         for hostname in &self.hostnames {
-            if let Some(why) = hostname_fault(hostname) {
+            if let Some(why) = hostname_error(hostname) {
                 return refuse(format!("Hostnames: {hostname:?} {why}"));
             }
         }
@@ -168,7 +168,7 @@ pub(crate) fn without_sealed_keys(state: &v1::AcmeState) -> v1::AcmeState {
 
 /// Returns the reason why a certificate cannot be issued for `hostname`, or `None` if the name is valid. The reason is
 /// phrased to follow the host name in an error message.
-fn hostname_fault(hostname: &str) -> Option<&'static str> {
+fn hostname_error(hostname: &str) -> Option<&'static str> {
     if hostname.contains('*') {
         return Some(
             "is a wildcard, which needs a change in the DNS: list the host names, or use file-system-certificate",

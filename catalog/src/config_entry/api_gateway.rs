@@ -147,10 +147,10 @@ impl ApiGateway {
     /// connections.
     pub(crate) fn differ_by_server_name(&self, one: &ApiListener, other: &ApiListener) -> bool {
         let passes = |listener: &ApiListener| listener.protocol == PASSTHROUGH;
-        let ends_https =
+        let terminates_https =
             |listener: &ApiListener| listener.protocol != "tcp" && self.has_tls(listener);
         one.hosts() != other.hosts()
-            && (passes(one) && ends_https(other) || ends_https(one) && passes(other))
+            && (passes(one) && terminates_https(other) || terminates_https(one) && passes(other))
     }
 
     /// Returns `true` if the listener terminates TLS.
@@ -586,7 +586,7 @@ impl HttpRule {
                 )));
             }
             check_filters(&place, &service.filters)?;
-            if self.services.len() > 1 && service.has_filters_of_rules() {
+            if self.services.len() > 1 && service.has_rule_level_filters() {
                 return refuse(
                     &place,
                     "requests are distributed after AllowedClientNetworks, CORS, RequestRedirect, RequestMirrors, RateLimits, ExtAuthz and Compression: set them for the rule",
@@ -619,7 +619,7 @@ fn check_text_match(
 }
 
 impl HttpService {
-    fn has_filters_of_rules(&self) -> bool {
+    fn has_rule_level_filters(&self) -> bool {
         let own = &self.filters;
         own.cors.is_some()
             || own.redirect.is_some()

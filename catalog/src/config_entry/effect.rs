@@ -107,8 +107,8 @@ pub fn registration_notices(json: &Value, datacenter: &str) -> Vec<SettingNotice
     found.walk(&TREE, json);
     let member = |json: &Value, name: &str| {
         let members = json.as_object()?.iter();
-        let mut meant = members.filter(|(key, _)| same_name(key, name));
-        meant.next().map(|(_, value)| value.clone())
+        let mut matching = members.filter(|(key, _)| same_name(key, name));
+        matching.next().map(|(_, value)| value.clone())
     };
     let sidecar = member(json, "Connect").and_then(|connect| member(&connect, "SidecarService"));
     if let Some(sidecar) = sidecar {

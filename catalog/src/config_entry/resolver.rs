@@ -164,7 +164,7 @@ impl ServiceResolver {
                 "Redirect.ServiceSubset defined without Redirect.Service",
             ));
         }
-        peer_alone("Redirect", redirect)
+        check_peer_target("Redirect", redirect)
     }
 
     fn check_failover(
@@ -214,7 +214,7 @@ impl ServiceResolver {
                     "{place}: one of Service, ServiceSubset, Datacenter, or Peer is required"
                 )));
             }
-            peer_alone(&place, target)?;
+            check_peer_target(&place, target)?;
             if target.peer.is_empty() && !known(&target.service, &target.service_subset) {
                 return Err(ConfigEntryError::invalid(format!(
                     "{place}.ServiceSubset {:?} is not a valid subset of {:?}",
@@ -261,7 +261,7 @@ fn check_subset(name: &str, subset: &ServiceSubset) -> Result<(), ConfigEntryErr
 }
 
 /// Checks that a target in a peered cluster does not also specify a subset or datacenter.
-fn peer_alone(place: &str, target: &ServiceRedirect) -> Result<(), ConfigEntryError> {
+fn check_peer_target(place: &str, target: &ServiceRedirect) -> Result<(), ConfigEntryError> {
     if target.peer.is_empty() {
         return Ok(());
     }
@@ -282,20 +282,20 @@ impl LoadBalancer {
     fn validate(&self) -> Result<(), ConfigEntryError> {
         one_of("LoadBalancer.Policy", &self.policy, &POLICIES)?;
         let hashes = matches!(self.policy.as_str(), "ring_hash" | "maglev");
-        let misfit = |what: &str, wanted: &str| {
+        let policy_mismatch = |what: &str, wanted: &str| {
             Err(ConfigEntryError::invalid(format!(
                 "Bad LoadBalancer configuration. {what} only makes sense for policy {wanted}, not {:?}",
                 self.policy
             )))
         };
         if self.ring_hash.is_some() && self.policy != "ring_hash" {
-            return misfit("RingHashConfig", "\"ring_hash\"");
+            return policy_mismatch("RingHashConfig", "\"ring_hash\"");
         }
         if self.least_request.is_some() && self.policy != "least_request" {
-            return misfit("LeastRequestConfig", "\"least_request\"");
+            return policy_mismatch("LeastRequestConfig", "\"least_request\"");
         }
         if !self.hash_policies.is_empty() && !hashes {
-            return misfit("HashPolicies", "\"ring_hash\" or \"maglev\"");
+            return policy_mismatch("HashPolicies", "\"ring_hash\" or \"maglev\"");
         }
         not_negative("LoadBalancer.SlowStartWindow", self.slow_start_window)?;
         if self.slow_start_window.nanos > 0 && hashes {

@@ -311,14 +311,14 @@ impl FilterMatch {
             *part = text;
         }
         record.any(&parts[..count], &mut |value| {
-            self.operator.holds(value) != self.negated
+            self.operator.evaluate(value) != self.negated
         })
     }
 }
 
 impl FilterOperator {
     /// Returns `true` if `value` satisfies the operator. A missing value is empty and not equal to anything.
-    fn holds(&self, value: SelectedValue<'_>) -> bool {
+    fn evaluate(&self, value: SelectedValue<'_>) -> bool {
         match (self, value) {
             (Self::Empty, SelectedValue::Missing) => true,
             (Self::Empty, SelectedValue::Text(text)) => text.is_empty(),

@@ -29,7 +29,7 @@ pub(super) fn parse(
     let expression = parser.or()?;
     match parser.peek() {
         FilterToken::End => Ok(expression),
-        _ => Err(parser.wrong("\"and\", \"or\" or the end")),
+        _ => Err(parser.unexpected_token("\"and\", \"or\" or the end")),
     }
 }
 
@@ -62,7 +62,7 @@ impl FilterParser {
         found
     }
 
-    fn wrong(&self, expected: &'static str) -> RecordFilterError {
+    fn unexpected_token(&self, expected: &'static str) -> RecordFilterError {
         let found = match self.peek() {
             FilterToken::Word(text) | FilterToken::Text(text) => format!("\"{text}\""),
             FilterToken::Sign(sign) => format!("\"{sign}\""),
@@ -99,24 +99,24 @@ impl FilterParser {
         if !self.word("not") {
             return self.primary();
         }
-        self.deeper(|parser| Ok(FilterExpression::Not(Box::new(parser.not()?))))
+        self.parse_nested(|parser| Ok(FilterExpression::Not(Box::new(parser.not()?))))
     }
 
     fn primary(&mut self) -> Result<FilterExpression, RecordFilterError> {
         if !self.sign("(") {
             return self.matching().map(FilterExpression::Match);
         }
-        self.deeper(|parser| {
+        self.parse_nested(|parser| {
             let inner = parser.or()?;
             if parser.sign(")") {
                 Ok(inner)
             } else {
-                Err(parser.wrong("\")\""))
+                Err(parser.unexpected_token("\")\""))
             }
         })
     }
 
-    fn deeper(
+    fn parse_nested(
         &mut self,
         inner: impl FnOnce(&mut Self) -> Result<FilterExpression, RecordFilterError>,
     ) -> Result<FilterExpression, RecordFilterError> {
@@ -167,7 +167,7 @@ impl FilterParser {
             return if self.word("empty") {
                 Ok((FilterOperator::Empty, negated))
             } else {
-                Err(self.wrong("\"empty\""))
+                Err(self.unexpected_token("\"empty\""))
             };
         }
         let negated = self.word("not");
@@ -179,14 +179,14 @@ impl FilterParser {
             let regex = self.patterns.compile(&pattern)?;
             return Ok((FilterOperator::Matches(regex), negated));
         }
-        Err(self.wrong("one of ==, !=, in, contains, matches, is"))
+        Err(self.unexpected_token("one of ==, !=, in, contains, matches, is"))
     }
 
     /// Parses a value, which is either a quoted string or words joined by dots (`v1.2`, `10.0.0.7`).
     fn value(&mut self) -> Result<String, RecordFilterError> {
         let mut value = match self.peek() {
             FilterToken::Word(_) | FilterToken::Text(_) => self.take_text(),
-            _ => return Err(self.wrong("a name or a value")),
+            _ => return Err(self.unexpected_token("a name or a value")),
         };
         while self.sign(".") {
             match self.peek() {
@@ -194,7 +194,7 @@ impl FilterParser {
                     value.push('.');
                     value.push_str(&self.take_text());
                 }
-                _ => return Err(self.wrong("a name")),
+                _ => return Err(self.unexpected_token("a name")),
             }
         }
         // Do not consume brackets here. They only occur in selectors, and the caller then reparses the same tokens as a
@@ -218,21 +218,21 @@ impl FilterParser {
                 return Ok(parts);
             }
             FilterToken::Word(_) => vec![self.take_text()],
-            _ => return Err(self.wrong("a selector")),
+            _ => return Err(self.unexpected_token("a selector")),
         };
         loop {
             if self.sign(".") {
                 match self.peek() {
                     FilterToken::Word(_) => parts.push(self.take_text()),
-                    _ => return Err(self.wrong("a name")),
+                    _ => return Err(self.unexpected_token("a name")),
                 }
             } else if self.sign("[") {
                 match self.peek() {
                     FilterToken::Text(_) => parts.push(self.take_text()),
-                    _ => return Err(self.wrong("a quoted name")),
+                    _ => return Err(self.unexpected_token("a quoted name")),
                 }
                 if !self.sign("]") {
-                    return Err(self.wrong("\"]\""));
+                    return Err(self.unexpected_token("\"]\""));
                 }
             } else {
                 return Ok(parts);

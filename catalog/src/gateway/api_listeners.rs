@@ -110,7 +110,8 @@ impl<'a> ApiGatewayListeners<'a> {
             let is_accepted = route.refusal(facts).is_none();
             for state in &mut self.states {
                 let sections = route.parents_of(name).map(|parent| &parent.section_name);
-                let mut sections = sections.filter(|section| is_section(section, state.listener));
+                let mut sections =
+                    sections.filter(|section| section_matches(section, state.listener));
                 let is_wanted = sections.next().is_some();
                 if is_wanted && route.mismatch(state.listener, &state.hostname).is_none() {
                     match route.body {
@@ -266,7 +267,7 @@ pub(super) fn check_parent(
     let mut why = None;
     let mut listeners = gateway.listeners.iter();
     let is_accepted = listeners.any(|listener| {
-        if !is_section(section, listener) {
+        if !section_matches(section, listener) {
             return false;
         }
         let mismatch = route.mismatch(listener, &normalise(&listener.hostname));
@@ -284,7 +285,7 @@ pub(super) fn check_parent(
 }
 
 /// Returns `true` if a parent reference's `SectionName` selects `listener`. An empty name selects all listeners.
-fn is_section(section: &str, listener: &ApiListener) -> bool {
+fn section_matches(section: &str, listener: &ApiListener) -> bool {
     section.is_empty() || section == listener.name
 }
 

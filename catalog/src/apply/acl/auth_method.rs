@@ -2,7 +2,7 @@
 
 use weft_proto::v1;
 
-use super::{ACL_AUTH_METHODS_MAX, check_room, check_size, row_to_update};
+use super::{ACL_AUTH_METHODS_MAX, check_capacity, check_size, row_to_update};
 use crate::keys;
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
@@ -54,7 +54,7 @@ pub(super) fn set(
             method.create_index = known.create_index;
         }
         None => {
-            check_room("auth methods", acl.auth_methods.len(), ACL_AUTH_METHODS_MAX)?;
+            check_capacity("auth methods", acl.auth_methods.len(), ACL_AUTH_METHODS_MAX)?;
             method.create_index = change.index;
         }
     }

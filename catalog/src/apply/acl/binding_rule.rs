@@ -2,7 +2,7 @@
 
 use weft_proto::v1;
 
-use super::{ACL_BINDING_RULES_MAX, check_room, check_size, row_to_update};
+use super::{ACL_BINDING_RULES_MAX, check_capacity, check_size, row_to_update};
 use crate::keys;
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
@@ -56,7 +56,7 @@ pub(super) fn set(
         }
         Some(known) => known.create_index,
         None => {
-            check_room(
+            check_capacity(
                 "binding rules",
                 acl.binding_rules.len(),
                 ACL_BINDING_RULES_MAX,

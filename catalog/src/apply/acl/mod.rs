@@ -83,7 +83,7 @@ fn row_to_update<T>(
 }
 
 /// Checks that a table has room for one more row.
-fn check_room(what: &str, rows: usize, max: usize) -> Result<(), v1::Refusal> {
+fn check_capacity(what: &str, rows: usize, max: usize) -> Result<(), v1::Refusal> {
     if rows < max {
         return Ok(());
     }

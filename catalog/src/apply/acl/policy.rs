@@ -2,7 +2,7 @@
 
 use weft_proto::v1;
 
-use super::{ACL_POLICIES_MAX, ACL_RULES_BYTES_MAX, check_room, name_taken, row_to_update};
+use super::{ACL_POLICIES_MAX, ACL_RULES_BYTES_MAX, check_capacity, name_taken, row_to_update};
 use crate::acl::built_in;
 use crate::keys::{self, FoldedName};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
@@ -14,7 +14,7 @@ pub(super) fn set(
     wanted: &v1::AclPolicy,
     update: bool,
 ) -> CatalogCommandResult {
-    check_form(wanted)?;
+    check_fields(wanted)?;
     let acl = &*change.state.acl;
     let id = keys::name(&wanted.id);
     let known = row_to_update(
@@ -41,7 +41,7 @@ pub(super) fn set(
         check_built_in(wanted, known)?;
         policy.create_index = known.create_index;
     } else {
-        check_room("ACL policies", acl.policies.len(), ACL_POLICIES_MAX)?;
+        check_capacity("ACL policies", acl.policies.len(), ACL_POLICIES_MAX)?;
         policy.create_index = change.index;
     }
     change.put_acl_policy(policy);
@@ -75,7 +75,7 @@ pub(super) fn delete(change: &mut StateChange<'_>, id: &str) -> CatalogCommandRe
     Ok(unit())
 }
 
-fn check_form(wanted: &v1::AclPolicy) -> Result<(), v1::Refusal> {
+fn check_fields(wanted: &v1::AclPolicy) -> Result<(), v1::Refusal> {
     if wanted.id.is_empty() || wanted.name.is_empty() {
         return Err(invalid(
             "acl.policy.incomplete",

@@ -2,7 +2,9 @@
 
 use weft_proto::v1;
 
-use super::{ACL_ROLES_MAX, check_room, check_size, linked_policies, name_taken, row_to_update};
+use super::{
+    ACL_ROLES_MAX, check_capacity, check_size, linked_policies, name_taken, row_to_update,
+};
 use crate::keys;
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
@@ -50,7 +52,7 @@ pub(super) fn set(
     let create_index = match known {
         Some(known) => known.create_index,
         None => {
-            check_room("ACL roles", acl.roles.len(), ACL_ROLES_MAX)?;
+            check_capacity("ACL roles", acl.roles.len(), ACL_ROLES_MAX)?;
             change.index
         }
     };

@@ -3,7 +3,7 @@
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-use super::{ACL_TOKENS_MAX, check_room, check_size, linked_policies, linked_roles};
+use super::{ACL_TOKENS_MAX, check_capacity, check_size, linked_policies, linked_roles};
 use crate::acl::ANONYMOUS_ACCESSOR;
 use crate::keys::{self, FoldedName};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
@@ -92,7 +92,7 @@ pub(super) fn new_token(
         let text = format!("UUIDs with the prefix {RESERVED_ID_PREFIX:?} are reserved");
         return refuse("acl.token.reserved", &text);
     }
-    check_room("ACL tokens", acl.tokens.len(), ACL_TOKENS_MAX)?;
+    check_capacity("ACL tokens", acl.tokens.len(), ACL_TOKENS_MAX)?;
     let mut token = with_checked_links(acl, wanted)?;
     // The encryption key may have been removed since the secret was encrypted.
     if acl.indexes.secrets_key.is_empty() {

@@ -14,7 +14,7 @@ use crate::{MESH_CUT_OFFS_MAX, keys};
 
 /// Reapplies the token deletions and certificate cut-offs of `ours`, the state before the restore, to the restored
 /// state.
-pub(super) fn keep_withdrawals(change: &mut StateChange<'_>, ours: &CatalogState) {
+pub(super) fn reapply_withdrawals(change: &mut StateChange<'_>, ours: &CatalogState) {
     let mut roots = ours.mesh_ca.values().flat_map(|ca| &ca.roots);
     // A datacenter that still uses its own root has not replicated anything from the primary datacenter.
     if roots.any(|root| root.active && is_own_root(root)) {

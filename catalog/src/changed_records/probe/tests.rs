@@ -5,12 +5,12 @@ use weft_proto::v1::CatalogVerb;
 use super::*;
 use crate::CLUSTER_VERSION_MAX;
 
-struct World {
+struct ProbeFixture {
     catalog: Catalog,
     log: u64,
 }
 
-impl World {
+impl ProbeFixture {
     fn new() -> Self {
         let mut world = Self {
             catalog: Catalog::new(),
@@ -96,7 +96,7 @@ fn registration((name, id): (&str, &str), service: &str, checks: &[&str]) -> Com
 
 #[test]
 fn reregistration_reports_only_modified_records() {
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     assert_eq!(
         world.register(("N1", "a"), "web", &["passing", "critical"]),
         [
@@ -115,7 +115,7 @@ fn reregistration_reports_only_modified_records() {
 
 #[test]
 fn removing_or_renaming_node_reports_its_services_as_removed() {
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     world.register(("n1", "a"), "web", &["critical"]);
     world.register(("n1", "a"), "db", &[]);
     // Register the same node id under a new name, with one service.
@@ -142,7 +142,7 @@ fn removing_or_renaming_node_reports_its_services_as_removed() {
 
 #[test]
 fn transaction_reports_changes_only_when_committed() {
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     world.register(("n1", "a"), "web", &["passing"]);
     let check = |status: &str| {
         txn_op::Op::Check(v1::CheckOp {
@@ -172,7 +172,7 @@ fn transaction_reports_changes_only_when_committed() {
 #[test]
 fn config_entry_change_contains_old_and_new_version() {
     use v1::ConfigEntryVerb::{Delete, Set};
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     let mut write = |verb: v1::ConfigEntryVerb, protocol: &str| {
         let json = format!(r#"{{"Kind":"service-defaults","Name":"Web","Protocol":"{protocol}"}}"#);
         world.changes(Command::ConfigEntry(v1::ConfigEntryCommand {
@@ -194,7 +194,7 @@ fn config_entry_change_contains_old_and_new_version() {
 #[test]
 fn deleting_namespace_reports_its_config_entries_as_removed() {
     use v1::NamespaceVerb::{Create, Delete, DeleteWithEntries};
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     let shop = |verb: v1::NamespaceVerb| {
         Command::Namespace(v1::NamespaceCommand {
             verb: verb.into(),
@@ -227,7 +227,7 @@ fn deleting_namespace_reports_its_config_entries_as_removed() {
 
 #[test]
 fn acl_policy_change_contains_name_but_not_rules() {
-    let mut world = World::new();
+    let mut world = ProbeFixture::new();
     let mut change = |op| {
         let op = Some(op);
         world.changes(Command::Acl(v1::AclCommand {

@@ -19,18 +19,18 @@ const OLD_TLS: &str = "gateways use TLS 1.2 and 1.3";
 const SEVERAL_SERVICES: &str =
     "requests are distributed after these have been applied: set them for the rule";
 const FAILOVER_ORDER: &str = "targets are used in the order in which they are listed";
-const FETCHES: &str =
+const KEYS_ARE_PREFETCHED: &str =
     "the agent fetches keys ahead of requests, and repeats a failed fetch until one succeeds";
 const ENVOY: &str = "it only applies to Envoy";
 const EXTENSIONS: &str = "proxies run only the extension builtin/ext-authz";
-const GUARDS: &str = "proxies run only the extension builtin/ext-authz, from service-defaults or proxy-defaults, and requests would be served without this one";
+const REQUIRED_EXTENSION_UNSUPPORTED: &str = "proxies run only the extension builtin/ext-authz, from service-defaults or proxy-defaults, and requests would be served without this one";
 const EXPOSE: &str =
     "the agent runs checks against their own addresses: list their paths in Expose.Paths";
 const DIALED: &str = "instances are called by their service's virtual address";
 const BALANCE: &str = "the operating system distributes connections over the threads of a proxy";
 const PROTOCOL: &str = "it is not tcp, http, http2 or grpc, and tcp is used instead";
 const MESH_TLS: &str = "proxies use TLS 1.3, and TLS 1.2 with peers that do not support it";
-const CENTRAL: &str =
+const ONLY_IN_DEFAULTS: &str =
     "it can only be set in service-defaults and proxy-defaults, not for a service";
 
 const fn applied(fields: &'static str) -> SettingRow {
@@ -98,7 +98,7 @@ const JWT_PROVIDER: &[SettingRow] = &[
     // `UseSNI` and `FetchAsynchronously` count as applied, because weft always sends SNI and always prefetches keys.
     applied("URI RequestTimeoutMs CacheDuration FetchAsynchronously UseSNI")
         .within("JSONWebKeySet.Remote"),
-    ignored("NumRetries", FETCHES).within("JSONWebKeySet.Remote.RetryPolicy"),
+    ignored("NumRetries", KEYS_ARE_PREFETCHED).within("JSONWebKeySet.Remote.RetryPolicy"),
     applied("BaseInterval MaxInterval")
         .within("JSONWebKeySet.Remote.RetryPolicy.RetryPolicyBackOff"),
     ignored(
@@ -154,7 +154,7 @@ const SERVICE_DEFAULTS: &[SettingRow] = &[
     AUTHORIZATION_EXTENSION,
     refused(
         "EnvoyExtensions",
-        GUARDS,
+        REQUIRED_EXTENSION_UNSUPPORTED,
         "others with Required",
         is_required_extension,
     ),
@@ -214,7 +214,7 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
     AUTHORIZATION_EXTENSION,
     refused(
         "EnvoyExtensions",
-        GUARDS,
+        REQUIRED_EXTENSION_UNSUPPORTED,
         "others with Required",
         is_required_extension,
     ),
@@ -443,10 +443,10 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     ignored("Proxy.TransparentProxy.DialedDirectly", DIALED).reason("proxy.dialed_directly"),
     ignored("Proxy.Expose.Checks", EXPOSE).reason("proxy.expose"),
 EXPOSED_PATHS.within("Proxy.Expose.Paths"),
-    ignored("Proxy.MutualTLSMode Proxy.AccessLogs", CENTRAL),
+    ignored("Proxy.MutualTLSMode Proxy.AccessLogs", ONLY_IN_DEFAULTS),
     refused(
         "Proxy.EnvoyExtensions",
-        GUARDS,
+        REQUIRED_EXTENSION_UNSUPPORTED,
         "with Required, or for authorization",
         is_required_extension,
     ),
