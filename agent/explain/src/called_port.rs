@@ -1,7 +1,8 @@
-//! Finds what a call to a Kubernetes Service or pod reaches: the name in the mesh, the port, and the names whose intentions apply.
+//! Resolves a Kubernetes Service or pod destination to its mesh name, its port, and the names used to evaluate
+//! intentions.
 //!
-//! Owns: the ways to write such a destination, and which observations belong to one port.
-//! Never: asks Kubernetes or DNS; the controller's records have all that is needed.
+//! Parses the supported destination formats and filters observations by port. Uses only the controller's records and
+//! never queries Kubernetes or DNS.
 
 #[cfg(test)]
 mod tests;
@@ -21,31 +22,33 @@ use crate::step_kind::DESTINATION;
 /// A port of a Kubernetes Service or pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CalledPort {
-    /// The key of the name that the caller's proxy calls.
+    /// Catalog key of the service that the caller's proxy connects to.
     pub service: String,
-    /// At a pod's own address: the keys of the names whose intentions decide. Empty for a Service.
+    /// For a direct call to a pod address, the catalog keys of the services used to evaluate intentions. Empty for a
+    /// Service.
     pub guards: Vec<String>,
-    /// Such as `port 80 of the Service shop/db`.
+    /// Human-readable description, such as `port 80 of the Service shop/db`.
     pub(crate) label: String,
     /// The pods' addresses, with the target port.
     pub(crate) endpoints: BTreeSet<SocketAddr>,
-    /// It is carried as TCP, also if its service has an HTTP protocol.
+    /// True if the port is proxied as TCP, even if its service uses an HTTP protocol.
     pub(crate) is_tcp: bool,
-    /// Number of endpoints of the Service that calls reach without a proxy.
+    /// Number of the Service's endpoints that are reached without a proxy.
     pub(crate) outside_pods: usize,
 }
 
-/// What a destination in Kubernetes leads to.
+/// The result of resolving a Kubernetes destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KubernetesTarget {
     Port(CalledPort),
-    /// No call reaches a proxy there; the step says why.
+    /// Calls to this destination do not reach a proxy. The step explains why.
     NoProxy(ExplainStep),
 }
 
 impl KubernetesTarget {
-    /// Reads `NAMESPACE/POD`, `NAMESPACE/SERVICE`, a DNS name or an address, each with or without `:PORT`. Short names are in the
-    /// namespace of the pods that call as `caller`. `None`: it is a service in the catalog, or nothing in Kubernetes.
+    /// Resolves `NAMESPACE/POD`, `NAMESPACE/SERVICE`, a DNS name or an IP address, each with an optional `:PORT`. Short
+    /// names are resolved in the namespace of the caller's pods. Returns `None` if `text` is a catalog service or
+    /// matches nothing in Kubernetes.
     #[must_use]
     pub fn read(reader: StateReader<'_>, caller: &str, text: &str) -> Option<Self> {
         if !text.contains(['/', '.', ':']) || reader.health_rows(text).next().is_some() {
@@ -61,7 +64,7 @@ impl KubernetesTarget {
                     .add(ClusterKeys(name), key, &entry.value);
             }
         }
-        // Clusters may use the same names and addresses, so the caller's own comes first.
+        // Clusters may use the same names and addresses, so search the caller's cluster first.
         let own = clusters
             .values()
             .find(|cluster| cluster.namespace_of(caller).is_some());
@@ -79,7 +82,7 @@ impl KubernetesTarget {
     }
 }
 
-/// The explanation for [`KubernetesTarget::NoProxy`].
+/// Builds the explanation for [`KubernetesTarget::NoProxy`].
 #[must_use]
 pub fn explain_without_proxy(question: String, step: ExplainStep) -> Explanation {
     let summary = step.text.clone();
@@ -88,7 +91,7 @@ pub fn explain_without_proxy(question: String, step: ExplainStep) -> Explanation
 }
 
 impl CalledPort {
-    /// Removes what `caller` has met at other ports and pods of the same name.
+    /// Removes observations of calls from `caller` to other ports and pods that share this service name.
     pub fn narrow(&self, caller: &str, seen: &mut v1::ObserveReply) {
         let is_elsewhere = |request: &v1::ObservedRequest| {
             request.source.eq_ignore_ascii_case(caller)
@@ -113,14 +116,14 @@ impl CalledPort {
                     .any(|attempt| attempt.reason.is_empty());
             }
         }
-        // Requests are counted by name, so the counts may be those of another port.
+        // Requests are counted per service name, so discard counts that may belong to another port.
         if fails_elsewhere || !is_reached {
             seen.calls.clear();
         }
     }
 }
 
-/// What the controller of one Kubernetes cluster has written.
+/// Records written by the controller of one Kubernetes cluster.
 #[derive(Default)]
 struct ClusterRecords {
     pods: Vec<PodRecord>,
@@ -129,7 +132,7 @@ struct ClusterRecords {
 }
 
 impl ClusterRecords {
-    /// Skips a value that cannot be read; the agents report it.
+    /// Adds a KV entry to the records. Unparsable values are skipped, because the agents already report them.
     fn add(&mut self, keys: ClusterKeys<'_>, key: &str, value: &[u8]) {
         if key.starts_with(&keys.routing("")) {
             self.routing
@@ -142,7 +145,7 @@ impl ClusterRecords {
         }
     }
 
-    /// The Kubernetes namespace of a pod that calls as `caller`.
+    /// Returns the Kubernetes namespace of a pod that uses `caller` as its mesh identity.
     fn namespace_of(&self, caller: &str) -> Option<&str> {
         self.pods.iter().find_map(|pod| {
             let own = pod.mesh.as_ref()?.services.first()?;
@@ -165,7 +168,7 @@ impl ClusterRecords {
         if let Some(pod) = self.pods.iter().find(|pod| pod.name == host) {
             return Some(self.at_pod(pod, port));
         }
-        // Without a port, `shop/db` is a name in the mesh, which need not have instances.
+        // Without a port, treat `shop/db` as a mesh service name, even if it has no instances.
         if port.is_none() && host.contains('/') {
             return None;
         }
@@ -181,7 +184,7 @@ impl ClusterRecords {
             .or_else(by_mesh_name)
     }
 
-    /// `name`: `[POD.]SERVICE.NAMESPACE`, perhaps followed by `.svc` and the cluster's domain.
+    /// Resolves a DNS name of the form `[POD.]SERVICE.NAMESPACE`, optionally followed by `.svc` and the cluster domain.
     fn at_dns_name(&self, name: &str, port: Option<u16>) -> Option<KubernetesTarget> {
         let labels: Vec<&str> = name
             .split('.')
@@ -199,7 +202,7 @@ impl ClusterRecords {
         }
     }
 
-    /// Whether the Service `NAMESPACE/NAME` leads to a pod.
+    /// Returns `true` if the Service at `path` (`NAMESPACE/NAME`) selects `pod`.
     fn selects(&self, path: &str, pod: &PodRecord) -> bool {
         let namespace = pod.name.split('/').next().unwrap_or_default();
         let Some((_, service)) = path.split_once('/').filter(|(own, _)| *own == namespace) else {
@@ -220,7 +223,7 @@ impl ClusterRecords {
             .find(|pod| pod.addresses.contains(&address))
     }
 
-    /// All addresses of the pod that has this one.
+    /// Returns all addresses of the pod that owns `address`.
     fn pod_addresses(&self, address: IpAddr) -> Vec<IpAddr> {
         self.routed_pod(address)
             .map_or_else(|| vec![address], |pod| pod.addresses.clone())
@@ -248,7 +251,7 @@ impl ClusterRecords {
         Some(self.at_pod(pods.min_by_key(|pod| pod.is_terminating)?, port))
     }
 
-    /// A `nodePort` or a `hostPort`.
+    /// Resolves a `nodePort` or `hostPort` on a node address.
     fn at_node(&self, address: IpAddr, port: u16) -> Option<KubernetesTarget> {
         let (node, _) = self
             .routing
@@ -276,7 +279,7 @@ impl ClusterRecords {
         })
     }
 
-    /// `path`: `NAMESPACE/NAME`. Without a port, it takes the first.
+    /// Resolves a port of the Service at `path` (`NAMESPACE/NAME`). Defaults to the Service's first port.
     fn at_service(&self, path: &str, port: Option<u16>) -> Option<KubernetesTarget> {
         let Some(service) = self
             .routing
@@ -290,7 +293,7 @@ impl ClusterRecords {
                     "the ports of the Service {path} are not known until weft-controller and all nodes are upgraded"
                 )));
             }
-            // DNS answers for a headless Service with the addresses of its pods.
+            // A headless Service resolves directly to the addresses of its pods.
             return Some(self.at_pod(pod, port));
         };
         let Some(called) = service
@@ -337,7 +340,8 @@ impl ClusterRecords {
         }))
     }
 
-    /// Without a port, it takes the first one of a Service, or else the first that the pod declares.
+    /// Resolves a port of `pod`. Defaults to the first port of one of its Services, or else to the first port that the
+    /// pod declares.
     fn at_pod(&self, pod: &PodRecord, port: Option<u16>) -> KubernetesTarget {
         let name = &pod.name;
         let Some(mesh) = &pod.mesh else {

@@ -1,7 +1,7 @@
-//! What DNS returns for a name, and why it returns nothing.
+//! Explains what DNS returns for a name, or why the response is empty.
 //!
-//! Owns: the causes of empty responses, with the reason ids of the DNS server, and the name that was probably meant.
-//! Never: sends a query; an agent does, for [`crate::dns_probe`].
+//! Reports causes using the DNS server's reason IDs, and suggests the name that was probably intended. Sends no queries
+//! itself: an agent runs the probe that [`crate::dns_probe`] evaluates.
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
@@ -17,32 +17,32 @@ use crate::step_kind::{ANSWER, INSTANCES, NAME, RESOLVER, TARGET};
 /// Maximum number of addresses in an explanation.
 const ADDRESSES_MAX: usize = 8;
 
-/// A question about a DNS name.
+/// Input to a DNS explanation: the cluster state and the queried name.
 #[derive(Clone, Copy)]
 pub struct DnsFacts<'a> {
     pub cluster: ClusterFacts<'a>,
     pub name: &'a str,
-    /// Such as `AAAA`; empty: `A`.
+    /// Record type, such as `AAAA`. Defaults to `A` if empty.
     pub record_type: &'a str,
-    /// The agents' domains, the main one first.
+    /// DNS domains served by the agents, with the primary domain first.
     pub domains: &'a [String],
-    /// The datacenters whose servers the agents reach.
+    /// Datacenters that the agents can reach.
     pub datacenters: &'a [String],
-    /// `dns_config.only_passing`: instances with a warning are left out.
+    /// Value of `dns_config.only_passing`. If true, instances with a warning are omitted.
     pub only_passing: bool,
 }
 
-/// What a DNS name refers to, for checks of permissions.
+/// The resource that a DNS name refers to, used for permission checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DnsSubject {
     Service(String),
     Node(String),
-    /// A prepared query, an address, or no valid name.
+    /// A prepared query, an address, or an invalid name.
     Other,
 }
 
 impl DnsSubject {
-    /// Reads a name in one of the agents' `domains`.
+    /// Parses a name in one of the agents' `domains`.
     #[must_use]
     pub fn of_name(name: &str, domains: &[String]) -> Self {
         Self::of_target(QueriedName::parse(name, domains))
@@ -145,7 +145,7 @@ fn first_label(facts: &DnsFacts<'_>) -> String {
         .to_ascii_lowercase()
 }
 
-/// Such as `db.dc1.consul`.
+/// Returns `true` if the second label is the local datacenter, as in `db.dc1.consul`.
 fn is_followed_by_datacenter(facts: &DnsFacts<'_>) -> bool {
     facts
         .name
@@ -181,7 +181,7 @@ fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
         .mended_by(dig(&right))
 }
 
-/// A name in the catalog that is imported from a peer.
+/// Builds the steps for a name that is imported from a peer.
 fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<ExplainStep> {
     let import = facts.cluster.reader.imported(peer);
     let trace = ReadTrace::off();
@@ -197,7 +197,7 @@ fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<Expla
                 .mended_by(ShellCommand::new("weft peering doctor").flag("name", peer)),
         ];
     }
-    // The names that are proposed instead end in the peer, too.
+    // Suggested alternative names must also end in the peer's suffix.
     let domains = [format!("{peer}.peer.{}", domain(facts))];
     let cluster = ClusterFacts {
         reader,
@@ -257,7 +257,8 @@ fn domain<'a>(facts: &DnsFacts<'a>) -> &'a str {
     first.map_or("consul", |domain| domain.trim_matches('.'))
 }
 
-/// The DNS name of a service, such as `db.service.shop.ns.consul`. `kind`: `service`, `connect`, `ingress` or `virtual`.
+/// Returns the DNS name of a service, such as `db.service.shop.ns.consul`. `kind` is `service`, `connect`, `ingress` or
+/// `virtual`.
 fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
     let service = facts.cluster.reader.service_name(key);
     let name = service.name();
@@ -269,11 +270,12 @@ fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
     }
 }
 
-/// The query for a better name. Agents answer at port 8600 on every machine.
+/// Returns a `dig` command that queries `name` at the local agent's DNS port, 8600.
 fn dig(name: &str) -> String {
     let name = name.trim_end_matches('.');
     let dig = ShellCommand::new("dig @127.0.0.1 -p 8600");
-    // dig has no `--`, and takes such a word for an option or a server unless its first character is escaped.
+    // `dig` does not support `--`, and would parse such a name as an option or a server unless its first character is
+    // escaped.
     if name.starts_with(['-', '+', '@']) {
         dig.arg(format_args!("\\{name}")).into()
     } else {
@@ -298,7 +300,7 @@ fn foreign_name(facts: &DnsFacts<'_>) -> ExplainStep {
     step.because("dns.foreign_name").mended_by(remedy)
 }
 
-/// `db.consul` instead of `db.service.consul`.
+/// Builds the failed step for a name without a lookup type, such as `db.consul` instead of `db.service.consul`.
 fn bare_name(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
     let reader = facts.cluster.reader;
     let kind = match reader.node(name).rows {
@@ -398,7 +400,7 @@ fn sorted<'t>(names: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
     names
 }
 
-/// The steps for instances that a name selects: only healthy ones are returned.
+/// Builds the steps for the instances that a name selects. DNS returns only the healthy instances.
 fn healthy(
     facts: &DnsFacts<'_>,
     name: &str,
@@ -451,13 +453,13 @@ fn healthy(
     vec![INSTANCES.ok(text), answer]
 }
 
-/// The records of a response with these addresses.
+/// Builds the step that lists the records returned for `addresses`.
 fn records(facts: &DnsFacts<'_>, addresses: &[&str]) -> ExplainStep {
     let wanted = match facts.record_type {
         "" => "A".to_owned(),
         wanted => wanted.to_ascii_uppercase(),
     };
-    // A host name is returned as CNAME, for both types.
+    // A host name is returned as a CNAME record for both A and AAAA queries.
     let fits = |address: &&&str| match (wanted.as_str(), address.parse::<std::net::IpAddr>()) {
         ("A", Ok(ip)) => ip.is_ipv4(),
         ("AAAA", Ok(ip)) => ip.is_ipv6(),
@@ -526,7 +528,8 @@ fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
     let found = TARGET.ok(format!("the prepared query selects instances of {service}"));
     let selected = prepared_query::select(&reader, query);
     let steps = if selected.is_empty() {
-        // The query itself leaves out unhealthy instances.
+        // The prepared query already filters out unhealthy instances, so examine all instances to explain an empty
+        // result.
         healthy(
             facts,
             &service,
@@ -542,7 +545,7 @@ fn all<'r, 'a>(rows: &'r [InstanceHealth<'a>]) -> Vec<&'r InstanceHealth<'a>> {
     rows.iter().collect()
 }
 
-/// `kind`: `connect` or `ingress`.
+/// Builds the steps for a mesh lookup. `kind` is `connect` or `ingress`.
 fn mesh(facts: &DnsFacts<'_>, name: &str, kind: &str) -> Vec<ExplainStep> {
     let reader = facts.cluster.reader;
     let rows = match kind {
@@ -576,11 +579,12 @@ fn virtual_address(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
     }
 }
 
-/// Agents that do not answer, or whose machines do not forward queries to them.
+/// Returns a step if an agent does not answer DNS queries, or if its host's resolver does not forward queries to the
+/// agent.
 fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let findings = ["dns.answers", "dns.resolver"].into_iter();
     let findings = findings.flat_map(|id| cluster.findings(id));
-    // The question is about the machine that has answered the name.
+    // If a probe ran, consider only findings from the probed node.
     let probed = cluster.probes().next().map(|(node, _)| node);
     let mut findings = findings.filter(|(node, _)| probed.is_none_or(|probed| probed == *node));
     let (node, finding) = findings.next()?;
@@ -590,7 +594,8 @@ fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     };
     let node = cluster.node_name(node);
     let text = format!("on {node}: {}{others}", finding.detail);
-    // Agents report their resolver only if it has worked before, so programs may depend on it.
+    // Treat a resolver finding as a failure, because agents report it only if forwarding worked before and programs may
+    // depend on that.
     let step = if finding.id == "dns.resolver" && probed.is_some() {
         RESOLVER.failed(text)
     } else {
@@ -606,7 +611,8 @@ fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     )
 }
 
-/// A resolver that has never forwarded queries to the agent is no fault: many machines use only upstreams.
+/// Returns an informational step if the system resolver has never forwarded queries to the agent. This is not a fault,
+/// because many hosts use only upstreams.
 fn unconfigured_resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let (node, result) = cluster.probes().next()?;
     let attempt = result

@@ -1,4 +1,4 @@
-//! Compares what an agent has answered to a DNS query with what the catalog has.
+//! Compares an agent's answer to a DNS query with the records expected from the catalog.
 
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
@@ -9,7 +9,7 @@ use crate::facts::ClusterFacts;
 use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, PROBE};
 
-/// Corrects the steps of the catalog by the probe. Returns whether the agent has answered with records.
+/// Updates the catalog-based steps with the probe result. Returns `true` if the agent answered with records.
 pub(crate) fn compare(
     cluster: &ClusterFacts<'_>,
     subject: &DnsSubject,
@@ -63,7 +63,7 @@ pub(crate) fn compare(
     is_answered
 }
 
-/// The catalog has records that the agent does not return.
+/// Builds the failed step for records that exist in the catalog but are missing from the agent's answer.
 fn missing_answer(
     seen: &str,
     node: &str,
@@ -91,11 +91,11 @@ fn missing_answer(
         .mended_by(on_node(token_command(subject), node))
 }
 
-/// The command that gives an agent a token for DNS that may read `subject`.
+/// Returns the command that gives an agent a DNS token with read permission on `subject`.
 fn token_command(subject: &DnsSubject) -> String {
     const CREATE: &str = "weft acl token create -templated-policy=builtin/dns";
     const INSTALL: &str = "sed -n 's/^SecretID: *//p' | weft acl set-agent-token dns -";
-    // The template covers only the default namespace.
+    // The `builtin/dns` templated policy covers only the default namespace.
     const POLICY: &str = r#"weft acl policy create -name dns-in-all-namespaces -rules 'namespace_prefix "" { service_prefix "" { policy = "read" } }'"#;
     match subject {
         DnsSubject::Service(key) if !ServiceName::parse(key).is_in_default() => {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_for_a_name_in_a_namespace_gets_a_rule_for_namespaces() {
+    fn dns_token_command_adds_namespace_rule_for_namespaced_service() {
         let command = |key: &str| token_command(&DnsSubject::Service(key.to_owned()));
         assert!(command("shop/db").contains("namespace_prefix"));
         assert!(!command("db").contains("namespace_prefix"));

@@ -1,4 +1,4 @@
-//! The result of an explanation, and its JSON.
+//! The result of an explanation and its JSON encoding.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -6,22 +6,22 @@ use std::fmt::Display;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::json::JsonWriter;
 
-/// Reason id of failures of which only the number, or the application's status, is known.
+/// Reason ID for failures where only the count or the application's status code is known.
 pub(crate) const COUNTED_FAILURES: &str = "call.failures";
 
-/// Whether what was asked about works.
+/// Overall verdict of an explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExplainVerdict {
     Works,
-    /// It works in part, such as for some requests or instances.
+    /// Works only partially, for example for some requests or instances.
     Degraded,
     Fails,
-    /// Facts are missing.
+    /// There is not enough information for a verdict.
     Unknown,
 }
 
 impl ExplainVerdict {
-    /// The name in the HTTP API.
+    /// Returns the name used in the HTTP API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -39,13 +39,13 @@ pub enum StepVerdict {
     Ok,
     Warning,
     Failed,
-    /// It does not matter, because an earlier step has failed or does not lead here.
+    /// The step does not apply, because an earlier step failed or made it irrelevant.
     Skipped,
     Unknown,
 }
 
 impl StepVerdict {
-    /// The name in the HTTP API.
+    /// Returns the name used in the HTTP API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -58,40 +58,40 @@ impl StepVerdict {
     }
 }
 
-/// The config entry behind a verdict.
+/// The config entry that determined a verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecidingEntry {
     pub kind: String,
     pub name: String,
-    /// Catalog index of its last change.
+    /// Catalog index at which the entry was last modified.
     pub index: u64,
 }
 
-/// One step, such as the intention or the certificate.
+/// One step of an explanation, such as the intention check or the certificate check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExplainStep {
-    /// Stable name: `dns`, `upstream`, `instances`, `route`, `intention`, `certificate`, `proxies`, `answer` and so on.
+    /// Stable name of the step kind, such as `dns`, `upstream`, `route` or `intention`.
     pub kind: &'static str,
-    /// Unique in its explanation: the kind; if there are several steps of the kind, also the subject of this one, such as
-    /// `instance:web-1`.
+    /// Identifier that is unique within the explanation. Equals `kind`, with a subject appended if several steps share
+    /// that kind, as in `instance:web-1`.
     pub id: String,
     pub title: &'static str,
     pub verdict: StepVerdict,
-    /// What is so, in one or two sentences.
+    /// Description of the result, in one or two sentences.
     pub text: String,
-    /// Reason id, for `weft explain`; empty: none.
+    /// Reason ID that can be passed to `weft explain`. Empty if there is no reason.
     pub reason: String,
     pub entry: Option<DecidingEntry>,
-    /// One command or change that repairs it; empty: nothing to repair, or nothing to suggest.
+    /// A command or change that fixes the problem. Empty if there is no problem or no suggestion.
     pub remedy: String,
-    /// Some requests or instances are not affected.
+    /// True if only some requests or instances are affected.
     pub is_partial: bool,
-    /// It explains a failure that a proxy or a probe has seen.
+    /// True if this step explains a failure observed by a proxy or a probe.
     pub is_observed: bool,
 }
 
 impl ExplainStep {
-    /// Distinguishes the step from others of its kind.
+    /// Appends `subject` to the ID to distinguish this step from other steps of the same kind.
     pub(crate) fn about(mut self, subject: impl Display) -> Self {
         self.id = format!("{}:{subject}", self.kind);
         self
@@ -99,7 +99,7 @@ impl ExplainStep {
 
     pub(crate) fn because(mut self, reason: impl Into<String>) -> Self {
         self.reason = reason.into();
-        // The reason id is shown beside the text.
+        // Remove the reason ID from the text, because it is displayed separately.
         self.text = self.text.replace(&format!(" ({})", self.reason), "");
         self
     }
@@ -129,20 +129,20 @@ impl ExplainStep {
     }
 }
 
-/// An explanation: its steps in the order in which a request passes them.
+/// An explanation, with its steps in the order of the request path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// What was asked, such as `web calls db`.
+    /// Description of the query, such as `web calls db`.
     pub question: String,
     pub verdict: ExplainVerdict,
-    /// The first cause in one sentence; if all is well, a sentence that says so.
+    /// One-sentence summary of the primary cause, or a success message if nothing is wrong.
     pub summary: String,
     pub steps: Vec<ExplainStep>,
 }
 
 impl Explanation {
-    /// Derives verdict and summary from the steps. `is_proven`: requests succeed, so missing facts do not matter.
-    /// `success`: the summary if nothing is wrong.
+    /// Derives the verdict and summary from the steps. If `is_proven` is true, requests are known to succeed and
+    /// unknown steps do not affect the verdict. `success` is the summary used if nothing is wrong.
     pub(crate) fn conclude(
         question: String,
         mut steps: Vec<ExplainStep>,
@@ -164,7 +164,8 @@ impl Explanation {
         explanation
     }
 
-    /// The first step that stops everything; otherwise the one that explains what was observed, or the first with a fault.
+    /// Returns the step that is the primary cause. Prefers the first total failure, then a step that explains an
+    /// observed failure, then any other fault.
     #[must_use]
     pub fn cause(&self) -> Option<&ExplainStep> {
         let faults = self
@@ -184,7 +185,7 @@ impl Explanation {
         })
     }
 
-    /// Whether it fails, for all requests or for some that were observed.
+    /// Returns `true` if all requests fail, or if some requests were observed to fail.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.verdict == ExplainVerdict::Fails
@@ -194,7 +195,8 @@ impl Explanation {
                 .any(|step| step.is_observed && step.verdict == StepVerdict::Failed)
     }
 
-    /// Only an observed success shows that something works, even in part. `unseen`: the summary without one.
+    /// Downgrades the verdict to `Unknown` or `Fails` unless a success was observed. `unseen` provides the summary if
+    /// there is neither a success nor a known cause.
     pub(crate) fn require_success(
         mut self,
         has_success: bool,
@@ -214,7 +216,7 @@ impl Explanation {
         self
     }
 
-    /// Writes the form of the HTTP API.
+    /// Writes the JSON representation used by the HTTP API.
     pub fn write(&self, json: &mut JsonWriter) {
         json.object(|json| {
             json.key("Question").string(&self.question);
@@ -247,7 +249,7 @@ impl Explanation {
     }
 }
 
-/// Shortens the id of a step that is the only one of its kind, and numbers those with the same subject.
+/// Removes the subject from the ID of a step that is the only step of its kind, and appends a number to duplicate IDs.
 fn make_ids_unique(steps: &mut [ExplainStep]) {
     let mut kinds: BTreeMap<&'static str, usize> = BTreeMap::new();
     for step in &*steps {
@@ -286,7 +288,8 @@ fn overall_verdict(steps: &[ExplainStep], is_proven: bool) -> ExplainVerdict {
     }
 }
 
-/// Sentences are separated by a full stop and a space, which addresses and file names do not contain.
+/// Returns the first sentence of `text`. Splits at a period followed by a space, which does not occur in addresses or
+/// file names.
 pub(crate) fn first_sentence(text: &str) -> &str {
     text.split_once(". ").map_or(text, |(first, _)| first)
 }
@@ -297,7 +300,7 @@ mod tests {
     use crate::step_kind::{INSTANCE, MESH, TRAIL};
 
     #[test]
-    fn each_step_has_an_id_of_its_own() {
+    fn step_ids_are_unique() {
         let steps = vec![
             INSTANCE.ok("").about("web-1"),
             INSTANCE.ok("").about("web-2"),

@@ -1,7 +1,7 @@
-//! What an explanation is based on.
+//! Input data for explanations.
 //!
-//! Owns: the state of the catalog, the observations of the agents, and which names the reader may see.
-//! Never: draws a conclusion.
+//! Provides access to the catalog state and the agents' observations, and hides names that the user may not read.
+//! Contains no diagnostic logic.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,19 +14,20 @@ use weft_proto::v1;
 
 use crate::similar;
 
-/// Agents report every five seconds. One with an older report has lost its server.
+/// Maximum age of a current report. Agents report every five seconds, so an older report means that the agent has lost
+/// its server connection.
 const REPORT_AGE_MAX_MILLIS: u64 = 8_000;
 
-/// Whether the agent that has sent a report still does so.
+/// Returns `true` if `report` is recent enough to show that its agent is still reporting.
 #[must_use]
 pub const fn is_current(report: &v1::NodeReport, now_millis: u64) -> bool {
     report.server_time_millis + REPORT_AGE_MAX_MILLIS >= now_millis
 }
 
-/// Smaller differences between clocks do not make a certificate invalid, in milliseconds.
+/// Minimum clock skew that can break certificate validation, in milliseconds.
 const SKEW_MIN_MILLIS: u64 = 30_000;
 
-/// What is wrong with the clock of a node, compared with that of its server.
+/// Describes a node's clock skew relative to its server. Returns `None` if the skew is harmless.
 #[must_use]
 pub fn clock_fault(report: &v1::NodeReport) -> Option<String> {
     let node = &report.node_name;
@@ -42,33 +43,33 @@ pub fn clock_fault(report: &v1::NodeReport) -> Option<String> {
     })
 }
 
-/// Facts about the cluster, for all explanations.
+/// Cluster state shared by all kinds of explanations.
 #[derive(Clone, Copy)]
 pub struct ClusterFacts<'a> {
-    /// Reads the whole state, not a view.
+    /// Reader for the full catalog state, rather than a partial view.
     pub reader: StateReader<'a>,
     pub datacenter: &'a str,
-    /// `default_intention_policy`: applies where no intention matches.
+    /// The `default_intention_policy` setting, which applies if no intention matches.
     pub default_policy: DefaultPolicy,
-    /// Whether the servers have a leader. Without one, the state may be old.
+    /// True if the servers have a leader. Without a leader, the state may be stale.
     pub has_leader: bool,
-    /// The server's clock.
+    /// Current time according to the server's clock.
     pub now: UnixMillis,
-    /// Time of the latest change of the settings of the services in question, in Unix milliseconds; 0: none is known.
+    /// Time of the latest configuration change for the queried services, in Unix milliseconds, or 0 if unknown.
     pub changed_millis: u64,
-    /// Recent changes that the reader may see, newest first: those of the services in question, and the latest ones of all
-    /// config entries and checks.
+    /// Recent changes visible to the user, newest first. Includes changes to the queried services, and the latest
+    /// changes to any config entry or check.
     pub changes: &'a [Arc<CatalogChange>],
-    /// Reports of the agents with proxies, refusals and findings, and the traffic of the last minutes.
+    /// Agent reports (proxies, failed requests and findings) and the traffic of the last few minutes.
     pub observations: &'a v1::ObserveReply,
-    /// Whether the reader of the explanation may read a service.
+    /// Returns `true` if the requesting user has read permission on a service.
     pub shows_service: &'a dyn Fn(&str) -> bool,
-    /// Whether the reader of the explanation may read a node.
+    /// Returns `true` if the requesting user has read permission on a node.
     pub shows_node: &'a dyn Fn(&str) -> bool,
 }
 
-/// Registered services with a name like `service`, the most similar one first; of other namespaces, those with the same
-/// name. Left out are sidecars, and services that `shows_service` returns false for.
+/// Returns registered services with a name similar to `service`, most similar first. Services in other namespaces match
+/// only if the name is identical. Excludes sidecars and services rejected by `shows_service`.
 #[must_use]
 pub fn similar_services<'a>(
     reader: StateReader<'a>,
@@ -85,13 +86,13 @@ impl<'a> ClusterFacts<'a> {
         i64::try_from(self.now.get() / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// How long ago a Unix time in milliseconds was, such as `1m5s ago`.
+    /// Formats a Unix time in milliseconds as an age, such as `1m5s ago`.
     pub(crate) fn ago(&self, at_millis: u64) -> String {
         let age = std::time::Duration::from_secs(self.now.get().saturating_sub(at_millis) / 1_000);
         format!("{} ago", weft_proto::duration::format(age))
     }
 
-    /// The name of a node, unless it is hidden from the reader.
+    /// Returns the node name, or a placeholder if the user may not read the node.
     pub(crate) fn node_name<'n>(&self, node: &'n str) -> Cow<'n, str> {
         if (self.shows_node)(node) {
             node.into()
@@ -100,7 +101,7 @@ impl<'a> ClusterFacts<'a> {
         }
     }
 
-    /// The name of a service, unless it is hidden from the reader.
+    /// Returns the service name, or a placeholder if the user may not read the service.
     pub(crate) fn service_name<'n>(&self, service: &'n str) -> Cow<'n, str> {
         if (self.shows_service)(service) {
             service.into()
@@ -109,12 +110,12 @@ impl<'a> ClusterFacts<'a> {
         }
     }
 
-    /// As [`similar_services`], without those that are hidden from the reader.
+    /// Calls [`similar_services`], excluding services that the user may not read.
     pub(crate) fn similar_services(&self, service: &str) -> Vec<&'a str> {
         similar_services(self.reader, service, self.shows_service)
     }
 
-    /// The report of a node, if its agent still sends them.
+    /// Returns the report of `node`, or `None` if its agent has not reported recently.
     pub(crate) fn report(&self, node: &str) -> Option<&'a v1::NodeReport> {
         let mut reports = self.observations.reports.iter();
         reports.find(|report| {
@@ -122,7 +123,7 @@ impl<'a> ClusterFacts<'a> {
         })
     }
 
-    /// A node whose agent has a proxy of this service, registered in the catalog or not.
+    /// Returns a node on which the agent reports a proxy for `service`, whether or not that proxy is in the catalog.
     pub(crate) fn node_with_proxy_of(&self, service: &str) -> Option<&'a str> {
         let mut reports = self.observations.reports.iter();
         let has_it = |proxy: &v1::ObservedProxy| proxy.service.eq_ignore_ascii_case(service);
@@ -132,13 +133,13 @@ impl<'a> ClusterFacts<'a> {
         Some(&report.node_name)
     }
 
-    /// What the agent of a node has reported about a proxy.
+    /// Returns the state of proxy `id` as reported by the agent on `node`.
     pub(crate) fn proxy(&self, node: &str, id: &str) -> Option<&'a v1::ObservedProxy> {
         let mut proxies = self.report(node)?.proxies.iter();
         proxies.find(|proxy| proxy.id.eq_ignore_ascii_case(id))
     }
 
-    /// The results of the probe that was run for this explanation, with their nodes.
+    /// Returns the results of the probe run for this explanation, each with its node name.
     pub(crate) fn probes(&self) -> impl Iterator<Item = (&'a str, &'a v1::ProbeResult)> + use<'a> {
         self.observations.reports.iter().flat_map(|report| {
             report
@@ -148,7 +149,7 @@ impl<'a> ClusterFacts<'a> {
         })
     }
 
-    /// Failed diagnostics with this id, and the nodes that have reported them.
+    /// Returns the failed diagnostics with the given ID, each with the reporting node's name.
     pub(crate) fn findings(
         &self,
         id: &'a str,

@@ -1,13 +1,13 @@
-//! The cause of one failed request in a sentence, from what its proxy has recorded.
+//! Describes the cause of a failed request in one sentence, using only the proxy's record.
 //!
-//! Never: looks at the catalog; [`crate::call`] does.
+//! See [`crate::call`] for explanations that also use the catalog.
 
 use std::time::Duration;
 
 use weft_proto::traffic_names::CLIENTS;
 use weft_proto::v1;
 
-/// Why a request or connection has failed; empty if it has not.
+/// Returns a human-readable cause for a failed request or connection, or an empty string if it did not fail.
 #[must_use]
 pub fn failure_cause(request: &v1::ObservedRequest) -> String {
     let reason = request.reason.as_str();
@@ -72,13 +72,13 @@ pub fn failure_cause(request: &v1::ObservedRequest) -> String {
     }
 }
 
-/// Something that the operating system has too little of.
+/// An operating system resource that has been exhausted.
 pub(crate) struct ExhaustedResource {
     pub(crate) name: &'static str,
     pub(crate) remedy: &'static str,
 }
 
-/// Recognizes the system's error in the detail of a failure.
+/// Detects a resource exhaustion error in a failure's detail message.
 pub(crate) fn exhausted_resource(detail: &str) -> Option<ExhaustedResource> {
     let (name, remedy) = if detail.contains("Too many open files") {
         (
@@ -96,7 +96,7 @@ pub(crate) fn exhausted_resource(detail: &str) -> Option<ExhaustedResource> {
     Some(ExhaustedResource { name, remedy })
 }
 
-/// Why the connection of a gateway's client has failed before its first request.
+/// Describes why a client's connection to a gateway failed before its first request.
 pub(crate) fn client_failure(reason: &str, detail: &str) -> String {
     let summary = match reason {
         "tls.refused_by_peer" => "the client rejects the gateway's certificate",
@@ -120,7 +120,7 @@ pub(crate) fn client_failure(reason: &str, detail: &str) -> String {
     )
 }
 
-/// The status with which an application has answered. For gRPC, the detail has it.
+/// Formats the application's response status. For gRPC, the status is taken from the detail field.
 pub(crate) fn status_text(request: &v1::ObservedRequest) -> String {
     if request.reason.is_empty() && !request.detail.is_empty() {
         request.detail.clone()
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_intention_that_allows_a_request_is_not_its_cause() {
+    fn failure_cause_describes_error_instead_of_allowing_intention() {
         let request = |reason: &str, status, progress: &str| v1::ObservedRequest {
             reason: reason.to_owned(),
             status,

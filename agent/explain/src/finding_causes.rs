@@ -1,14 +1,14 @@
-//! Puts findings under the finding that has caused them (ADR 67).
+//! Groups findings under the finding that caused them (ADR 67).
 //!
-//! Owns: which checks find causes, and the order of the list in `weft check` and the web UI.
-//! Never: drops a finding, or links two that no check has linked by a subject.
+//! Defines which checks can be causes, and the order of findings in `weft check` and the web UI. No finding is dropped,
+//! and two findings are linked only if a check relates them through a subject.
 
 use std::collections::BTreeMap;
 
 use weft_proto::v1;
 
-/// The checks whose findings can explain others, the most fundamental first. A finding is only explained by an earlier one,
-/// except among calls.
+/// IDs of the checks that can be the cause of other findings, most fundamental first. A finding can only be caused by a
+/// check listed earlier, except that call findings can cause each other.
 const CAUSES: &[&str] = &[
     "agent.answers",
     "agent.permissions",
@@ -45,9 +45,9 @@ const CAUSES: &[&str] = &[
     "mesh.upstreams",
     "proxies.upstreams",
 ];
-/// Prefix of the checks of calls. They come after all [`CAUSES`].
+/// ID prefix of the call checks, which rank after all [`CAUSES`].
 const CALLS: &str = "calls.";
-/// Checks that fail everywhere while one of [`SERVER_FAULTS`] does.
+/// Checks that fail on every node while any check in [`SERVER_FAULTS`] fails.
 const NEED_SERVERS: &[&str] = &[
     "agent.in_sync",
     "ca.leaves",
@@ -66,17 +66,17 @@ const NEED_SERVERS: &[&str] = &[
 ];
 const SERVER_FAULTS: [&str; 3] = ["servers.known", "servers.leader", "servers.quorum"];
 
-/// A finding with those that it explains. The numbers are positions in the input of [`group_by_cause`].
+/// A finding and the findings that it caused, as indices into the input of [`group_by_cause`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CauseGroup {
     pub cause: usize,
-    /// Failures first.
+    /// Indices of the resulting findings, with critical findings first.
     pub consequences: Vec<usize>,
-    /// The cause or one of its consequences is a failure.
+    /// True if the cause or any of its consequences is critical.
     pub is_critical: bool,
 }
 
-/// Kind, name and source of a subject. The kind `check` stands for every finding of a check.
+/// Kind, name and source of a subject. The kind `check` matches every finding of the named check.
 type SubjectKey<'a> = (&'a str, String, String);
 
 fn key(subject: &v1::FindingSubject) -> SubjectKey<'_> {
@@ -96,7 +96,7 @@ fn depth(finding: &v1::ObservedFinding) -> usize {
     listed.unwrap_or(CAUSES.len() + usize::from(!finding.id.starts_with(CALLS)))
 }
 
-/// Groups findings: failures first, and among them the causes of failed calls.
+/// Groups findings by cause. Critical groups are sorted first, starting with the groups that make calls fail.
 #[must_use]
 pub fn group_by_cause(findings: &[&v1::ObservedFinding]) -> Vec<CauseGroup> {
     let is_critical = |at: usize| findings[at].status == "critical";
@@ -127,7 +127,7 @@ pub fn group_by_cause(findings: &[&v1::ObservedFinding]) -> Vec<CauseGroup> {
             .map(|id| check_key(id));
         let suspects = finding.suspects.iter().map(key).chain(servers);
         let found = suspects.filter_map(|suspect| causes.get(&suspect).copied());
-        // Services can call each other in a circle.
+        // Services can call each other in a cycle, so reject links that would create a cycle of causes.
         let found = found.filter(|cause| {
             depths[*cause] < depths[at]
                 || (depths[at] == CAUSES.len() && root(&parents, *cause) != at)
@@ -148,7 +148,8 @@ pub fn group_by_cause(findings: &[&v1::ObservedFinding]) -> Vec<CauseGroup> {
     }
     let mut groups: Vec<CauseGroup> = groups.into_values().collect();
     groups.sort_by_cached_key(|group| {
-        // A failure that no rule links to a failing call is still more likely its cause than its consequence.
+        // Sort failing calls after other critical findings. Even if no rule links them, such a finding is more likely
+        // the cause of a failing call than its consequence.
         let is_symptom = group.is_critical && depths[group.cause] == CAUSES.len();
         let breaks_calls = group
             .consequences
@@ -165,7 +166,8 @@ pub fn group_by_cause(findings: &[&v1::ObservedFinding]) -> Vec<CauseGroup> {
     groups
 }
 
-/// A warning that something will expire or fill up explains nothing yet.
+/// Returns `true` if `finding` can be the cause of other findings. Advance warnings, such as an expiring certificate or
+/// a filling disk, cannot.
 fn can_explain(finding: &v1::ObservedFinding) -> bool {
     const ONLY_AS_FAILURE: [&str; 6] = [
         "ca.gateways",
@@ -189,7 +191,8 @@ fn root(parents: &[usize], mut at: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// Each line has a status, an id, the subject, and suspects, as `kind:name:source`.
+    /// Parses and groups findings. Each line contains a status, an ID, the subject and any suspects. Subjects and
+    /// suspects have the form `kind:name:source`.
     fn groups(lines: &[&str]) -> Vec<(bool, usize, Vec<usize>)> {
         let subject = |text: &str| {
             let mut parts = text.split(':').map(str::to_owned);
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_of_consequences_stands_under_its_first_cause() {
+    fn transitive_consequences_are_grouped_under_root_cause() {
         let found = groups(&[
             "warning agent.secrets node:vm2",
             "critical calls.failing call:web:edge service:web call:db:web",
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_in_a_circle_have_one_cause() {
+    fn cyclic_call_failures_form_single_group() {
         let found = groups(&[
             "critical calls.failing call:a:b call:b:a",
             "critical calls.failing call:b:a call:a:b",
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_explains_failed_handshakes_once_it_has_expired() {
+    fn certificate_finding_causes_handshake_failures_only_when_critical() {
         let handshakes = "critical gateways.handshakes service:edge check:ca.gateways";
         assert_eq!(groups(&[handshakes, "warning ca.gateways"]).len(), 2);
         assert_eq!(

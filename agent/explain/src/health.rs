@@ -1,7 +1,6 @@
-//! Why instances of a service are healthy or not, and what DNS and the mesh make of it.
+//! Explains the health of a service's instances and its effect on DNS and the mesh.
 //!
-//! Owns: the description of each instance with its checks.
-//! Never: decides which check explains the others; [`crate::instance_fault`] does.
+//! Describes each instance with its checks. Choosing the root-cause check is delegated to [`crate::instance_fault`].
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::InstanceHealth;
@@ -14,7 +13,7 @@ use crate::instance_fault::{self, short_output};
 use crate::presence::ServicePresence;
 use crate::step_kind::{DNS, INSTANCE, MESH, TARGET};
 
-/// Maximum number of instances that are described, unhealthy ones first.
+/// Maximum number of instances to describe. Unhealthy instances are listed first.
 const INSTANCES_MAX: usize = 64;
 
 /// Explains the health of each instance of `service`.
@@ -74,7 +73,7 @@ fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {
     step.because("call.unknown_service").mended_by(remedy)
 }
 
-/// The worst status of the checks.
+/// Returns the worst status among the instance's checks.
 fn status(instance: &InstanceHealth<'_>) -> &'static str {
     let has = |status: &str| instance.checks.iter().any(|check| check.status == status);
     if has("critical") {
@@ -86,7 +85,7 @@ fn status(instance: &InstanceHealth<'_>) -> &'static str {
     }
 }
 
-/// The id of an instance; with its node, if instances on other nodes have the same id.
+/// Returns the instance ID, qualified with its node if an instance on another node has the same ID.
 fn subject(
     cluster: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,
@@ -126,7 +125,7 @@ fn one_instance(cluster: &ClusterFacts<'_>, instance: &InstanceHealth<'_>) -> Ex
     }
 }
 
-/// A check with its schedule and its latest output.
+/// Describes a check, including its interval, timeout and latest output.
 fn described(check: &v1::Check) -> String {
     let mut about = vec![check.r#type.clone()];
     for (name, time) in [("every", &check.interval), ("timeout", &check.timeout)] {

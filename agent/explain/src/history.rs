@@ -1,4 +1,4 @@
-//! What recent changes of the catalog show about a service: that it was deregistered, or that a check is flapping.
+//! Uses recent catalog changes to detect that a service was deregistered or that a check is flapping.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ use crate::presence::ServicePresence;
 use crate::remedy::on_node;
 use crate::step_kind::{STABILITY, StepKind};
 
-/// A check is flapping if it has turned critical so many times within [`FLAP_WINDOW_MILLIS`].
+/// Number of transitions to critical within [`FLAP_WINDOW_MILLIS`] at which a check counts as flapping.
 const FLAPS_MIN: usize = 2;
 const FLAP_WINDOW_MILLIS: u64 = 180_000;
-/// A check that has not turned critical for this time is stable again, in milliseconds.
+/// Time without a transition to critical after which a check counts as stable again, in milliseconds.
 const STABLE_MILLIS: u64 = 90_000;
-/// A change this close to a deregistration is part of the same event, in milliseconds.
+/// Maximum time between a change and a deregistration for both to count as one event, in milliseconds.
 const SAME_EVENT_MILLIS: u64 = 60_000;
 
-/// The part of a changed check that matters here.
+/// The fields of a changed check that this module uses.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RecordedCheck {
@@ -33,7 +33,7 @@ struct RecordedCheck {
 }
 
 impl RecordedCheck {
-    /// The check after a change that has turned it from healthy to critical.
+    /// Returns the updated check if `change` moved it from a non-critical status to critical.
     fn turned_critical(change: &CatalogChange) -> Option<Self> {
         if change.kind != ChangedKind::Check {
             return None;
@@ -55,7 +55,7 @@ fn changes_of<'a>(
     changes.filter(move |change| !change.is_node_check && change.name.eq_ignore_ascii_case(service))
 }
 
-/// The failed step for a service without instances; `None`: it is not known to have had one.
+/// Returns a failed step for a service that lost its last instance, or `None` if no deregistration is recorded.
 pub(crate) fn deregistered(
     cluster: &ClusterFacts<'_>,
     kind: StepKind,
@@ -109,7 +109,7 @@ pub(crate) fn deregistered(
     )
 }
 
-/// The step for a check that keeps turning critical. It fails if no other instance can take over.
+/// Returns a step if a check is flapping. The step fails if all instances are affected, and is a warning otherwise.
 pub(crate) fn flapping(
     cluster: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,
@@ -120,7 +120,7 @@ pub(crate) fn flapping(
     for change in
         changes_of(cluster, &service.name).take_while(|change| age(change) <= FLAP_WINDOW_MILLIS)
     {
-        // Failures from before a registration belong to an earlier deployment.
+        // Ignore check failures that predate a registration, because they belong to an earlier deployment.
         if change.kind == ChangedKind::Service {
             redeployed.insert(&change.node);
         } else if !redeployed.contains(&change.node)

@@ -1,7 +1,7 @@
-//! Why an instance gets no calls.
+//! Determines why an instance receives no calls.
 //!
-//! Owns: the cause behind critical checks, and what makes the instance healthy again.
-//! Never: decides which instances are called; the proxies' compiler does.
+//! Finds the root cause behind critical checks and suggests a remedy. Instance selection itself is done by the proxy
+//! configuration compiler.
 
 use weft_base::ShellCommand;
 use weft_catalog::InstanceHealth;
@@ -13,18 +13,18 @@ use crate::remedy::{agent_url, nomad_allocation, on_node};
 
 /// Maximum length of a check's output in an explanation.
 const OUTPUT_CHARS_MAX: usize = 200;
-/// A check with a shorter timeout is more likely wrong than the application that it tests, in milliseconds.
+/// Timeout in milliseconds below which a timed-out check is blamed on its configuration rather than on the application.
 const SHORT_TIMEOUT_MILLIS: u128 = 2_000;
-/// Check of a node that its agent responds.
+/// ID of the node check that tracks whether the node's agent is responding.
 pub(crate) const NODE_HEALTH: &str = "serfHealth";
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
-/// Output of the check, and reason for the maintenance, while `weft run` drains an instance.
+/// Text used as check output and maintenance reason while `weft run` drains an instance.
 const DRAINING: &str = "weft run is stopping the program";
-/// Name of the check that a sidecar listens.
+/// Name of the check that verifies that a sidecar is listening.
 const LISTENING: &str = "Connect Sidecar Listening";
 
-/// Why an instance gets no calls.
+/// The reason why an instance receives no calls, with a remedy.
 pub(crate) struct InstanceFault {
     pub(crate) text: String,
     pub(crate) reason: &'static str,
@@ -41,7 +41,7 @@ impl InstanceFault {
     }
 }
 
-/// The cause behind the critical checks of an instance; `None` if no check is critical.
+/// Returns the root cause of an instance's critical checks, or `None` if no check is critical.
 pub(crate) fn of_instance(
     facts: &ClusterFacts<'_>,
     instance: &InstanceHealth<'_>,
@@ -64,13 +64,13 @@ pub(crate) fn of_instance(
     Some(of_check(check, &owner))
 }
 
-/// Why the mesh does not call an instance through its proxy; `None` if nothing is known.
+/// Returns the reason why the mesh does not send calls to `proxy`, or `None` if no fault is found.
 pub(crate) fn of_proxy(
     facts: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,
     proxy: &RegisteredProxy<'_>,
 ) -> Option<InstanceFault> {
-    // The proxy mirrors the health of its instance, so the instance has the cause.
+    // The proxy mirrors the health of its instance, so look for the cause in the instance first.
     let instance = service.instance_of(proxy);
     let fault = instance.and_then(|instance| of_instance(facts, instance));
     let fault = fault.or_else(|| of_instance(facts, &proxy.row));
@@ -107,7 +107,7 @@ pub(crate) fn of_proxy(
     })
 }
 
-/// The check of a proxy's port fails, although the proxy listens.
+/// Returns a fault if the check on the proxy's port fails although the proxy is listening, which suggests a firewall.
 fn blocked(
     facts: &ClusterFacts<'_>,
     proxy: &RegisteredProxy<'_>,
@@ -127,7 +127,8 @@ fn blocked(
         .then(|| InstanceFault::new("proxy.connect", text, remedy))
 }
 
-/// The fault that the program that is to run a proxy does not accept connections; `None`: it is weft's proxy, which reports.
+/// Builds the fault for an externally run proxy that does not accept connections. Returns `None` for weft's built-in
+/// proxy, which reports its own state.
 pub(crate) fn of_external_proxy(
     facts: &ClusterFacts<'_>,
     proxy: &RegisteredProxy<'_>,
@@ -154,13 +155,14 @@ pub(crate) fn of_external_proxy(
     Some(InstanceFault::new("call.external_proxy", text, remedy))
 }
 
-/// Whether the check of a sidecar's port is critical.
+/// Returns `true` if the check on the sidecar's port is critical.
 pub(crate) fn is_silent(proxy: &RegisteredProxy<'_>) -> bool {
     let mut checks = proxy.row.checks.iter();
     checks.any(|check| check.name == LISTENING && check.status == "critical")
 }
 
-/// Lower for checks that explain others: those of a failed node are critical too, and an alias repeats its target.
+/// Ranks a check, with lower values for likely root causes. A failed node makes all its checks critical, and an alias
+/// check only mirrors its target.
 fn depth(check: &v1::Check) -> u8 {
     match check.short_id() {
         NODE_HEALTH => 0,
@@ -171,7 +173,7 @@ fn depth(check: &v1::Check) -> u8 {
     }
 }
 
-/// `owner`: the instance or node that the check belongs to.
+/// Diagnoses a critical check. `owner` describes the instance or node that the check belongs to.
 fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
     let node = check.node.as_str();
     let service = check.service_id.as_str();
@@ -240,7 +242,7 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
         return InstanceFault::new("instance.not_listening", text, remedy);
     }
     if output.is_empty() {
-        // Agents send an output without a new status only every few minutes.
+        // The output may not have arrived yet, because agents sync output-only changes only every few minutes.
         let text = format!("{owner}: check {name:?} has not passed yet");
         let remedy = on_node("curl -s http://127.0.0.1:8500/v1/agent/checks", node);
         return InstanceFault::new("instance.critical", text, remedy);
@@ -250,7 +252,7 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
     InstanceFault::new("instance.critical", text, remedy)
 }
 
-/// The first line of an output, shortened.
+/// Returns the first non-empty line of a check's output, truncated if it is too long.
 pub(crate) fn short_output(output: &str) -> String {
     let line = output.lines().map(str::trim).find(|line| !line.is_empty());
     let line = line.unwrap_or_default();

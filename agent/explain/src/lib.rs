@@ -1,7 +1,7 @@
-//! Explains why a call, a request, a DNS name, the health of a service or a lock is as it is.
+//! Explains the outcome of a call, a request or a DNS lookup, the health of a service, or the state of a lock.
 //!
-//! Owns: the steps of each explanation, their verdicts, and the command that changes each of them.
-//! Never: reads a socket or the clock. The caller passes the state of the catalog and the observations of the agents.
+//! Each explanation consists of steps with a verdict and a suggested remedy. Performs no I/O and does not read the
+//! clock: the caller passes in the catalog state and the agents' observations.
 #![forbid(unsafe_code)]
 
 mod anomalies;
@@ -41,5 +41,5 @@ pub use lock::{LockFacts, explain_lock};
 pub use outside::{OutsideTarget, explain_outside};
 pub use request::{explain_request, services_of_request};
 
-/// Stands for the path of a recorded request that the caller may not see. No real path looks like it.
+/// Placeholder for the path of a recorded request that the user may not see. Cannot collide with a real path.
 pub const HIDDEN_PATH: &str = "(hidden path)";

@@ -1,7 +1,8 @@
-//! Why the lock on a key cannot be acquired, and what frees it.
+//! Explains why the lock on a key cannot be acquired, and how it will be released.
 //!
-//! Owns: the session that holds the lock, what ends this session, and the lock-delay after it.
-//! Never: decides whether the holder still works: the catalog only knows its node, its checks and its last renewal.
+//! Reports the session that holds the lock, the conditions that end the session, and the subsequent lock-delay. Cannot
+//! determine whether the holder is still working, because the catalog records only the session's node, checks and last
+//! renewal.
 
 use std::time::Duration;
 
@@ -15,20 +16,20 @@ use crate::facts::ClusterFacts;
 use crate::instance_fault::NODE_HEALTH;
 use crate::step_kind::{DELAY, KEY, LOCK, NODE, SERVERS, SESSION};
 
-/// `weft lock PREFIX` locks the key with this name below the prefix.
+/// Suffix that `weft lock PREFIX` appends to the prefix to form the lock key.
 const KEY_OF_PREFIX: &[u8] = b"/.lock";
 
-/// A question about the lock on a key.
+/// Input to a lock explanation: the cluster state and the queried key.
 #[derive(Clone, Copy)]
 pub struct LockFacts<'a> {
     pub cluster: ClusterFacts<'a>,
-    /// The reader of the explanation may read it.
+    /// The queried key. The user must have read permission on this key.
     pub key: &'a [u8],
-    /// Now, by the clock of TTLs and lock-delays.
+    /// Current cluster time, against which TTLs and lock-delays are measured.
     pub cluster_time: UnixMillis,
-    /// Whether the reader of the explanation may read a key.
+    /// Returns `true` if the requesting user has read permission on a key.
     pub shows_key: &'a dyn Fn(&[u8]) -> bool,
-    /// Whether the reader of the explanation may read the sessions of a node.
+    /// Returns `true` if the requesting user has read permission on a node's sessions.
     pub shows_sessions: &'a dyn Fn(&str) -> bool,
 }
 
@@ -51,7 +52,7 @@ pub fn explain_lock(facts: &LockFacts<'_>) -> Explanation {
     Explanation::conclude(format!("lock on {name}"), steps, false, success)
 }
 
-/// Only if there is no leader.
+/// Returns a step that reports the missing leader, or `None` if the servers have a leader.
 fn servers(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let text = "the servers have no leader, so no lock can be acquired or released. This explanation may be based on old data";
     let remedy =
@@ -60,14 +61,14 @@ fn servers(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     (!cluster.has_leader).then(|| step.mended_by(remedy))
 }
 
-/// What is known about a lock.
+/// All information collected about a lock.
 struct LockCase<'a> {
     facts: LockFacts<'a>,
     key: Vec<u8>,
-    /// The key as text.
+    /// The key as a string, for display.
     name: String,
     entry: Option<&'a v1::KvEntry>,
-    /// `None`: the key is not locked, or the reader of the explanation may not read the session.
+    /// The session that holds the lock. `None` if the key is not locked or the user may not read the session.
     session: Option<&'a v1::Session>,
 }
 
@@ -77,7 +78,7 @@ impl<'a> LockCase<'a> {
         if case.is_contended() {
             return case;
         }
-        // The user may have named the prefix that was given to `weft lock`.
+        // The user may have given the prefix passed to `weft lock` instead of the lock key.
         let below = Self::of_key(facts, [facts.key, KEY_OF_PREFIX].concat());
         if below.is_contended() && (facts.shows_key)(&below.key) {
             below
@@ -100,24 +101,26 @@ impl<'a> LockCase<'a> {
         }
     }
 
-    /// Id of the session that holds the lock. It is part of the key's entry, so everyone who may read the key can see it.
+    /// Returns the ID of the session that holds the lock. The ID is part of the KV entry, so it is visible to any user
+    /// who may read the key.
     fn holder_id(&self) -> Option<&'a str> {
         let holder = self.entry?.session.as_str();
         Some(holder).filter(|holder| !holder.is_empty())
     }
 
-    /// Whether the lock is held, or a lock-delay runs.
+    /// Returns `true` if the lock is held or a lock-delay is in effect.
     fn is_contended(&self) -> bool {
         self.holder_id().is_some() || self.delay_left().is_some()
     }
 
-    /// The rest of a running lock-delay.
+    /// Returns the remaining lock-delay, if one is in effect.
     fn delay_left(&self) -> Option<Duration> {
         let until = self.facts.cluster.reader.lock_delay(&self.key)?;
         self.time_until(until.get())
     }
 
-    /// Time until a point in cluster time, in whole seconds; `None`: it has passed.
+    /// Returns the time remaining until `cluster_millis`, rounded up to whole seconds, or `None` if that time has
+    /// passed.
     fn time_until(&self, cluster_millis: u64) -> Option<Duration> {
         let left = cluster_millis.saturating_sub(self.facts.cluster_time.get());
         (left > 0).then(|| Duration::from_secs(left.div_ceil(1_000)))
@@ -173,13 +176,13 @@ impl<'a> LockCase<'a> {
         });
         let text = text.join(". ");
         Some(match session.ttl_millis {
-            // The lock survives a holder that has crashed.
+            // Without a TTL, the lock remains held even if its holder crashes.
             0 => SESSION.warning(text).because("lock.no_ttl"),
             _ => SESSION.ok(text),
         })
     }
 
-    /// What ends the session, apart from `weft session destroy`.
+    /// Describes the conditions that end the session, other than `weft session destroy`.
     fn lifetime(&self, session: &v1::Session) -> String {
         if session.ttl_millis > 0 {
             // As in Consul, a session expires after twice its TTL.
@@ -232,7 +235,7 @@ impl<'a> LockCase<'a> {
         })
     }
 
-    /// Status of the node's own check; `None`: there is none, or it is hidden.
+    /// Returns the status of the node's `serfHealth` check, or `None` if the check is missing or hidden from the user.
     fn node_status(&self) -> Option<&'a str> {
         let node = self.session?.node.as_str();
         let check = self.check_of(node, NODE_HEALTH)?;
@@ -246,7 +249,7 @@ impl<'a> LockCase<'a> {
         Some(&**check)
     }
 
-    /// A check with its status, unless that is hidden.
+    /// Formats a check ID with its status. Omits the status if the user may not read the check.
     fn check(&self, node: &str, id: &str) -> String {
         let shows_service = self.facts.cluster.shows_service;
         let check = self.check_of(node, id);
@@ -274,7 +277,7 @@ impl<'a> LockCase<'a> {
     }
 }
 
-/// Name and id of a session.
+/// Formats a session's name and ID.
 fn described(session: &v1::Session) -> String {
     match session.name.as_str() {
         "" => session.id.clone(),

@@ -1,6 +1,6 @@
-//! Why other machines cannot reach a node.
+//! Diagnoses why a node is unreachable from other nodes.
 //!
-//! Never: says that an agent is stopped. From another machine, that looks like a network fault.
+//! Never claims that an agent has stopped, because other nodes cannot distinguish a stopped agent from a network fault.
 
 use crate::facts::ClusterFacts;
 use crate::instance_fault::InstanceFault;
@@ -8,7 +8,7 @@ use crate::remedy::on_node;
 
 const NODE_FAILED: &str = "instance.node_failed";
 
-/// The cause for a node that gossip has declared failed.
+/// Diagnoses a node that gossip has marked as failed.
 pub(crate) fn of_failed_node(facts: &ClusterFacts<'_>, node: &str) -> InstanceFault {
     if let Some(fault) = lost_address(facts, node).or_else(|| other_gossip_key(facts, node)) {
         return fault;
@@ -17,7 +17,8 @@ pub(crate) fn of_failed_node(facts: &ClusterFacts<'_>, node: &str) -> InstanceFa
         .changes
         .iter()
         .find(|change| change.is_node_check && change.node == node);
-    // The last report of an agent that has just exited is still current.
+    // Ignore reports that predate the failure, because the last report of an agent that just exited still counts as
+    // current.
     let report = facts
         .report(node)
         .filter(|report| failure.is_none_or(|change| change.at_millis < report.server_time_millis));
@@ -44,7 +45,7 @@ pub(crate) fn of_failed_node(facts: &ClusterFacts<'_>, node: &str) -> InstanceFa
         .iter()
         .find(|finding| finding.status == "critical")
     {
-        // The detail may name services that are hidden from the reader.
+        // Omit the finding's detail, which may mention services that the user may not read.
         Some(finding) => InstanceFault::new(
             NODE_FAILED,
             format!(
@@ -63,7 +64,7 @@ pub(crate) fn of_failed_node(facts: &ClusterFacts<'_>, node: &str) -> InstanceFa
     }
 }
 
-/// The agent reports that its advertised address is no longer on the machine.
+/// Returns a fault if the agent reports that its advertised address is no longer assigned to its host.
 pub(crate) fn lost_address(facts: &ClusterFacts<'_>, node: &str) -> Option<InstanceFault> {
     let report = facts.report(node).filter(|_| (facts.shows_node)(node))?;
     let finding = report
@@ -78,7 +79,7 @@ pub(crate) fn lost_address(facts: &ClusterFacts<'_>, node: &str) -> Option<Insta
     ))
 }
 
-/// A server has received gossip from the node that it cannot decrypt.
+/// Returns a fault if a server has received gossip from `node` that it cannot decrypt.
 pub(crate) fn other_gossip_key(facts: &ClusterFacts<'_>, node: &str) -> Option<InstanceFault> {
     let (_, finding) = facts.findings("gossip.other_keys").find(|(_, finding)| {
         finding

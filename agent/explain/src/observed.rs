@@ -1,7 +1,7 @@
-//! Recent requests of one service to another, as the proxies have seen them.
+//! Recent traffic from one service to another, as observed by the proxies.
 //!
-//! Owns: which traffic belongs to a call, and which failure is the present one.
-//! Never: explains a failure; [`crate::call`] does.
+//! Selects the traffic that belongs to a call and determines which failure is current. See [`crate::call`] for how
+//! failures are explained.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use weft_proto::v1;
 
 use crate::facts::ClusterFacts;
 
-/// Failures that are older do not explain the present, in milliseconds.
+/// Maximum age of a failure that is still considered relevant, in milliseconds.
 const RECENT_MILLIS: u64 = 60_000;
-/// Duration of a step of traffic, in milliseconds.
+/// Duration of one time step in the traffic series, in milliseconds.
 pub(crate) const STEP_MILLIS: u64 = 15_000;
-/// Steps in the last minute, besides the current one.
+/// Number of time steps in the last minute, excluding the current step.
 const STEPS: u64 = 4;
-/// The proxies of both sides record the same failure within this time, in milliseconds.
+/// Maximum time difference between the two proxies' records of the same failure, in milliseconds.
 const SAME_MILLIS: u64 = 2_000;
-/// Number of failures from which on it is no chance that all are of the same instance.
+/// Minimum number of failures required to attribute them to a single instance rather than to chance.
 const SAME_INSTANCE_MIN: usize = 3;
-/// Ends of connections that are not a failure of the called service.
+/// Reason IDs that do not indicate a failure of the destination.
 const HARMLESS: [&str; 7] = [
     "intention.audited",
     "fault.delay",
@@ -30,27 +30,27 @@ const HARMLESS: [&str; 7] = [
     "proxy.not_captured",
 ];
 
-/// A success shows for this time that a call works, in milliseconds.
+/// Maximum time for which a success counts as evidence that a call works, in milliseconds.
 const FRESH_MILLIS: u64 = 15_000;
-/// After this time with successes and without failures, earlier failures are over, in milliseconds.
+/// Duration of failure-free, successful traffic after which earlier failures count as resolved, in milliseconds.
 const QUIET_MILLIS: u64 = 3_000;
-/// Number of failures since the last success from which the call counts as failing altogether.
+/// Number of failures since the last success at which the call counts as failing completely.
 const STREAK_MIN: usize = 2;
-/// A success is not fresh after the time that so many calls usually take.
+/// Number of typical request intervals after which the last success counts as stale.
 const MISSED_CALLS_MAX: u64 = 3;
 const CLIENT_GONE: &str = "proxy.client_gone";
-/// Clients may cancel one request in so many without a fault.
+/// Client cancellations are ignored if fewer than one in this many requests fail.
 const CANCELLED_ONE_IN: u64 = 10;
 
-/// Failures are intermittent from one in so many requests.
+/// Failures are reported as intermittent if at least one in this many requests fails.
 const INTERMITTENT_ONE_IN: u64 = 10;
 
 /// A call from one service to another.
 pub(crate) struct CalledPair<'a> {
     pub(crate) caller: &'a str,
-    /// Name of the upstream, then the services to which its requests go.
+    /// The upstream name, followed by the services that its requests are routed to.
     pub(crate) destinations: Vec<String>,
-    /// Only requests with this method and path; empty: all.
+    /// Method filter, applied together with `path`. An empty value matches all requests.
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
 }
@@ -58,57 +58,58 @@ pub(crate) struct CalledPair<'a> {
 /// A failed request or connection.
 #[derive(Clone, Copy)]
 pub(crate) struct ObservedFailure<'a> {
-    /// Node whose proxy has recorded it.
+    /// Node of the proxy that recorded the failure.
     pub(crate) node: &'a str,
     pub(crate) request: &'a v1::ObservedRequest,
 }
 
-/// Failures that keep returning after successes.
+/// Failures that recur between successful requests.
 #[derive(Clone, Copy)]
 pub(crate) struct IntermittentFailures<'a> {
     pub(crate) latest: ObservedFailure<'a>,
-    /// Share of the requests of the last minute.
+    /// Percentage of requests that failed in the last minute.
     pub(crate) percent: u64,
 }
 
 /// Traffic of a call in the last minute.
 #[derive(Default)]
 pub(crate) struct ObservedTraffic<'a> {
-    /// Finished requests, and connections without HTTP.
+    /// Number of completed requests and non-HTTP connections.
     pub(crate) requests: u64,
-    /// Without a response, with a status from 500, or denied.
+    /// Number of requests that were denied, received no response, or received a 5xx status.
     pub(crate) failures: u64,
-    /// Time of these figures in seconds.
+    /// Length of the period that these counts cover, in seconds.
     pub(crate) seconds: u64,
-    /// In the newest step with traffic, all requests have succeeded.
+    /// True if all requests succeeded in the most recent step with traffic.
     pub(crate) is_well: bool,
-    /// In the newest step with traffic, most requests have succeeded.
+    /// True if most requests succeeded in the most recent step with traffic.
     pub(crate) is_mostly_well: bool,
-    /// Requests have succeeded, but before a change that denies them.
+    /// True if the successful requests predate a change that now denies the call.
     pub(crate) is_outdated: bool,
     /// The latest failure, unless later requests have succeeded.
     pub(crate) failure: Option<ObservedFailure<'a>>,
-    /// There were failures, but a later change or probe has outdated them. Only a success shows that the call works again.
+    /// True if earlier failures were superseded by a later change or probe. A success is still required to confirm that
+    /// the call works again.
     pub(crate) has_outdated_failures: bool,
     pub(crate) intermittent: Option<IntermittentFailures<'a>>,
-    /// Id of the called proxy that has recorded all failures, if there are several.
+    /// ID of the destination proxy that recorded all failures. Set only if there were several failures.
     pub(crate) failing_proxy: Option<&'a str>,
-    /// Requests that were answered with a status from 400 to 499.
+    /// Number of requests that received a 4xx status.
     pub(crate) client_errors: u64,
-    /// End of the last request with a status below 400, in Unix milliseconds; 0: there was none. `None`: the proxies do not
-    /// record it, as for connections.
+    /// End time of the last request with a status below 400, in Unix milliseconds, or 0 if there was no such request.
+    /// `None` if the proxies do not record this time, as for TCP connections.
     pub(crate) last_success: Option<u64>,
-    /// Milliseconds since then.
+    /// Time since the last success, in milliseconds.
     pub(crate) success_age: u64,
-    /// Attempts of the probe, one for each endpoint and calling node.
+    /// Probe attempts, one per endpoint and calling node.
     pub(crate) attempts: Vec<ObservedFailure<'a>>,
-    /// A request has succeeded since the probe began.
+    /// True if a request has succeeded since the probe started.
     pub(crate) succeeds_meanwhile: bool,
-    /// The probe has found a service without HTTP.
+    /// True if the probe found that the service does not use HTTP.
     pub(crate) is_tcp: bool,
-    /// The current step, or the one before it, has traffic.
+    /// True if the current or the previous time step has traffic.
     pub(crate) is_recent: bool,
-    /// The highest number of requests in one step.
+    /// Highest number of requests in a single time step.
     pub(crate) busiest_step: u64,
 }
 
@@ -119,7 +120,7 @@ impl<'a> ObservedTraffic<'a> {
         let newest = steps.iter().next_back();
         let recent = pair.recent_failures(facts);
         let failure = latest(&recent).filter(|failure| {
-            // Proxies count in steps of their own, so a failure can be in the next step too.
+            // Each proxy has its own step boundaries, so a failure may be counted in the following step.
             let failed_in = failure.request.began_millis / STEP_MILLIS;
             let is_counted = steps
                 .get(&failed_in)
@@ -154,7 +155,7 @@ impl<'a> ObservedTraffic<'a> {
         let last_success = pair
             .counts(facts)
             .map(|(_, counts)| counts.last_success_millis)
-            // From a clock that has been set back since.
+            // Ignore future timestamps, which occur if a clock was set back.
             .filter(|at| *at <= now + QUIET_MILLIS)
             .max()
             .unwrap_or_default();
@@ -179,8 +180,9 @@ impl<'a> ObservedTraffic<'a> {
         traffic
     }
 
-    /// Steps of 15 seconds cannot tell whether the failures or the successes came last. `is_specific`: the question is about
-    /// certain requests, of which the successes of others prove nothing.
+    /// Uses exact timestamps to determine whether failures or successes came last, which the 15-second steps cannot
+    /// show. If `is_specific` is true, the query is about particular requests, so other successful requests do not
+    /// resolve a failure.
     fn order_by_time(
         &mut self,
         recent: &[ObservedFailure<'a>],
@@ -208,13 +210,14 @@ impl<'a> ObservedTraffic<'a> {
         self.is_mostly_well = is_fresh && streak < STREAK_MIN;
     }
 
-    /// Calls that stop before the proxy leave no failure; only their absence shows.
+    /// Returns `true` if the last success is recent relative to the usual request rate. Calls that fail before reaching
+    /// the proxy are not recorded, so missing successes are the only sign of them.
     fn is_success_fresh(&self) -> bool {
         let interval = STEP_MILLIS / self.busiest_step.max(1);
         self.success_age <= (MISSED_CALLS_MAX * interval).clamp(QUIET_MILLIS, FRESH_MILLIS)
     }
 
-    /// What the probe has seen is newer than all else.
+    /// Merges the probe results, which take precedence because they are newer than all other observations.
     fn add_probes(&mut self, facts: &ClusterFacts<'a>) {
         for (node, result) in facts
             .probes()
@@ -263,7 +266,7 @@ impl<'a> ObservedTraffic<'a> {
         }
     }
 
-    /// The probe has reached the application of every endpoint.
+    /// Returns `true` if the probe reached the application at every endpoint.
     pub(crate) fn is_probe_complete(&self) -> bool {
         !self.attempts.is_empty()
             && self
@@ -272,22 +275,22 @@ impl<'a> ObservedTraffic<'a> {
                 .all(|attempt| attempt.request.progress == "last_byte")
     }
 
-    /// At least some calls are seen to succeed now.
+    /// Returns `true` if at least some calls are currently succeeding.
     pub(crate) const fn has_success(&self) -> bool {
         (self.is_well || self.is_mostly_well) && (self.is_recent || self.is_tcp)
     }
 
-    /// Requests succeed now.
+    /// Returns `true` if requests are currently succeeding and no failure is outstanding.
     pub(crate) fn is_proven(&self) -> bool {
         self.is_well && self.failure.is_none()
     }
 
-    /// No request has succeeded.
+    /// Returns `true` if no request has succeeded.
     pub(crate) fn is_failing(&self) -> bool {
         self.requests <= self.failures
     }
 
-    /// How often there are requests, such as `(3 calls in the last minute)`.
+    /// Formats the request rate, such as `(3 calls in the last minute)`.
     pub(crate) fn frequency(&self) -> String {
         if self.requests < self.seconds {
             return match self.requests {
@@ -299,7 +302,7 @@ impl<'a> ObservedTraffic<'a> {
         format!("({}.{} calls per second)", tenths / 10, tenths % 10)
     }
 
-    /// The failures are outdated. Successes count only if they came after them.
+    /// Discards outdated failures. Successes still count only if they occurred after those failures.
     pub(crate) fn forget_failures(&mut self) {
         let ended = self.failure.map_or(0, |failure| failure.ended_millis());
         self.requests = self.requests.saturating_sub(self.failures);
@@ -315,7 +318,7 @@ impl<'a> ObservedTraffic<'a> {
         self.has_outdated_failures = true;
     }
 
-    /// An intention denies the call now. Requests that have succeeded are from before its last change.
+    /// Discards successes when an intention now denies the call, because they predate the change to the intention.
     pub(crate) fn forget_successes(&mut self) {
         self.is_outdated = self.requests > self.failures;
         self.requests = self.failures;
@@ -325,12 +328,12 @@ impl<'a> ObservedTraffic<'a> {
 }
 
 impl ObservedFailure<'_> {
-    /// Whether the client has left a gRPC call at its deadline, rather than cancelled it.
+    /// Returns `true` if the client abandoned a gRPC call because its deadline expired, rather than cancelling it.
     pub(crate) fn is_past_deadline(&self) -> bool {
         self.request.reason == CLIENT_GONE && self.request.status == 504
     }
 
-    /// Whether a caller that just closes its connection early leaves such a record.
+    /// Returns `true` if this record could result from the caller simply closing its connection early.
     pub(crate) fn may_be_hang_up(&self) -> bool {
         match self.request.reason.as_str() {
             "proxy.reset" => self.request.progress != "sent",
@@ -350,8 +353,8 @@ impl CalledPair<'_> {
         names.any(|destination| destination.eq_ignore_ascii_case(name))
     }
 
-    /// The counts of the last minute with the numbers of their steps. The callers' figures count, because retries hide failures of
-    /// single instances.
+    /// Returns the counts of the last minute, each with its step number. Prefers the caller's counts, because retries
+    /// mask failures of individual instances.
     fn counts<'a>(
         &self,
         facts: &ClusterFacts<'a>,
@@ -372,7 +375,7 @@ impl CalledPair<'_> {
             .filter_map(|step| Some((step.number, step.counts.as_ref()?)))
     }
 
-    /// Requests and failures by step.
+    /// Returns the numbers of requests and failures, keyed by step number.
     fn steps(&self, facts: &ClusterFacts<'_>) -> BTreeMap<u64, (u64, u64)> {
         let mut steps: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (number, counts) in self.counts(facts) {
@@ -385,7 +388,8 @@ impl CalledPair<'_> {
         steps
     }
 
-    /// The latest failure, if the same fault has returned after a success, and it is too early to say that it has ended.
+    /// Returns the latest failure if the same fault has recurred after a success and is too recent to count as
+    /// resolved.
     fn recurring_failure<'a>(
         &self,
         facts: &ClusterFacts<'a>,
@@ -409,13 +413,13 @@ impl CalledPair<'_> {
                     }
                     at => (first..last).contains(&at),
                 });
-        // A change of the settings explains why failures have begun or ended.
+        // Failures do not count as intermittent if a configuration change could explain why they started or stopped.
         let is_unchanged = facts.changed_millis < first;
         (has_success_between && is_unchanged && facts.now.get() <= last + 2 * longest_pause)
             .then_some(latest)
     }
 
-    /// The failures of the last minute, as both sides have recorded them.
+    /// Returns the failures recorded by either side's proxies in the last minute.
     fn recent_failures<'a>(&self, facts: &ClusterFacts<'a>) -> Vec<ObservedFailure<'a>> {
         let since = facts.now.get().saturating_sub(RECENT_MILLIS);
         let failures = facts.observations.reports.iter().flat_map(|report| {
@@ -445,9 +449,10 @@ impl CalledPair<'_> {
     }
 }
 
-/// The latest failure, from the side that knows more about it.
+/// Returns the latest failure, using the record from whichever proxy has more detail.
 fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
-    // Callers without a verified certificate have no name, so these failures need one of a known caller beside them.
+    // Failures from callers without a verified certificate have no source name. They count only if they coincide with a
+    // failure from a known caller.
     let named = failures
         .iter()
         .filter(|failure| !failure.request.source.is_empty());
@@ -462,13 +467,15 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
         if failure.request.source.is_empty() {
             is_of_tls
         } else {
-            // A request that has reached no proxy is not explained by another one that has.
+            // A request that never reached a destination proxy cannot be explained by that proxy's record of a
+            // different request.
             !latest.request.reason.starts_with("proxy.connect")
                 && (latest.request.reason != CLIENT_GONE || failure.request.reason == CLIENT_GONE)
         }
     };
     let called = called.find(is_alike);
-    // The caller's proxy knows only the reason id of the called one, whose last report may be some seconds older.
+    // The caller's proxy receives only the reason ID. Take the detail from an earlier record of the destination's
+    // proxy, because that proxy's latest report may lag by a few seconds.
     let has_text = |failure: &&ObservedFailure<'_>| {
         !failure.request.outbound
             && failure.request.reason == latest.request.reason
@@ -487,7 +494,8 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
     called.or(Some(latest)).copied()
 }
 
-/// Id of the called proxy that has recorded all failures. A few can hit the same instance by chance.
+/// Returns the ID of the destination proxy that recorded all failures. Requires several failures, because a few may hit
+/// the same instance by chance.
 fn only_proxy<'a>(failures: &[ObservedFailure<'a>]) -> Option<&'a str> {
     let called = failures.iter().filter(|failure| !failure.request.outbound);
     let ids: Vec<&'a str> = called
@@ -498,7 +506,8 @@ fn only_proxy<'a>(failures: &[ObservedFailure<'a>]) -> Option<&'a str> {
     is_only.then_some(first)
 }
 
-/// Requests without a successful response. Those that a proxy refuses with a status below 500 are counted by reason.
+/// Returns the number of failed requests. Requests that a proxy rejects with a status below 500 are included through
+/// the per-reason counts.
 fn failures_of(counts: &v1::CallCounts) -> u64 {
     let reasons = counts
         .reasons

@@ -1,7 +1,7 @@
-//! Why a service can or cannot call a host outside the mesh.
+//! Explains why a service can or cannot call a host outside the mesh.
 //!
-//! Owns: which texts name such a host, and the steps of a call to it.
-//! Never: resolves the host or connects to it.
+//! Recognizes destinations that refer to external hosts and builds the steps for such calls. Does not resolve or
+//! connect to the host.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ use crate::facts::ClusterFacts;
 use crate::remedy::{set_field, write_entry};
 use crate::step_kind::{DESTINATION, MESH};
 
-/// Port of a host that is given without one.
+/// Default port for a host specified without a port.
 const USUAL_PORT: u16 = 443;
 /// Name of the `mesh` config entry.
 const MESH_ENTRY: &str = "mesh";
@@ -30,7 +30,7 @@ pub struct OutsideTarget {
 }
 
 impl OutsideTarget {
-    /// Reads `api.example.com`, `api.example.com:443` or an IP address. `None`: it is the name of a service.
+    /// Parses `api.example.com`, `api.example.com:443` or an IP address. Returns `None` if `text` is a service name.
     #[must_use]
     pub fn read(reader: StateReader<'_>, text: &str) -> Option<Self> {
         let is_ip = text.parse::<IpAddr>().is_ok();
@@ -41,7 +41,8 @@ impl OutsideTarget {
         };
         let host = host.trim_start_matches('[').trim_end_matches([']', '.']);
         let is_host = host.contains('.') || host.parse::<IpAddr>().is_ok();
-        // The forms of `weft_proxy::cluster_label`; neither ending is a top-level domain.
+        // These suffixes come from `weft_proxy::cluster_label`. Neither is a top-level domain, so they cannot belong to
+        // a host name.
         let is_service = reader.health_rows(text).next().is_some()
             || [".peer", ".dc"].iter().any(|end| text.ends_with(end));
         (is_host && !is_service).then(|| Self {
@@ -135,7 +136,7 @@ fn destination(
         .mended_by(write_entry(&link.to_string()))
 }
 
-/// Whether calls to hosts without a `Destination` are denied.
+/// Checks whether the mesh denies calls to hosts that have no `Destination`.
 fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> ExplainStep {
     let entry = cluster.reader.config_entry(Kind::Mesh, MESH_ENTRY).rows;
     let denies = entry.is_some_and(|entry| match &entry.body {
@@ -171,13 +172,13 @@ fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> E
         .mended_by(remedy)
 }
 
-/// A name for the service that is to stand for a host.
+/// Derives a name for a service that would represent the host.
 fn service_name(target: &OutsideTarget) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     target.host.chars().map(letter).collect()
 }
 
-/// The node whose proxy has denied such a call last.
+/// Returns the node on which a proxy most recently denied a call from `caller` to `target`.
 fn last_denial<'a>(
     cluster: &ClusterFacts<'a>,
     caller: &str,
@@ -185,7 +186,7 @@ fn last_denial<'a>(
 ) -> Option<&'a str> {
     let port = format!(":{}", target.port);
     let is_it = |request: &&v1::ObservedRequest| {
-        // The detail begins with the address, and the name in brackets.
+        // The detail message starts with the address, followed by the host name in parentheses.
         let mut words = request.detail.split([' ', '(', ')']);
         request.reason == "egress.denied"
             && request.source.eq_ignore_ascii_case(caller)

@@ -1,7 +1,7 @@
-//! How a service is registered: its instances, and the proxies through which the mesh reaches them.
+//! Collects a service's registrations: its instances and the proxies through which the mesh reaches them.
 //!
-//! Owns: which proxy belongs to which instance, with the proxy's settings as it uses them.
-//! Never: judges health; [`crate::instance_fault`] does.
+//! Matches proxies to instances and computes each proxy's effective settings. Health is evaluated in
+//! [`crate::instance_fault`].
 
 use std::collections::BTreeSet;
 
@@ -16,25 +16,25 @@ use weft_mesh::central_config::CentralConfig;
 const PROXIES_MAX: usize = 256;
 const TERMINATING_GATEWAY: &str = "terminating-gateway";
 
-/// How a service is registered.
+/// The registered instances, proxies and gateways of a service.
 pub(crate) struct ServicePresence<'a> {
-    /// In the spelling of its instances; as given if it is not registered.
+    /// The service name as spelled by its instances, or as queried if the service is not registered.
     pub(crate) name: String,
     pub(crate) instances: Vec<InstanceHealth<'a>>,
-    /// Sidecars, instances that speak the mesh's TLS themselves, and gateways for clients outside the mesh.
+    /// Sidecar proxies, Connect-native instances, and gateways that serve external clients.
     pub(crate) proxies: Vec<RegisteredProxy<'a>>,
-    /// The other proxies of a large service.
+    /// Proxies that are not examined because the service has too many.
     unexamined: Vec<InstanceHealth<'a>>,
-    /// The service is reached only through terminating gateways that are linked to it.
+    /// True if the service is reachable only through linked terminating gateways.
     pub(crate) is_outside_mesh: bool,
-    /// Those that are registered.
+    /// Registered terminating gateways for this service.
     pub(crate) gateways: Vec<InstanceHealth<'a>>,
 }
 
 /// A proxy in the catalog.
 pub(crate) struct RegisteredProxy<'a> {
     pub(crate) row: InstanceHealth<'a>,
-    /// Merged with config entries; `None`: an instance without a proxy of its own.
+    /// The proxy's registration merged with config entries. `None` for an instance that has no separate proxy.
     pub(crate) registration: Option<ProxyRegistration>,
 }
 
@@ -83,24 +83,24 @@ impl<'a> ServicePresence<'a> {
         !self.instances.is_empty()
     }
 
-    /// Whether it has neither an instance nor a proxy.
+    /// Returns `true` if the service has no instances and no proxies.
     pub(crate) fn is_absent(&self) -> bool {
         self.instances.is_empty() && self.proxies.is_empty()
     }
 
-    /// Whether it is a gateway for clients outside the mesh.
+    /// Returns `true` if the service is a gateway for clients outside the mesh.
     pub(crate) fn is_gateway(&self) -> bool {
         self.proxies
             .iter()
             .any(|proxy| weft_mesh::is_served_gateway(&proxy.row.service.kind))
     }
 
-    /// Number of its proxies, also those that are not examined.
+    /// Returns the total number of proxies, including unexamined proxies.
     pub(crate) const fn proxy_count(&self) -> usize {
         self.proxies.len() + self.unexamined.len()
     }
 
-    /// Instances without a proxy, while others have one.
+    /// Returns the instances that have no proxy.
     pub(crate) fn bare_instances(&self) -> impl Iterator<Item = &InstanceHealth<'a>> {
         let other_nodes: BTreeSet<_> = self.unexamined.iter().map(|row| &row.node.name).collect();
         self.instances
@@ -109,15 +109,15 @@ impl<'a> ServicePresence<'a> {
             .filter(|instance| !self.proxies.iter().any(|proxy| proxy.serves(instance)))
     }
 
-    /// The service instance that a proxy belongs to.
+    /// Returns the service instance that `proxy` belongs to.
     pub(crate) fn instance_of(&self, proxy: &RegisteredProxy<'_>) -> Option<&InstanceHealth<'a>> {
         let mut instances = self.instances.iter();
         instances.find(|instance| proxy.serves(instance))
     }
 }
 
-/// Keeps [`PROXIES_MAX`] rows and returns the others. It takes healthy and critical ones in turn, so that the sample neither
-/// hides a failure nor makes it look total.
+/// Retains [`PROXIES_MAX`] rows and returns the rest. Alternates between critical and healthy rows, so that the sample
+/// neither hides a failure nor makes a partial failure look total.
 fn keep_sample<'a>(rows: &mut Vec<InstanceHealth<'a>>) -> Vec<InstanceHealth<'a>> {
     if rows.len() <= PROXIES_MAX {
         return Vec::new();
@@ -134,28 +134,29 @@ fn keep_sample<'a>(rows: &mut Vec<InstanceHealth<'a>>) -> Vec<InstanceHealth<'a>
 }
 
 impl RegisteredProxy<'_> {
-    /// Whether it belongs to a program that only makes calls: `weft run` without a port.
+    /// Returns `true` if the proxy belongs to a program that only makes outbound calls (`weft run` without a port).
     pub(crate) fn is_worker(&self) -> bool {
         self.row.service.meta.contains_key("weft-worker")
     }
 
-    /// Node of the agent that runs the proxy.
+    /// Returns the node of the agent that runs the proxy.
     pub(crate) fn node(&self) -> &str {
         weft_mesh::agent_node(self.row.node)
     }
 
-    /// Id of the proxy's registration.
+    /// Returns the proxy's service ID.
     pub(crate) fn id(&self) -> &str {
         &self.row.service.id
     }
 
-    /// Id of the service instance that the proxy belongs to; empty if it does not name one.
+    /// Returns the ID of the service instance that the proxy belongs to, or an empty string if the registration
+    /// specifies no instance.
     pub(crate) fn destination_id(&self) -> &str {
         let registration = self.registration.as_ref();
         registration.map_or("", |registration| &registration.destination_id)
     }
 
-    /// Where the proxy connects to the application.
+    /// Returns the address at which the proxy connects to the application.
     pub(crate) fn local_address(&self) -> Option<String> {
         let registration = self.registration.as_ref()?;
         Some(match &registration.local {
@@ -164,7 +165,7 @@ impl RegisteredProxy<'_> {
         })
     }
 
-    /// Whether the proxy belongs to an instance of a discovery chain.
+    /// Returns `true` if the proxy belongs to the given discovery chain instance.
     pub(crate) fn is_of(&self, instance: &ChainInstance) -> bool {
         let id = match self.destination_id() {
             "" => self.id(),
@@ -177,7 +178,7 @@ impl RegisteredProxy<'_> {
         let is_here = self.row.node.name.eq_ignore_ascii_case(&instance.node.name);
         let id = match self.row.service.kind.as_str() {
             CONNECT_PROXY => self.destination_id(),
-            // It speaks the mesh's TLS itself.
+            // A Connect-native instance handles mTLS itself, so it acts as its own proxy.
             _ => self.id(),
         };
         is_here
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_of_a_large_service_has_its_failure_and_misses_no_sidecar() {
+    fn sampling_keeps_critical_proxy_and_reports_no_missing_sidecars() {
         let mut catalog = Catalog::new();
         for number in 100..400 {
             let status = if number == 399 { "critical" } else { "passing" };

@@ -1,7 +1,6 @@
-//! Commands that repair something.
+//! Builds the shell commands that are suggested as remedies.
 //!
-//! Owns: their exact form, so that they can be pasted into a shell.
-//! Never: decides which one is right.
+//! Commands are quoted so that they can be pasted into a shell. Callers decide which command applies.
 
 use std::fmt::Display;
 
@@ -13,30 +12,30 @@ use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_proto::json::JsonWriter;
 use weft_proto::service_name::ServiceName;
 
-/// Maximum length of a config entry in a command. A longer one has to be edited in a file.
+/// Maximum length of a config entry embedded in a command. For longer entries, the remedy suggests editing a file.
 const ENTRY_CHARS_MAX: usize = 4_000;
 
-/// A command for the machine of a node. The name is a comment of the shell, so the line can be pasted as it is.
+/// Appends the node on which to run `command` as a shell comment, so that the line can be pasted unchanged.
 pub(crate) fn on_node(command: impl Display, node: &str) -> String {
     format!("{command} {}", shell_comment(&format!("on {node}")))
 }
 
-/// The URL of the object `id` below a route of the local agent.
+/// Returns the URL of the resource `id` under `route` in the local agent's HTTP API.
 pub(crate) fn agent_url(route: &str, id: &str) -> String {
     let mut url = format!("http://127.0.0.1:8500{route}/");
     for byte in id.bytes() {
-        // Besides the delimiters of URLs, curl interprets braces and brackets.
+        // Percent-encode all other bytes, because curl interprets braces and brackets in addition to URL delimiters.
         if byte.is_ascii_alphanumeric() || b"-._~:/".contains(&byte) {
             url.push(char::from(byte));
         } else {
             url.push_str(&format!("%{byte:02X}"));
         }
     }
-    // curl resolves `..`, which would lead to another route.
+    // Escape `/..`, which curl would otherwise resolve to a different endpoint.
     url.replace("/..", "%2F..")
 }
 
-/// The first characters of the allocation's id, if a service belongs to a Nomad job.
+/// Returns the short allocation ID if the service belongs to a Nomad job.
 pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
     let rest = ServiceName::parse(id).name().strip_prefix("_nomad-task-")?;
     Some(
@@ -47,7 +46,8 @@ pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
     )
 }
 
-/// Allows calls, whatever less specific intentions deny. `replaces`: there is an intention for these two services.
+/// Returns a command that creates an allow intention, which overrides less specific denials. `replaces` is true if an
+/// intention for these two services already exists.
 pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
     let mut command = ShellCommand::new("weft intention create");
     if replaces {
@@ -56,7 +56,8 @@ pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
     with_two_services(command.switch("allow"), source, destination).into()
 }
 
-/// Adds two keys as arguments. Beside another namespace, `default` is spelled out: the shell may have `WEFT_NAMESPACE`.
+/// Appends two service keys as arguments. If either is in a non-default namespace, both are fully qualified, because
+/// the user's shell may set `WEFT_NAMESPACE`.
 pub(crate) fn with_two_services(command: ShellCommand, first: &str, second: &str) -> ShellCommand {
     let names = [first, second].map(ServiceName::parse);
     let are_in_default = names.iter().all(|name| name.is_in_default());
@@ -70,8 +71,8 @@ pub(crate) fn with_two_services(command: ShellCommand, first: &str, second: &str
     words.into_iter().fold(command, ShellCommand::arg)
 }
 
-/// Writes a config entry that differs from the present one only by `change`, which gets the stored form, with keys.
-/// Creates it if there is none.
+/// Returns a command that writes the current config entry with `change` applied, or creates the entry if it does not
+/// exist. `change` receives the entry in its stored form, which refers to services by key.
 pub(crate) fn change_entry(
     reader: StateReader<'_>,
     kind: Kind,
@@ -95,9 +96,9 @@ pub(crate) fn change_entry(
     write_entry(&text)
 }
 
-/// Writes a config entry that is given as JSON.
+/// Returns a command that writes the config entry given as JSON.
 pub(crate) fn write_entry(text: &str) -> String {
-    // Some shells replace backslashes in the arguments of echo.
+    // Use `printf` if needed, because `echo` interprets backslashes in some shells.
     let print = if text.contains('\\') {
         "printf %s"
     } else {
@@ -109,7 +110,7 @@ pub(crate) fn write_entry(text: &str) -> String {
     )
 }
 
-/// An entry in the stored form, as users write it.
+/// Converts a config entry from its stored form to the Consul form that users write.
 fn consul_form(stored: &Value) -> Option<Value> {
     let mut json = JsonWriter::default();
     ParsedConfigEntry::parse(stored).ok()?.write(&mut json);
@@ -119,7 +120,7 @@ fn consul_form(stored: &Value) -> Option<Value> {
     Some(members.into())
 }
 
-/// Sets one field of a config entry.
+/// Returns a command that sets one field of a config entry.
 pub(crate) fn set_field(
     reader: StateReader<'_>,
     kind: Kind,
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_survive_the_shell() {
+    fn command_arguments_are_shell_quoted() {
         assert_eq!(
             allow("web", "*", false),
             "weft intention create -allow web '*'"
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn names_cannot_become_flags_or_commands() {
+    fn names_cannot_inject_flags_or_commands() {
         assert_eq!(
             allow("web", "-rfm", false),
             "weft intention create -allow -- web -rfm"

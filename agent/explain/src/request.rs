@@ -1,7 +1,7 @@
-//! Why one request failed, by its request id or trace id.
+//! Explains why a single request failed, given its request ID or trace ID.
 //!
-//! Owns: finding the request in the reports, and the decisions that its proxies have recorded.
-//! Never: explains the call itself; [`crate::call`] does.
+//! Finds the request in the agents' reports and lists the decisions recorded by its proxies. The call itself is
+//! explained by [`crate::call`].
 
 use weft_proto::v1;
 
@@ -11,23 +11,24 @@ use crate::facts::ClusterFacts;
 use crate::observed::{ObservedFailure, has_failed};
 use crate::step_kind::{REQUEST, TRAIL};
 
-/// Source and destination of the request with this request id or trace id, for checks of permissions. `None`: no proxy
-/// has recorded such a request.
+/// Returns the source and destination of the request with the given request ID or trace ID, for permission checks.
+/// Returns `None` if no proxy recorded such a request.
 #[must_use]
 pub fn services_of_request<'a>(
     observations: &'a v1::ObserveReply,
     id: &str,
 ) -> Option<(&'a str, &'a str)> {
     let requests = recorded(observations, id);
-    // The called side knows the service behind a redirect, but not a caller without a verified certificate.
+    // Only the destination's proxy records the service behind a redirect, but it records no source for a caller without
+    // a verified certificate.
     let last = requests.last()?.request;
     let named = requests.iter().find(|one| !one.request.source.is_empty());
     let source = named.map_or("", |one| one.request.source.as_str());
     Some((source, last.destination.as_str()))
 }
 
-/// Explains a failed or recorded request: what its proxies have decided, then the steps of the call. `None`: no proxy
-/// has recorded such a request.
+/// Explains a failed or recorded request by listing its proxies' decisions, followed by the steps of the call. Returns
+/// `None` if no proxy recorded such a request.
 #[must_use]
 pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanation> {
     let requests = recorded(cluster.observations, id);
@@ -37,7 +38,7 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
         steps.push(seen_by(cluster, one));
         let mut decisions = one.request.trail.iter().peekable();
         while let Some(decision) = decisions.next() {
-            // A failed request ends with its last decision.
+            // The last decision of a failed request is the point at which it failed.
             let is_end = has_failed(one.request) && decisions.peek().is_none();
             steps.push(if is_end {
                 TRAIL.warning(decision)
@@ -50,11 +51,11 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
     let request = requests.last()?.request;
 
     let first = requests.first()?.request;
-    // The caller's proxy has the path from before a rewrite.
+    // Prefer the record of the caller's proxy, which contains the path before any rewrite.
     let is_same_call = first.destination == request.destination;
     let sent = if is_same_call { first } else { request };
     let (method, path) = match sent.path.as_str() {
-        // Without its path, only what holds for all requests can be said.
+        // If the path is hidden, explain the call in general instead of this specific request.
         crate::HIDDEN_PATH => ("", ""),
         path => (request.method.as_str(), path),
     };
@@ -78,7 +79,7 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
     ))
 }
 
-/// The request as each proxy has seen it, that of the caller first.
+/// Returns each proxy's record of the request, starting with the caller's proxy.
 fn recorded<'a>(observations: &'a v1::ObserveReply, id: &str) -> Vec<ObservedFailure<'a>> {
     let requests = observations.reports.iter().flat_map(|report| {
         let requests = report.refusals.iter().chain(&report.tapped);
@@ -95,7 +96,7 @@ fn recorded<'a>(observations: &'a v1::ObserveReply, id: &str) -> Vec<ObservedFai
     };
     let mut requests: Vec<ObservedFailure<'a>> = requests.filter(is_meant).collect();
     requests.sort_by_key(|one| (!one.request.outbound, one.request.began_millis));
-    // A tap and the list of failures can both have it.
+    // The same request can appear in both the tapped requests and the failure list.
     requests.dedup_by_key(|one| (one.node, one.request.number));
     requests
 }
@@ -122,7 +123,7 @@ fn seen_by(cluster: &ClusterFacts<'_>, one: &ObservedFailure<'_>) -> ExplainStep
         request.took_micros % 1_000
     );
     if has_failed(request) {
-        // The step of the call that caused it fails, so that it is the one that explains the request.
+        // Use only a warning here, so that the failed step of the call is selected as the cause.
         REQUEST.warning(text).because(&*request.reason)
     } else {
         REQUEST.ok(text)

@@ -1,13 +1,13 @@
-//! Names that could be meant by a misspelt one.
+//! Suggests names that are similar to a misspelled name.
 //!
-//! Owns: when two names are similar. Never: reads the catalog.
+//! Defines the similarity measure. The caller supplies the candidate names.
 
 use weft_proto::service_name::ServiceName;
 
 /// Maximum number of names that are suggested.
 const NAMES_MAX: usize = 3;
 
-/// The most similar names first; those that are too different are left out.
+/// Returns the candidates that are similar to `wanted`, most similar first.
 pub(crate) fn names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let wanted = folded(wanted);
     let scored = names.filter_map(|name| Some((difference(&wanted, &folded(name))?, name)));
@@ -18,7 +18,8 @@ pub(crate) fn names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> V
     names.take(NAMES_MAX).collect()
 }
 
-/// As [`names`], for the keys of services: the same name in other namespaces, then similar ones in its own.
+/// Like [`names`], but for service keys. Returns identical names in other namespaces first, then similar names in the
+/// same namespace.
 pub(crate) fn services<'a>(wanted: &str, keys: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let wanted = ServiceName::parse(wanted);
     let (own, mut found): (Vec<_>, Vec<_>) =
@@ -31,19 +32,20 @@ pub(crate) fn services<'a>(wanted: &str, keys: impl Iterator<Item = &'a str>) ->
     found
 }
 
-/// Names as they are compared: separators and letter case are often mistaken.
+/// Normalizes a name for comparison by removing separators and lowercasing it, because both are often mistyped.
 fn folded(name: &str) -> String {
     let letters = name.chars().filter(|c| !matches!(c, '-' | '_' | '.'));
     letters.map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// `None`: too different.
+/// Returns a distance score for two names, or `None` if they are too different.
 fn difference(wanted: &str, name: &str) -> Option<usize> {
     let most = 1 + wanted.len().max(name.len()) / 5;
     if let Some(edits) = weft_base::edit_distance(wanted, name, most) {
         return Some(edits);
     }
-    // `postgres` for `postgres-main`, but not `a` for every name with this letter.
+    // Accept prefixes of at least three characters, so that `postgres` matches `postgres-main` but `a` does not match
+    // every name starting with that letter.
     let is_part =
         wanted.len().min(name.len()) >= 3 && (name.starts_with(wanted) || wanted.starts_with(name));
     is_part.then_some(most + 1)
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_similar_name_comes_first() {
+    fn suggestions_are_sorted_by_similarity() {
         let known = ["api", "db", "payments", "postgres-main", "web", "web-admin"];
         for (wanted, expected) in [
             ("bd", &["db"][..]),

@@ -1,7 +1,4 @@
-//! The steps that explanations have.
-//!
-//! Owns: their stable ids and their titles.
-//! Never: decides a verdict.
+//! The kinds of explanation steps, with their stable IDs and titles.
 
 use crate::explanation::{ExplainStep, StepVerdict};
 
@@ -12,73 +9,73 @@ pub(crate) struct StepKind {
     pub(crate) title: &'static str,
 }
 
-/// Whether the servers have a leader.
+/// Step that checks whether the servers have a leader.
 pub(crate) const SERVERS: StepKind = StepKind::new("servers", "Servers");
-/// Connections of clients outside the mesh to a gateway.
+/// Step for connections from external clients to a gateway.
 pub(crate) const CLIENTS: StepKind = StepKind::new("clients", "Clients");
-/// The calling service and its proxies in the catalog.
+/// Step that checks the catalog registration of the calling service and its proxies.
 pub(crate) const CALLER: StepKind = StepKind::new("caller", "Calling service");
-/// The called service and its proxies in the catalog.
+/// Step that checks the catalog registration of the destination service and its proxies.
 pub(crate) const DESTINATION: StepKind = StepKind::new("destination", "Called service");
-/// How the application of the caller reaches the called service.
+/// Step that checks how the calling application reaches the destination.
 pub(crate) const UPSTREAM: StepKind = StepKind::new("upstream", "Upstream");
-/// The protocol that the proxies expect.
+/// Step that checks the protocol that the proxies expect.
 pub(crate) const PROTOCOL: StepKind = StepKind::new("protocol", "Protocol");
-/// Routes, splits, redirects and subsets.
+/// Step that checks routes, splits, redirects and subsets.
 pub(crate) const ROUTE: StepKind = StepKind::new("route", "Route");
-/// The path after a route has rewritten it.
+/// Step that shows the request path after a route has rewritten it.
 pub(crate) const REWRITE: StepKind = StepKind::new("rewrite", "Path");
-/// Health checks that keep changing their status.
+/// Step that reports flapping health checks.
 pub(crate) const STABILITY: StepKind = StepKind::new("stability", "Stability");
-/// Leaf certificates, roots, and the clocks that they depend on.
+/// Step that checks leaf certificates, root certificates and clock skew.
 pub(crate) const CERTIFICATE: StepKind = StepKind::new("certificate", "Certificates");
-/// The proxies of both services run, and use the newest configuration.
+/// Step that checks that the proxies of both services are running with the latest configuration.
 pub(crate) const PROXIES: StepKind = StepKind::new("proxies", "Proxies");
-/// Instances that are healthy enough to be called.
+/// Step that checks for instances that are healthy enough to receive calls.
 pub(crate) const INSTANCES: StepKind = StepKind::new("instances", "Instances");
-/// The network between the proxies.
+/// Step that checks network connectivity between the proxies.
 pub(crate) const CONNECTION: StepKind = StepKind::new("connection", "Connection");
-/// Whether the called service accepts the caller.
+/// Step that checks whether intentions allow the call.
 pub(crate) const INTENTION: StepKind = StepKind::new("intention", "Intention");
-/// Limits of connections, requests and rates.
+/// Step that checks connection, request and rate limits.
 pub(crate) const LIMITS: StepKind = StepKind::new("limits", "Limits");
-/// The application behind the called proxy.
+/// Step that checks the application behind the destination's proxy.
 pub(crate) const APPLICATION: StepKind = StepKind::new("application", "Application");
-/// What an agent has tried just now.
+/// Step that shows the result of the probe that an agent just ran.
 pub(crate) const PROBE: StepKind = StepKind::new("probe", "Probe");
-/// How the traffic differs from that of the minutes before.
+/// Step that compares current traffic with the preceding minutes.
 pub(crate) const COMPARISON: StepKind = StepKind::new("comparison", "Traffic");
-/// Responses of the last minute.
+/// Step that summarizes the responses of the last minute.
 pub(crate) const ANSWER: StepKind = StepKind::new("answer", "Answers");
 
-/// A failed or recorded request, as its proxies have seen it.
+/// Step that shows a proxy's record of a single request.
 pub(crate) const REQUEST: StepKind = StepKind::new("request", "Request");
-/// A decision of a proxy about one request.
+/// Step that shows one decision that a proxy made about a request.
 pub(crate) const TRAIL: StepKind = StepKind::new("trail", "Decision");
 
-/// An instance with its checks.
+/// Step that shows an instance and its checks.
 pub(crate) const INSTANCE: StepKind = StepKind::new("instance", "Instance");
-/// What DNS returns for a service.
+/// Step that shows the DNS answer for a service.
 pub(crate) const DNS: StepKind = StepKind::new("dns", "DNS");
-/// Which instances the mesh calls.
+/// Step that shows which instances receive calls through the mesh.
 pub(crate) const MESH: StepKind = StepKind::new("mesh", "Mesh");
 
-/// The form and the domain of a DNS name.
+/// Step that checks the syntax and domain of a DNS name.
 pub(crate) const NAME: StepKind = StepKind::new("name", "Name");
-/// What a DNS name refers to.
+/// Step that checks the resource that a DNS name refers to.
 pub(crate) const TARGET: StepKind = StepKind::new("target", "Target");
-/// Whether machines forward DNS queries to their agents.
+/// Step that checks whether system resolvers forward DNS queries to their agents.
 pub(crate) const RESOLVER: StepKind = StepKind::new("resolver", "Resolver");
 
-/// A key of the key/value store.
+/// Step that shows a key in the KV store.
 pub(crate) const KEY: StepKind = StepKind::new("key", "Key");
-/// Whether a session holds the lock on a key.
+/// Step that checks whether a session holds the lock on a key.
 pub(crate) const LOCK: StepKind = StepKind::new("lock", "Lock");
-/// What ends the session that holds a lock.
+/// Step that shows when the session holding a lock will end.
 pub(crate) const SESSION: StepKind = StepKind::new("session", "Session");
-/// Whether the node of a session is alive.
+/// Step that checks whether a session's node is alive.
 pub(crate) const NODE: StepKind = StepKind::new("node", "Node");
-/// The time after the end of a session in which its locks stay closed.
+/// Step that checks the lock-delay, the period after a session ends during which its locks cannot be acquired.
 pub(crate) const DELAY: StepKind = StepKind::new("delay", "Lock-delay");
 
 impl StepKind {

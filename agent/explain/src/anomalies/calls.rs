@@ -1,4 +1,4 @@
-//! Anomalies of a call between two services: another status, slow responses, or no requests any more.
+//! Detects anomalies in the traffic between two services: changed status codes, slow responses, or stopped requests.
 
 use weft_base::ShellCommand;
 use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
@@ -8,7 +8,7 @@ use super::history::{CallHistory, STEP_MILLIS, most_frequent, redirects};
 use super::{AnomalyKind, TrafficAnomaly, TrafficFacts, series, share};
 use crate::failure_cause::failure_cause;
 
-/// Requests that take longer are slow.
+/// Latency above which a request counts as slow.
 const SLOW_MICROS: u64 = 1_000_000;
 
 pub(super) fn of_call(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {
@@ -33,7 +33,7 @@ fn other_status(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<Traf
             .saturating_add(redirects(counts))
     });
     let shift = series::shift(&call.successes(), &bad)?;
-    // Only gateways have stray clients.
+    // Only gateways receive stray requests, so for other callers a sustained error rate is sufficient evidence.
     let is_lasting = !facts.is_gateway(call.source) && series::is_sustained(&bad);
     if !is_lasting && !facts.is_credible(call, shift) {
         return None;
@@ -99,7 +99,8 @@ fn stopped(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAn
             .is_some_and(|onset| onset.abs_diff(stop.onset) <= 1)
     };
     let has_open_connections = !series::is_idle(&call.series(|counts| counts.bytes));
-    // A service that gets no requests makes none: the finding, if any, is about its caller.
+    // A service that receives no requests makes no outbound requests either. Any anomaly is then reported for its
+    // caller.
     let is_not_called = facts
         .calls_to(source)
         .iter()
@@ -131,7 +132,7 @@ fn stopped(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAn
     })
 }
 
-/// Failures without those that a proxy has caused, whose requests may not have reached the application.
+/// Returns the number of failures, excluding proxy-generated failures, which may not have reached the application.
 fn application_errors(counts: &v1::CallCounts) -> u64 {
     counts
         .reasons

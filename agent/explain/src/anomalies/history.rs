@@ -1,14 +1,14 @@
-//! The traffic of each call in the last 15 minutes, as series of counts.
+//! Traffic history of each caller-destination pair over the last 15 minutes, as time series of counts.
 
 use std::collections::BTreeMap;
 
 use weft_proto::v1;
 
 pub(super) const STEP_MILLIS: u64 = 15_000;
-/// Number of steps that agents keep.
+/// Number of 15-second steps of history that agents retain.
 pub const HISTORY_STEPS: u64 = 60;
 
-/// The counts of one call, with the position of their step.
+/// Traffic counts of one caller-destination pair, each with the index of its time step.
 #[derive(Default)]
 pub(super) struct CallHistory<'a> {
     pub(super) source: &'a str,
@@ -16,13 +16,14 @@ pub(super) struct CallHistory<'a> {
     steps: Vec<(usize, &'a v1::CallCounts)>,
 }
 
-/// Number of the step at position 0.
+/// Returns the absolute number of the oldest time step in the history (index 0).
 pub(super) const fn first_step(now_millis: u64) -> u64 {
     (now_millis / STEP_MILLIS + 1).saturating_sub(HISTORY_STEPS)
 }
 
 impl<'a> CallHistory<'a> {
-    /// All calls, as their callers have counted them; as the called side has, if no caller's proxy counts.
+    /// Builds the history of every call. Uses the counts from the caller's proxy if available, and falls back to the
+    /// counts from the destination's proxy.
     pub(super) fn all(reply: &'a v1::ObserveReply) -> Vec<Self> {
         let mut calls: BTreeMap<(&str, &str), Vec<&v1::CallSeries>> = BTreeMap::new();
         for series in &reply.calls {
@@ -54,7 +55,7 @@ impl<'a> CallHistory<'a> {
         calls.collect()
     }
 
-    /// The sum of several calls, without names.
+    /// Merges several call histories into one, with empty source and destination names.
     pub(super) fn sum(calls: &[&Self]) -> Self {
         Self {
             steps: calls.iter().flat_map(|call| &call.steps).copied().collect(),
@@ -74,7 +75,8 @@ impl<'a> CallHistory<'a> {
         self.series(|counts| counts.requests)
     }
 
-    /// Connections that were established, and requests that got neither an error nor a redirect.
+    /// Returns the series of successes: established connections, and requests that received neither an error nor a
+    /// redirect.
     pub(super) fn successes(&self) -> Vec<u64> {
         self.series(|counts| {
             let others = [
@@ -99,7 +101,7 @@ impl<'a> CallHistory<'a> {
             .map(|(_, counts)| *counts)
     }
 
-    /// 0: none is known.
+    /// Returns the time of the most recent success, or 0 if no success was recorded.
     pub(super) fn last_success_millis(&self) -> u64 {
         self.counts_since(0)
             .map(|counts| counts.last_success_millis)
@@ -115,7 +117,7 @@ pub(super) fn redirects(counts: &v1::CallCounts) -> u64 {
         .fold(0, |sum, (_, count)| sum.saturating_add(*count))
 }
 
-/// The key with the highest sum.
+/// Sums the counts by key and returns the key with the highest total.
 pub(super) fn most_frequent<'a, K: Ord>(
     counts: impl Iterator<Item = (K, &'a u64)>,
 ) -> Option<(K, u64)> {

@@ -1,8 +1,8 @@
-//! Compares the traffic of each call with that of the minutes before (ADR 67).
+//! Compares the current traffic of each call with the traffic of the preceding minutes (ADR 67).
 //!
-//! Owns: which differences are findings, their text, and the change of the catalog that came just before. `weft check`, the
-//! web UI and `weft explain call` show the same results.
-//! Never: reports requests that only come in addition to successful ones.
+//! Decides which differences are reported, formats their messages, and finds the catalog change that preceded them.
+//! `weft check`, the web UI and `weft explain call` show the same results. Failing requests are not reported unless
+//! they replace successful requests.
 
 mod calls;
 mod gateway_clients;
@@ -28,28 +28,29 @@ use crate::facts::is_current;
 
 /// Kinds of config entries that can affect every call.
 const GLOBAL_KINDS: [&str; 3] = ["mesh", "proxy-defaults", "jwt-provider"];
-/// Time in which a change reaches the proxies.
+/// Time allowed for a catalog change to propagate to the proxies.
 const PROPAGATION_MILLIS: u64 = 2_000;
-/// Number of successes that show that a call has worked before a change.
+/// Minimum number of successes required to conclude that a call worked before a change.
 const SUCCESSES_MIN: u64 = 3;
 
-/// How the traffic of a call differs from before.
+/// The kind of change detected in a call's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnomalyKind {
-    /// Clients of a gateway do not get as far as a request.
+    /// Clients of a gateway fail during the handshake, before sending a request.
     Handshakes,
-    /// A gateway answers requests itself, or sends them to another service.
+    /// A gateway responds to requests itself, or routes them to a different service.
     Routing,
-    /// Successes have become client errors or redirects.
+    /// Previously successful requests now receive client errors or redirects.
     Status,
     Slow,
     Stopped,
-    /// Requests fail. That is visible without a comparison, which only adds the change before.
+    /// Requests fail. Failures are visible without a comparison, so this anomaly only adds the preceding catalog
+    /// change.
     Failing,
 }
 
 impl AnomalyKind {
-    /// Id of the check that reports it.
+    /// Returns the ID of the check that reports this kind of anomaly.
     #[must_use]
     pub const fn check_id(self) -> &'static str {
         match self {
@@ -63,22 +64,23 @@ impl AnomalyKind {
     }
 }
 
-/// A difference in the traffic of a call.
+/// A deviation of a call's traffic from its recent baseline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrafficAnomaly {
     pub kind: AnomalyKind,
     pub source: String,
-    /// Empty: it concerns all calls of a gateway.
+    /// The destination service. Empty if the anomaly affects all calls of a gateway.
     pub destination: String,
-    /// No request succeeds.
+    /// True if no request succeeds.
     pub is_outage: bool,
     pub detail: String,
-    /// The change of the catalog just before, with its age; empty: none is known.
+    /// Summary and age of the catalog change that preceded the anomaly. Empty if no such change was found.
     pub change: String,
     pub remedy: String,
 }
 
-/// Finds the anomalies in `observations`, which have traffic, proxies and failed requests. `changes`: newest first.
+/// Finds the anomalies in `observations`, which must include traffic, proxies and failed requests. `changes` must be
+/// sorted newest first.
 #[must_use]
 pub fn traffic_anomalies(
     observations: &v1::ObserveReply,
@@ -143,7 +145,7 @@ struct TrafficFacts<'a> {
     shows_service: &'a dyn Fn(&str) -> bool,
     /// Running proxies by service.
     proxies: BTreeMap<&'a str, Vec<&'a v1::ObservedProxy>>,
-    /// Calls by source, and by destination.
+    /// Calls indexed by source (`outgoing`) and by destination (`incoming`).
     outgoing: BTreeMap<&'a str, Vec<&'a CallHistory<'a>>>,
     incoming: BTreeMap<&'a str, Vec<&'a CallHistory<'a>>>,
 }
@@ -167,7 +169,7 @@ impl<'a> TrafficFacts<'a> {
             .any(|proxy| proxy.serves_clients)
     }
 
-    /// Whether the caller still runs and, if it is a gateway, still has a route to the destination.
+    /// Returns `true` if the caller is still running and, if it is a gateway, still has a route to the destination.
     fn is_expected(&self, call: &CallHistory<'_>) -> bool {
         self.proxies_of(call.source).iter().any(|proxy| {
             !proxy.serves_clients
@@ -178,7 +180,7 @@ impl<'a> TrafficFacts<'a> {
         })
     }
 
-    /// A typical recent request of a call with this reason.
+    /// Returns a representative recent request of `call` that failed with `reason`.
     fn sample(&self, call: &CallHistory<'_>, reason: &str) -> Option<&'a v1::ObservedRequest> {
         let all = self
             .observations
@@ -193,7 +195,7 @@ impl<'a> TrafficFacts<'a> {
             })
             .collect();
         let newest = samples.iter().map(|one| one.began_millis).max()?;
-        // Among the samples of a gateway are those of stray clients.
+        // A gateway's samples include requests from stray clients, so pick the most frequent recent detail message.
         let recent = samples
             .iter()
             .filter(|one| one.began_millis + STEP_MILLIS >= newest);
@@ -205,14 +207,15 @@ impl<'a> TrafficFacts<'a> {
         (history::first_step(self.observations.now_millis) + step as u64) * STEP_MILLIS
     }
 
-    /// Such as `1m5s ago`.
+    /// Formats a timestamp as an age, such as `1m5s ago`.
     fn ago(&self, at_millis: u64) -> String {
         let age =
             Duration::from_secs(self.observations.now_millis.saturating_sub(at_millis) / 1_000);
         format!("{} ago", weft_proto::duration::format(age))
     }
 
-    /// The last change around the step `onset` that concerns a call. Of simultaneous ones, a config entry is preferred.
+    /// Returns the latest catalog change near step `onset` that affects `call`. Prefers a config entry if several
+    /// changes are simultaneous.
     fn change_before(&self, call: &CallHistory<'_>, onset: usize) -> Option<&'a CatalogChange> {
         let begin = self.begin_millis(onset);
         let period = begin.saturating_sub(2 * STEP_MILLIS)..begin + STEP_MILLIS;
@@ -261,10 +264,11 @@ impl<'a> TrafficFacts<'a> {
         })
     }
 
-    /// Whether a shift is more than chance: steady traffic was affected, or the successes have ended with a change.
+    /// Returns `true` if a shift is unlikely to be noise: it affected steady traffic, or the successes stopped after a
+    /// catalog change.
     fn is_credible(&self, call: &CallHistory<'_>, shift: SeriesShift) -> bool {
         let success = call.last_success_millis();
-        // One or two successes just after a change may be the test of that change.
+        // One or two successes right after a change may just be an operator testing the change.
         let tolerance = if shift.good_before >= SUCCESSES_MIN {
             PROPAGATION_MILLIS
         } else {
@@ -276,7 +280,7 @@ impl<'a> TrafficFacts<'a> {
                 .is_some_and(|change| success <= change.at_millis + tolerance)
     }
 
-    /// A warning about a call since the step `onset`, without texts.
+    /// Builds a warning-level anomaly for `call` that starts at step `onset`. The detail and remedy are left empty.
     fn anomaly(
         &self,
         kind: AnomalyKind,
@@ -297,7 +301,7 @@ impl<'a> TrafficFacts<'a> {
         }
     }
 
-    /// The command that shows the config entry that was changed just before.
+    /// Returns the command that displays the config entry changed just before step `onset`.
     fn review_command(&self, call: &CallHistory<'_>, onset: usize) -> Option<String> {
         let change = self
             .change_before(call, onset)
@@ -314,7 +318,7 @@ impl<'a> TrafficFacts<'a> {
     }
 }
 
-/// `all` or `40 % of the`.
+/// Formats a percentage as `all` or, for example, `40 % of the`.
 fn share(percent: u64) -> String {
     match percent {
         100 => "all".to_owned(),

@@ -1,27 +1,27 @@
-//! Compares the recent steps of a traffic series with the earlier ones.
+//! Compares the recent steps of a traffic time series with its earlier steps.
 //!
-//! Owns: the thresholds. Never: knows what is counted.
-//! All series have one count for each step of 15 seconds, oldest first. The last step is still open.
+//! Defines the detection thresholds, independently of what is being counted. Every series has one count per 15-second
+//! step, oldest first. The last step is still in progress.
 
-/// Steps before a change with which it is compared.
+/// Number of steps before a change that form the baseline for comparison.
 const BASELINE_STEPS: usize = 8;
-/// Steps in which something must have happened to count as going on: the last 30 to 45 seconds.
+/// Number of trailing steps (the last 30 to 45 seconds) in which activity must occur to count as ongoing.
 const RECENT_STEPS: usize = 3;
-/// Minimum number of bad requests since a shift.
+/// Minimum number of bad requests required to report a shift.
 const BAD_MIN: u64 = 10;
-/// Steady traffic has at least this many requests, in at least [`RECENT_STEPS`] steps in a row.
+/// Minimum number of requests, over at least [`RECENT_STEPS`] consecutive steps, for traffic to count as steady.
 const STEADY_MIN: u64 = 20;
-/// Fewer requests in the open step say nothing about a share.
+/// Minimum number of requests in the current step for its error ratio to be meaningful.
 const SHARE_MIN: u64 = 5;
 
-/// Bad requests have taken the place of good ones.
+/// A change in which bad requests have replaced good requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SeriesShift {
-    /// The first step that is affected. The shift may have begun in the step before.
+    /// Index of the first affected step. The shift may have begun during the preceding step.
     pub(super) onset: usize,
-    /// Share of bad requests since; 100 if practically all are.
+    /// Percentage of bad requests since the onset. Rounded up to 100 if nearly all requests are bad.
     pub(super) percent: u64,
-    /// Number of good requests just before.
+    /// Number of good requests in the baseline before the onset.
     pub(super) good_before: u64,
     pub(super) was_steady: bool,
 }
@@ -44,23 +44,23 @@ fn last(counts: &[u64], steps: usize) -> &[u64] {
     &counts[counts.len().saturating_sub(steps)..]
 }
 
-/// Whether the series ends with steady traffic.
+/// Returns `true` if the series ends with steady traffic.
 fn is_steady(counts: &[u64]) -> bool {
     let run = counts.iter().rev().take_while(|count| **count > 0).count();
     run >= RECENT_STEPS && sum(last(counts, run)) >= STEADY_MIN
 }
 
-/// Whether there is steady traffic now.
+/// Returns `true` if traffic is currently steady.
 pub(super) fn is_sustained(counts: &[u64]) -> bool {
     let counts = last(counts, 2 * RECENT_STEPS);
-    // Reports arrive some seconds late, so the open step may still be empty.
+    // Reports arrive a few seconds late, so the current step may still be empty.
     is_steady(counts)
         || counts
             .split_last()
             .is_some_and(|(_, closed)| is_steady(closed))
 }
 
-/// Whether a series has at least tripled around the step `onset`, and goes on.
+/// Returns `true` if the counts more than tripled around step `onset` and are still sustained.
 pub(super) fn has_begun_at(counts: &[u64], onset: usize) -> bool {
     let before = last(&counts[..onset.saturating_sub(1)], BASELINE_STEPS);
     let since = &counts[onset..];
@@ -69,13 +69,13 @@ pub(super) fn has_begun_at(counts: &[u64], onset: usize) -> bool {
         && mean(since) > 3.0 * mean(before)
 }
 
-/// Whether nothing was counted in the last 15 to 30 seconds.
+/// Returns `true` if nothing was counted in the last 15 to 30 seconds.
 pub(super) fn is_idle(counts: &[u64]) -> bool {
     sum(last(counts, 2)) == 0
 }
 
-/// Finds that `bad` requests have replaced `good` ones, and still do. Bad ones that only come in addition, as those of a
-/// scanner, are no shift.
+/// Detects an ongoing shift from `good` requests to `bad` requests. Bad requests that merely add to the good traffic,
+/// such as requests from a scanner, do not count as a shift.
 pub(super) fn shift(good: &[u64], bad: &[u64]) -> Option<SeriesShift> {
     let newest = (0..good.len()).rfind(|at| good[*at] > 0 || bad[*at] > 0)?;
     let previous = newest.checked_sub(1)?;
@@ -101,7 +101,7 @@ pub(super) fn shift(good: &[u64], bad: &[u64]) -> Option<SeriesShift> {
 
 fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShift> {
     let is_normal = |at: &usize| good[*at] > 0 && percent(bad[*at], good[*at]) < percent_min;
-    // Good traffic that had only just begun can be a small part of its step.
+    // If good traffic had only just begun, it may be a small fraction of the requests in its step.
     let only_good = || {
         good.iter()
             .position(|count| *count > 0 && *count == sum(good))
@@ -114,14 +114,16 @@ fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShif
         return None;
     }
     let first = (onset.saturating_sub(BASELINE_STEPS)..onset).find(|at| good[*at] > 0)?;
-    // Rates are of whole steps where there are any: the step before the onset is mixed, and the newest one is open.
+    // Compute rates from complete steps where possible. The step before the onset mixes good and bad requests, and the
+    // newest step is still in progress.
     let whole = |counts: &[u64]| mean(&counts[..counts.len().saturating_sub(1).max(1)]);
     let good_rate = whole(&good[first..onset]);
     let bad_rate = mean(&bad[first.min(onset.saturating_sub(2))..onset - 1]);
     let lost = good_rate - whole(good_since);
     let gained = whole(bad_since) - bad_rate;
     let is_replacement = lost >= 0.2 * good_rate && gained >= 0.3 * lost && gained >= bad_rate;
-    // Traffic always varies a little. Unless all of it is lost, the two amounts must also match.
+    // Traffic always varies slightly. Unless nearly all good traffic was lost, the increase in bad requests must
+    // roughly match the decrease in good requests.
     let is_chance = lost < 0.9 * good_rate && gained > 3.0 * lost;
     (is_replacement && !is_chance).then(|| SeriesShift {
         onset,
@@ -131,7 +133,8 @@ fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShif
     })
 }
 
-/// Finds that most requests are `slow`, where steady traffic was `fast`. Rates are not compared: clients that wait send less.
+/// Detects that steady `fast` traffic has become mostly `slow`. Request rates are not compared, because waiting clients
+/// send fewer requests.
 pub(super) fn slowdown(fast: &[u64], slow: &[u64]) -> Option<SeriesShift> {
     let onset = (0..fast.len()).rfind(|at| fast[*at] > slow[*at])? + 1;
     let good_before = sum(&fast[..onset]);
@@ -145,21 +148,22 @@ pub(super) fn slowdown(fast: &[u64], slow: &[u64]) -> Option<SeriesShift> {
     })
 }
 
-/// Steady traffic has ended.
+/// The point at which steady traffic stopped.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct SeriesStop {
-    /// The first step without traffic.
+    /// Index of the first time step without traffic.
     pub(super) onset: usize,
-    /// Requests per step before.
+    /// Average number of requests per step before the traffic stopped.
     pub(super) rate: f64,
 }
 
-/// The first of the empty steps at the end; `None` if there never was traffic.
+/// Returns the index of the first trailing empty step, or `None` if the series has no traffic at all.
 pub(super) fn silence_onset(counts: &[u64]) -> Option<usize> {
     Some(counts.iter().rposition(|count| *count > 0)? + 1)
 }
 
-/// Finds that steady traffic has ended. Traffic that has paused for a similar time before comes in batches.
+/// Detects that steady traffic has stopped. Traffic that previously paused for a similar time is treated as bursty and
+/// is not reported.
 pub(super) fn stop(counts: &[u64]) -> Option<SeriesStop> {
     let onset = silence_onset(counts)?;
     let before = &counts[counts.iter().position(|count| *count > 0)?..onset];
@@ -176,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_bad_requests_in_place_of_good_ones_are_a_shift() {
+    fn shift_is_detected_only_when_bad_requests_replace_good_requests() {
         #[rustfmt::skip]
         let cases = [
             ("all",              [30, 30, 30, 9, 0, 0, 0],     [0, 0, 0, 21, 30, 30, 4],      Some(100)),
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn only_steady_traffic_stops() {
+    fn stop_is_detected_only_after_steady_traffic() {
         for (counts, expected) in [
             (&[0, 30, 30, 9, 0, 0, 0][..], Some(4)),
             (&[30, 30, 9, 0, 0], None),

@@ -1,4 +1,5 @@
-//! A gateway `edge` calls `web`, which calls `api`. A minute ago, something has happened.
+//! Tests for anomaly detection. The gateway `edge` calls `web`, which calls `api`. Each scenario changes the traffic
+//! one minute before the current time.
 
 use weft_proto::traffic_names::{CLIENTS, UNKNOWN_DESTINATION};
 
@@ -56,7 +57,7 @@ impl TestSite {
         self.with(SINCE, call, status, reason)
     }
 
-    /// Adds two requests a second.
+    /// Adds traffic of two requests per second during `steps`.
     fn with(
         mut self,
         steps: std::ops::Range<u64>,
@@ -114,7 +115,7 @@ impl TestSite {
 }
 
 #[test]
-fn one_fault_is_one_anomaly() {
+fn single_fault_produces_exactly_one_anomaly() {
     let clients = [CLIENTS, "edge"];
     let unrouted = ["edge", UNKNOWN_DESTINATION];
     let behind_web = || TestSite::busy().then(["edge", "web"], 200, "");
@@ -184,7 +185,7 @@ fn one_fault_is_one_anomaly() {
 }
 
 #[test]
-fn only_a_change_that_concerns_the_call_is_named() {
+fn anomaly_mentions_config_change_only_if_relevant_to_call() {
     for (entry, status, expected) in [
         ("service-router/api", 404, true),
         ("proxy-defaults/global", 503, true),
@@ -204,7 +205,7 @@ fn only_a_change_that_concerns_the_call_is_named() {
 }
 
 #[test]
-fn harmless_events_and_consequences_are_no_anomalies() {
+fn harmless_events_and_side_effects_are_not_reported() {
     let mut moved = TestSite::busy()
         .then(["edge", "web2"], 200, "")
         .changed("http-route/shop");

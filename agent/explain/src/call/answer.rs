@@ -1,4 +1,4 @@
-//! Whether requests reach the application, and what it answers, as far as no failure was observed.
+//! Steps that check whether requests reach the application and how it responds, for calls without an observed failure.
 
 use serde_json::{Map, Value};
 use weft_base::counted;
@@ -13,7 +13,7 @@ use crate::remedy::change_entry;
 use crate::remedy::nomad_allocation;
 use crate::step_kind::{ANSWER, APPLICATION, CONNECTION, LIMITS};
 
-/// Limits of an upstream in its `limits`.
+/// Keys in the `limits` object of an upstream's config.
 const UPSTREAM_LIMITS: [&str; 3] = [
     "max_connections",
     "max_concurrent_requests",
@@ -28,7 +28,7 @@ pub(super) fn connection(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
-/// Why a step cannot be confirmed. Denied and outdated calls are calls too.
+/// Returns the reason why a step cannot be confirmed. Denied and outdated calls count as recent calls.
 fn no_success(case: &CallCase<'_>) -> &'static str {
     let traffic = &case.traffic;
     if traffic.requests > 0
@@ -42,7 +42,8 @@ fn no_success(case: &CallCase<'_>) -> &'static str {
     }
 }
 
-/// A limit of 0 allows nothing. Others show only when they are reached.
+/// Checks for upstream limits set to 0, which block all traffic. Non-zero limits are only detected when they are
+/// reached.
 pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
     let proxies = case.caller.proxies.iter();
     let mut zero = proxies.filter_map(|proxy| {
@@ -75,7 +76,7 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
-/// Whether an entry limits the calls of its service.
+/// Returns `true` if a config entry sets limits on the outbound calls of its service.
 pub(super) fn has_limits(entry: &ParsedConfigEntry) -> bool {
     entry.json().contains("\"Limits\":")
 }
@@ -92,7 +93,7 @@ fn without_limits(value: &mut Value) {
     }
 }
 
-/// Finds a setting in any spelling.
+/// Looks up a setting by name, accepting any spelling variant of the key.
 fn setting<'v>(settings: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
     let mut settings = settings.iter();
     let found = settings.find(|(key, _)| same_name(key, name));
@@ -107,7 +108,7 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
         let local = registration.map(|registration| &registration.local);
         matches!(local, Some(LocalSocket::Tcp { port: 0, .. }))
     });
-    // Between containers, and between pods, a call keeps its port.
+    // Calls between containers or between pods preserve the destination port, so no local port needs to be registered.
     let keeps_port = [&case.caller, &case.destination].iter().all(|service| {
         service
             .proxies
@@ -141,7 +142,7 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
     APPLICATION.unknown(no_success(case))
 }
 
-/// The proxy cannot connect to the application at `address`.
+/// Builds the failed step for a proxy that cannot connect to the application at `address`.
 pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> ExplainStep {
     let name = &case.destination.name;
     let text =
@@ -173,7 +174,7 @@ pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> E
         .mended_by(remedy)
 }
 
-/// Another address at which a passing check reaches the application.
+/// Returns an address other than `registered` at which a passing health check reaches the application.
 fn checked_address(case: &CallCase<'_>, registered: &str) -> Option<String> {
     let checks = case.destination.instances.iter();
     let checks = checks.flat_map(|instance| &instance.checks);

@@ -1,6 +1,6 @@
-//! Commands that lead requests away from services and subsets without instances.
+//! Builds commands that route requests away from services and subsets that have no instances.
 //!
-//! Owns: which config entry leads there, and how it changes as little as possible.
+//! Finds the config entry that routes to such a target and computes a minimal change to that entry.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
 use crate::remedy::{change_entry, delete_entry};
 
-/// Kinds of entries that lead requests to other services and subsets.
+/// Kinds of config entries that can route requests to other services and subsets.
 const CHAIN_KINDS: [Kind; 3] = [
     Kind::ServiceSplitter,
     Kind::ServiceRouter,
@@ -22,19 +22,20 @@ const CHAIN_KINDS: [Kind; 3] = [
 /// A service or subset that has no instance.
 pub(super) struct DeadTarget<'a> {
     pub(super) service: &'a str,
-    /// Empty: the service has no instance at all.
+    /// Name of the subset. Empty if the entire service has no instances.
     pub(super) subset: &'a str,
 }
 
 impl DeadTarget<'_> {
-    /// Whether a reference in an entry of `own` is to this target.
+    /// Returns `true` if `service` and `subset` refer to this target. An empty `service` defaults to `own`, the name of
+    /// the referring config entry.
     fn is_meant(&self, own: &str, service: &str, subset: &str) -> bool {
         let service = if service.is_empty() { own } else { service };
         service.eq_ignore_ascii_case(self.service)
             && (self.subset.is_empty() || self.subset == subset)
     }
 
-    /// Whether an entry refers to this target.
+    /// Returns `true` if `entry` refers to this target.
     fn is_in(&self, entry: &ParsedConfigEntry) -> bool {
         let own = entry.name.as_str();
         match &entry.body {
@@ -60,8 +61,8 @@ impl DeadTarget<'_> {
     }
 }
 
-/// The entry that leads requests of `service` to the target, and the command that corrects it. `meant`: the service
-/// that was probably meant.
+/// Returns the config entry that routes requests for `service` to the target, and a command that fixes the entry.
+/// `meant` is the service name that was probably intended.
 pub(super) fn repair<'a>(
     reader: StateReader<'a>,
     service: &str,
@@ -111,7 +112,8 @@ pub(super) fn repair<'a>(
     (Some(entry), command)
 }
 
-/// Lets a service be called again, whatever its resolver leads to.
+/// Returns a command that removes the redirect and default subset from the resolver of `service`, so that requests
+/// reach the service again.
 pub(super) fn without_redirect(reader: StateReader<'_>, service: &str) -> String {
     let kind = Kind::ServiceResolver;
     let entry = reader.config_entry(kind, service).rows;
@@ -132,7 +134,8 @@ pub(super) fn without_redirect(reader: StateReader<'_>, service: &str) -> String
     }
 }
 
-/// The weights of a splitter that gives the shares of the target to its largest other split; `None`: there is no other.
+/// Computes new splitter weights that move the target's share to the largest remaining split. Returns `None` if no
+/// other split exists.
 fn moved_weights(
     splitter: &ServiceSplitter,
     name: &str,

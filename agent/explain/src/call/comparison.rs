@@ -1,4 +1,4 @@
-//! The steps for a gateway's clients, and for traffic that differs from that of the minutes before.
+//! Steps that report failures of a gateway's clients, and traffic that deviates from the preceding minutes.
 
 use weft_proto::traffic_names::CLIENTS as CLIENT_SOURCE;
 
@@ -8,7 +8,7 @@ use crate::explanation::{ExplainStep, StepVerdict};
 use crate::failure_cause;
 use crate::step_kind::{CLIENTS, COMPARISON};
 
-/// Age up to which a failed handshake is shown.
+/// Maximum age of a failed handshake that is still reported.
 const RECENT_MILLIS: u64 = 30_000;
 
 pub(super) fn add_steps(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
@@ -18,7 +18,7 @@ pub(super) fn add_steps(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
         other => (failed_handshake(case), other),
     };
     steps.splice(..0, clients);
-    // It is a symptom if another step has found a fault.
+    // If another step has already failed, the anomaly is only a symptom, so report it as a warning.
     let has_cause = steps.iter().any(|step| step.verdict == StepVerdict::Failed);
     steps.extend(comparison.map(|step| {
         if has_cause {
@@ -61,7 +61,8 @@ fn anomaly(case: &CallCase<'_>) -> Option<ExplainStep> {
     )
 }
 
-/// While nothing succeeds, even one client that fails is worth showing: it may be the user's own.
+/// Reports a recent failed handshake if no request has succeeded. A single failure is enough, because the failing
+/// client may be the user's.
 fn failed_handshake(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let gateway = &case.caller.name;

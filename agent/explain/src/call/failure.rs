@@ -1,7 +1,6 @@
-//! What an observed failure means: the proxies' reason ids, as steps of a call.
+//! Converts failures observed by the proxies into steps of a call explanation.
 //!
-//! Owns: which step a reason belongs to, and what repairs it.
-//! Never: trusts a failure that the catalog has outdated.
+//! Maps each reason ID to a step and a remedy. Failures that predate a relevant catalog change are ignored.
 
 use serde_json::{Value, json};
 use weft_base::ShellCommand;
@@ -19,10 +18,11 @@ use crate::step_kind::{
     ANSWER, APPLICATION, CERTIFICATE, CONNECTION, INSTANCES, LIMITS, PROXIES, UPSTREAM,
 };
 
-/// A client that gives up sooner shows nothing about the application.
+/// Minimum time that a client must wait before its disconnect counts as evidence of a slow application.
 const SLOW_MICROS_MIN: u64 = 200_000;
 
-/// A failure of a call, or of the probe, as a failed step; `None`: the present settings do not explain it.
+/// Converts a failed call or probe into a step. Returns `None` if the current configuration does not explain the
+/// failure.
 pub(super) fn failure_step(
     case: &CallCase<'_>,
     failure: &ObservedFailure<'_>,
@@ -70,7 +70,7 @@ pub(super) fn failure_step(
         | "proxy.tunnel_lost" => not_reachable(case, &failure),
         "proxy.timeout" => too_slow(case, &failure),
         "proxy.client_gone" => client_gone(case, &failure, &place),
-        // An application that expects HTTP/1 closes connections with HTTP/2.
+        // An application that expects HTTP/1 closes the connection when it receives HTTP/2.
         "proxy.application_gone" if is_http2(case) && case.traffic.is_failing() => {
             unreadable(case, &failure)
         }
@@ -78,7 +78,7 @@ pub(super) fn failure_step(
             closed(case, &failure)
         }
         "proxy.reset" => reset(case, &failure),
-        // A client that waits for the first bytes of the service sends no request.
+        // In a server-first protocol, the client waits for the service's first bytes and never sends a request.
         "proxy.application_protocol"
         | "proxy.upstream_protocol"
         | "http.malformed"
@@ -120,7 +120,7 @@ pub(super) fn failure_step(
     Some(step)
 }
 
-/// The step for a failure of which only the proxy's record is known.
+/// Builds a generic step from the proxy's failure record, for reasons without a specific diagnosis.
 pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
     let reason = &failure.request.reason;
     ANSWER
@@ -129,7 +129,8 @@ pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
         .mended_by(format!("weft explain {reason}"))
 }
 
-/// The proxies do not record which side has reset a connection.
+/// Builds the step for a connection reset. The message names both sides, because proxies do not record which side reset
+/// the connection.
 fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let caller = &case.caller.name;
     let name = &case.destination.name;
@@ -144,7 +145,7 @@ fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
         .mended_by(format!("if {caller} reports errors, see the log of {name}"))
 }
 
-/// The node whose proxy a call has gone to; `None`: not one of this datacenter.
+/// Returns the node of the proxy that received the call, or `None` if that node is not in this datacenter.
 pub(super) fn called_node<'c>(
     case: &'c CallCase<'_>,
     failure: &ObservedFailure<'c>,
@@ -162,7 +163,8 @@ pub(super) fn called_node<'c>(
         .map(|instance| instance.node.as_str())
 }
 
-/// How far the request had got shows what the client was waiting for.
+/// Builds the step for a client that disconnected early. The request's progress indicates what the client was waiting
+/// for.
 fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) -> ExplainStep {
     let request = failure.request;
     let name = &case.destination.name;
@@ -221,7 +223,7 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
     step.because(&request.reason)
 }
 
-/// Shows each failed request with its cause.
+/// Returns the `weft tap` command that shows each failed request with its cause.
 pub(super) fn watch_failures(case: &CallCase<'_>) -> String {
     let caller = &case.caller.name;
     let destination = &case.destination.name;
@@ -232,7 +234,7 @@ pub(super) fn watch_failures(case: &CallCase<'_>) -> String {
         .into()
 }
 
-/// The proxy's own text, or its reason id.
+/// Describes a failure using the proxy's detail message, falling back to the reason ID.
 fn detail_of(failure: &ObservedFailure<'_>) -> String {
     format!("the call failed: {}", crate::failure_cause(failure.request))
 }
@@ -243,7 +245,7 @@ fn defaults_entry<'a>(case: &CallCase<'a>, service: &str) -> Option<&'a ParsedCo
     entry.map(|entry| &**entry)
 }
 
-/// The request, such as `GET /orders`; a connection has neither.
+/// Returns a label such as `GET /orders`, or `connections` if the failure has no HTTP method.
 fn request_name(failure: &ObservedFailure<'_>) -> String {
     let request = failure.request;
     if request.method.is_empty() {
@@ -271,7 +273,7 @@ fn bad_status(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep
     })
 }
 
-/// One instance causes all failures, while others respond.
+/// Returns a failed step if a single instance causes all failures while the other instances respond normally.
 fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
     let traffic = &case.traffic;
     let id = traffic.failing_proxy.filter(|_| !traffic.is_failing())?;
@@ -291,7 +293,7 @@ fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Ex
         status_text(failure.request),
         case.destination.name
     );
-    // The others get its requests until it is repaired.
+    // Maintenance mode sends the instance's traffic to the other instances until it is repaired.
     let command = ShellCommand::new("weft maint -enable")
         .flag("service", instance)
         .to_string();
@@ -303,7 +305,7 @@ fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Ex
     )
 }
 
-/// The caller's proxy knows no instance, although the catalog has one.
+/// Returns a failed step if the caller's proxy has no endpoints although the catalog lists an instance.
 fn no_endpoint(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let proxy = cluster.proxy(failure.node, &failure.request.instance)?;
@@ -338,7 +340,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
             );
     }
     let cluster = &case.facts.cluster;
-    // The called proxy recorded it itself, or the caller's proxy knows its address.
+    // Identify the destination proxy by ID if it recorded the failure, or by address if the caller's proxy did.
     let mut proxies = case.destination.proxies.iter();
     let proxy = proxies.find(|proxy| {
         if failure.request.outbound {
@@ -380,7 +382,8 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
     not_listening(case, &node, &address)
 }
 
-/// The proxy that cannot be reached is registered with another address than its node. That may be meant, as behind a NAT.
+/// Returns a failed step if the unreachable proxy is registered with an address that differs from its node's address.
+/// The difference may be intentional, for example behind a NAT.
 fn foreign_address(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let address = &failure.request.upstream;
@@ -425,7 +428,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         return step;
     }
     if request.detail.to_ascii_lowercase().contains("refused") {
-        // The machine responds, so it is no matter of the network.
+        // A refused connection shows that the host is reachable, so the network is not the cause.
         let shares = case.shares();
         let targets = shares.iter().flat_map(|share| share.targets.iter());
         let mut instances = targets.flat_map(|target| &target.instances);
@@ -503,7 +506,7 @@ fn too_slow(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let took = failure.request.took_micros / 1_000;
     let routes = case.chain.routes.iter();
     let mut limited = routes.filter(|route| route.timeout_millis > 0);
-    // The caller's proxy enforces the timeout of a route, the called one that of the service.
+    // The caller's proxy enforces the route timeout, and the destination's proxy enforces the service timeout.
     let route = limited.find(|route| route.timeout_millis <= took.saturating_add(100));
     let text = format!(
         "{destination} needs more than {took} ms for {}, and the timeout is shorter",
@@ -532,7 +535,7 @@ fn too_slow(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     }
 }
 
-/// Sets a member wherever it exists.
+/// Recursively replaces the value of every existing field called `name`.
 fn replace_members(value: &mut Value, name: &str, content: &Value) {
     match value {
         Value::Object(members) => {

@@ -1,6 +1,7 @@
-//! Why a service of a peer can or cannot call one of this cluster.
+//! Explains why a service in a peer cluster can or cannot call a service in this cluster.
 //!
-//! Owns: what this side knows: the export, the intention, and what the called proxies observe.
+//! Uses only locally available information: the export, the intention, and the observations of the destination's
+//! proxies.
 
 use weft_base::ShellCommand;
 use weft_catalog::config_entry::Kind;
@@ -14,7 +15,8 @@ use crate::observed::{CalledPair, ObservedTraffic};
 use crate::remedy::change_entry;
 use crate::step_kind::{ANSWER, CALLER, DESTINATION, INTENTION};
 
-/// `None`: the caller does not have the form `service.peer-name.peer`.
+/// Explains a call from a peer's service. Returns `None` if the caller name does not have the form
+/// `service.peer-name.peer`.
 pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let caller =
         Some(CallingService::from_label(facts.caller)).filter(|caller| !caller.peer.is_empty())?;
@@ -111,7 +113,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     }));
     let question = format!("{} calls {destination}", facts.caller);
     let success = format!("{question} and gets responses {}", traffic.frequency());
-    // Calls that fail on the way leave no trace here.
+    // Calls that fail before reaching this cluster are not recorded here.
     let unseen = || {
         format!(
             "{}: no call has arrived recently; run weft explain in the cluster of {peer}",

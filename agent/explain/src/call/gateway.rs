@@ -1,4 +1,5 @@
-//! Gateways as callers: whether they listen for clients outside the mesh, have a route, and refuse requests themselves.
+//! Steps for calls made by a gateway: whether it listens for external clients, has a route, and rejects requests
+//! itself.
 
 use weft_catalog::config_entry::Kind;
 
@@ -8,14 +9,15 @@ use crate::observed::ObservedFailure;
 use crate::remedy::{on_node, read_entry};
 use crate::step_kind::{ANSWER, LIMITS, PROXIES, UPSTREAM};
 
-/// Reason id: a gateway has a configuration, but cannot use one of its ports.
+/// Reason ID reported when a gateway is configured but cannot listen on one of its ports.
 const LISTEN: &str = "gateway.listen";
-/// Reason id: the proxy process has ended, or does not respond.
+/// Reason ID reported when the proxy process has exited or is unresponsive.
 pub(super) const PROCESS: &str = "proxy.process";
 /// Severity of problems that stop traffic.
 const CRITICAL: &str = "critical";
 
-/// The step for a gateway of the caller that does not listen, with its first problem; `None`: there is none.
+/// Returns a failed step with the first critical problem of a calling gateway that is not listening, or `None` if there
+/// is no such gateway.
 pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let mut gateways = case.caller.proxies.iter();
@@ -51,7 +53,7 @@ pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
     })
 }
 
-/// Whether a route of the gateway leads to the called service, according to the configuration that its agent has probed.
+/// Checks whether the gateway has a route to the destination, based on the configuration probed by the gateway's agent.
 pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
     let gateway = &case.caller.name;
     let name = &case.destination.name;
@@ -60,7 +62,8 @@ pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
         .cluster
         .probes()
         .any(|(_, result)| result.has_no_route);
-    // The configuration has only the service at the end of a redirect.
+    // The proxy configuration contains only the final target of a redirect, so a redirected service would appear to
+    // have no route.
     let is_redirected = case.called_services().len() > 1;
     if !has_no_route || is_redirected || silent_gateway(case).is_some() {
         return UPSTREAM.ok(format!("{id} is a gateway and needs no upstream"));
@@ -74,7 +77,8 @@ pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
         .mended_by(remedy)
 }
 
-/// The step for a request that the gateway has refused without calling the service; `None`: it is another failure.
+/// Builds the step for a request that the gateway rejected without calling the service. Returns `None` for any other
+/// failure.
 pub(super) fn own_response(
     case: &CallCase<'_>,
     failure: &ObservedFailure<'_>,
@@ -113,7 +117,7 @@ pub(super) fn own_response(
     Some(kind.failed(text).because(reason).mended_by(remedy))
 }
 
-/// The `jwt-provider` of the routes to the called service, if there is exactly one.
+/// Returns the `jwt-provider` used by the routes to the destination, if there is exactly one provider.
 fn only_provider(case: &CallCase<'_>) -> Option<String> {
     let routes = weft_mesh::GatewayRoutes::read(case.facts.cluster.reader, &case.caller.name)?;
     let rules = routes

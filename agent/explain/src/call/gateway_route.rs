@@ -1,7 +1,8 @@
-//! Which route of a gateway gets a request, and which routes take precedence over those of the called service.
+//! Determines which gateway route receives a request, and which routes take precedence over the routes to the
+//! destination.
 //!
-//! Owns: the ports and hosts that a question stands for, and redirect loops.
-//! Never: matches a request; [`GatewayRoutes`] does.
+//! Expands a query into the ports and hosts to examine, and detects redirect loops. Request matching is delegated to
+//! [`GatewayRoutes`].
 
 use std::collections::BTreeSet;
 
@@ -16,22 +17,23 @@ use crate::explanation::{ExplainStep, StepVerdict};
 use crate::remedy::read_entry;
 use crate::step_kind::ROUTE;
 
-/// Reason id: another route takes precedence.
+/// Reason ID reported when another route takes precedence.
 const OTHER_ROUTE: &str = "call.other_route";
 /// Maximum number of hosts, rules or services of a gateway that are examined.
 const EXAMINED_MAX: usize = 64;
-/// Maximum number of routes that a step names.
+/// Maximum number of routes listed in a step's message.
 const NAMED_MAX: usize = 3;
-/// Number of redirects in a row that count as a loop, as in the proxies.
+/// Number of consecutive redirects that count as a loop. Matches the limit used by the proxies.
 const REDIRECTS_MAX: usize = 10;
 
-/// How a gateway routes the requests in question.
+/// The result of routing the queried request through a gateway.
 pub(super) struct GatewayRouting {
     pub(super) step: ExplainStep,
     pub(super) rewrite: Option<PathChange>,
 }
 
-/// `None`: no HTTP route leads to the destination, and the question names no host.
+/// Evaluates the gateway's routes for the queried request. Returns `None` if no HTTP route targets the destination and
+/// the query specifies no host.
 pub(super) fn routing(facts: &CallFacts<'_>, routes: &GatewayRoutes) -> Option<GatewayRouting> {
     let search = RouteSearch::new(facts, routes);
     let own = search.own_rules();
@@ -69,27 +71,27 @@ pub(super) fn routing(facts: &CallFacts<'_>, routes: &GatewayRoutes) -> Option<G
     Some(best)
 }
 
-/// The routes of a gateway, and which of them lead to the destination.
+/// Searches a gateway's routes for rules that forward to the destination.
 struct RouteSearch<'a> {
     facts: &'a CallFacts<'a>,
     routes: &'a GatewayRoutes,
-    /// The destination, and the services whose config entries lead to it.
+    /// The destination, plus any services whose config entries route to the destination.
     services: Vec<&'a str>,
 }
 
-/// A rule that leads to the destination.
+/// A routing rule that forwards to the destination.
 struct OwnRule<'a> {
     port: u16,
     host: &'a BoundHost,
     rule: &'a BoundRule,
-    /// The rules of the same host that take precedence.
+    /// Rules for the same host that take precedence over `rule`.
     earlier: &'a [BoundRule],
 }
 
-/// A rule that gets requests which a rule of the destination would match.
+/// A rule that captures requests which would otherwise match a rule for the destination.
 struct RivalRule<'a> {
     rule: &'a BoundRule,
-    /// Such as `host shop.example`.
+    /// Human-readable match condition, such as `host shop.example`.
     condition: String,
 }
 
@@ -123,7 +125,8 @@ impl<'a> RouteSearch<'a> {
         })
     }
 
-    /// The port in the `Host` header. Behind a load balancer, that may be none of the gateway's; then all of them.
+    /// Returns the port from the `Host` header if the gateway listens on it, and all of the gateway's ports otherwise.
+    /// Behind a load balancer, the header may contain a different port.
     fn ports(&self) -> BTreeSet<u16> {
         let ports = self.routes.ports();
         match self.facts.host().and_then(port_of) {
@@ -132,7 +135,7 @@ impl<'a> RouteSearch<'a> {
         }
     }
 
-    /// The rules that lead to the destination, for the host in question.
+    /// Returns the rules that forward to the destination, restricted to the queried host if one was given.
     fn own_rules(&self) -> Vec<OwnRule<'a>> {
         let routes = self.routes;
         let hosts: Vec<(u16, &BoundHost)> = match self.facts.host() {
@@ -164,7 +167,7 @@ impl<'a> RouteSearch<'a> {
             .collect()
     }
 
-    /// The step for a question without a path.
+    /// Builds the routing step for a query that specifies no path.
     fn overview(&self, own: &[OwnRule<'a>]) -> ExplainStep {
         let destination = self.facts.destination;
         let shadowing = |own: &OwnRule<'a>| {
@@ -192,7 +195,7 @@ impl<'a> RouteSearch<'a> {
         )
     }
 
-    /// More specific host names, which get all of their requests.
+    /// Returns the rules for more specific host names, which capture all requests for those hosts.
     fn rival_hosts(&self, own: &OwnRule<'a>) -> Vec<RivalRule<'a>> {
         if self.facts.host().is_some() {
             return Vec::new();
@@ -217,7 +220,8 @@ impl<'a> RouteSearch<'a> {
         rivals.take(EXAMINED_MAX).collect()
     }
 
-    /// Rules of other routes for a part of the same paths. The order within one route is the choice of its author.
+    /// Returns higher-priority rules from other routes that match some of the same paths. Rules in the same route are
+    /// skipped, because their order is intentional.
     fn rival_rules(&self, own: &OwnRule<'a>) -> Vec<RivalRule<'a>> {
         let wanted = &own.rule.matching;
         let rules = own.earlier.iter().filter(|rule| {
@@ -268,7 +272,7 @@ impl<'a> RouteSearch<'a> {
         self.with_route(ROUTE.warning(text).because(OTHER_ROUTE), first.rule)
     }
 
-    /// The routing of the request in question at one port.
+    /// Routes the queried request on a single port.
     fn request(&self, port: u16, host: &str) -> GatewayRouting {
         let facts = self.facts;
         let gateway = facts.caller;
@@ -372,7 +376,7 @@ impl<'a> RouteSearch<'a> {
         }
     }
 
-    /// Follows redirects as long as they lead to this gateway.
+    /// Returns `true` if following `location` results in a redirect loop within this gateway.
     fn is_loop(&self, mut port: u16, host: &str, location: &str) -> bool {
         let end = (0..REDIRECTS_MAX).try_fold(location.to_owned(), |location, _| {
             let (scheme, rest) = location.split_once("://")?;
@@ -380,13 +384,14 @@ impl<'a> RouteSearch<'a> {
             let name = port_of(authority)
                 .and(authority.rsplit_once(':'))
                 .map_or(authority, |(name, _)| name);
-            // A load balancer may map the default port of a scheme to another one.
+            // A load balancer may map the default port of a scheme to a different port.
             let mut ports = port_of(authority)
                 .into_iter()
                 .chain([port])
                 .chain(self.routes.ports());
             port = ports.find(|port| self.routes.scheme(*port) == scheme)?;
-            // A route for all hosts also matches those of other servers.
+            // A wildcard route also matches host names of other servers, so check that the redirect targets this
+            // gateway.
             let is_here =
                 accepts_host(name, host) || self.routes.host(port, authority)?.hostname == name;
             match self.decide(port, authority, path) {
@@ -397,7 +402,8 @@ impl<'a> RouteSearch<'a> {
         end.is_some()
     }
 
-    /// A route is hidden from readers who may not read its services or its namespace.
+    /// Returns `true` if the rule may be shown. A route is hidden from users who lack read permission on its services
+    /// or its namespace.
     fn is_shown(&self, rule: &BoundRule) -> bool {
         let shows = self.facts.cluster.shows_service;
         self.is_own(rule)
@@ -446,7 +452,7 @@ impl<'a> RouteSearch<'a> {
     }
 }
 
-/// The name of a rule's `http-route`; `None` for an ingress gateway.
+/// Returns the name of the rule's `http-route`, or `None` for an ingress gateway.
 fn route_name(rule: &BoundRule) -> Option<&str> {
     Some(rule.source.split_once(" of http-route ")?.1)
 }
@@ -455,7 +461,7 @@ fn port_of(authority: &str) -> Option<u16> {
     authority.rsplit_once(':')?.1.parse().ok()
 }
 
-/// The first few texts, each once.
+/// Joins the first few distinct strings into a comma-separated list.
 fn listed(texts: impl Iterator<Item = String>) -> String {
     let mut seen = BTreeSet::new();
     let mut texts: Vec<String> = texts.filter(|text| seen.insert(text.clone())).collect();

@@ -1,4 +1,4 @@
-//! Causes that look like a fault of the application or of a firewall.
+//! Detects root causes that are easily mistaken for an application or firewall fault.
 
 use weft_base::ShellCommand;
 use weft_proto::traffic_names::is_service;
@@ -11,12 +11,12 @@ use crate::observed::STEP_MILLIS;
 use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, CONNECTION, LIMITS};
 
-/// Age up to which a failure counts.
+/// Maximum age of a failure that still counts as recent.
 const RECENT_MILLIS: u64 = 15_000;
-/// Mean duration below which responses are quick.
+/// Mean response time below which responses count as fast.
 const QUICK_MICROS: u64 = 250_000;
 
-/// The failures that all proxies have just recorded, with their nodes.
+/// Returns the recent failures recorded by any proxy, each with its node name.
 fn recent_failures<'a>(
     case: &CallCase<'a>,
 ) -> impl Iterator<Item = (&'a str, &'a v1::ObservedRequest)> + use<'a> {
@@ -34,7 +34,7 @@ fn recent_failures<'a>(
     })
 }
 
-/// A proxy of the call has run out of file descriptors or local ports.
+/// Returns a failed step if a proxy involved in the call has run out of file descriptors or local ports.
 pub(super) fn exhausted_proxy(case: &CallCase<'_>) -> Option<ExplainStep> {
     case.traffic.failure?;
     let own = recent_failures(case).filter(|(_, request)| {
@@ -42,7 +42,7 @@ pub(super) fn exhausted_proxy(case: &CallCase<'_>) -> Option<ExplainStep> {
     });
     let found = own
         .filter_map(|(node, request)| Some((node, request, exhausted_resource(&request.detail)?)));
-    // The caller's proxy repeats the detail of the called one.
+    // Prefer the inbound record, because the caller's proxy only repeats the error detail of the destination's proxy.
     let (node, request, resource) = found.min_by_key(|(_, request, _)| request.outbound)?;
     let node = case.facts.cluster.node_name(node);
     let step = LIMITS.failed(format!(
@@ -58,7 +58,8 @@ pub(super) fn exhausted_proxy(case: &CallCase<'_>) -> Option<ExplainStep> {
     )
 }
 
-/// A call that the called service makes itself fails too. `symptom`: what its callers see.
+/// Returns a failed step if the destination's own calls to another service are also failing. `symptom` describes what
+/// the destination's callers observe.
 pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<ExplainStep> {
     let name = &case.destination.name;
     let onward = recent_failures(case)
@@ -89,7 +90,8 @@ pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<E
     )
 }
 
-/// Callers wait in vain, although the called proxies have passed a quick response on for each recent request.
+/// Returns a failed step if callers receive no responses although the destination's proxies forwarded a fast response
+/// for every recent request.
 pub(super) fn lost_responses(case: &CallCase<'_>, from: &str, place: &str) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let name = &case.destination.name;

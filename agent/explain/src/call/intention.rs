@@ -1,7 +1,7 @@
-//! Whether the called service accepts the caller.
+//! Checks whether intentions allow the caller to reach the destination.
 //!
-//! Owns: which rule decides, and the change that allows the call.
-//! Never: evaluates a rule; [`weft_catalog::intention`] does, for the proxies too.
+//! Reports the deciding rule and suggests a change that would allow the call. Rule evaluation is delegated to
+//! [`weft_catalog::intention`], which the proxies also use.
 
 use serde_json::{Value, json};
 use weft_catalog::StateReader;
@@ -25,7 +25,7 @@ use crate::step_kind::INTENTION;
 pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
     let shares = case.shares();
     let targets = shares.iter().filter_map(|share| share.targets.first());
-    // Each called service decides for itself, also behind a redirect.
+    // Evaluate the intentions of every target service separately, including services reached through a redirect.
     let mut services: Vec<&str> = targets.map(|target| target.service.as_str()).collect();
     services.sort_unstable();
     services.dedup();
@@ -41,14 +41,14 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
             return step;
         }
         let decision = if case.is_specific() {
-            // The called proxy sees the path after a rewrite.
+            // The destination's proxy evaluates the rewritten path.
             case.facts
                 .with_request(path, |request| decision(case, service, Some(request)))
         } else {
             decision(case, service, None)
         };
         match decision.reason {
-            // The question is about all requests.
+            // No specific request was queried, so L7 and JWT rules can only be summarized.
             "intention.l7" if is_http(case) => some_requests(case, service, &decision),
             "intention.jwt" if is_http(case) => with_token(case, &decision),
             _ => judged(case, service, &decision, (case.facts.method, path)),
@@ -57,9 +57,10 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
     combined(steps.collect()).unwrap_or_else(|| INTENTION.skipped("there is no service to call"))
 }
 
-/// Among the names of a pod's port, the one whose intention has the highest precedence. At equal precedence, a denial wins.
+/// Returns the mesh name of the pod's port that has the highest-precedence intention. At equal precedence, a denial
+/// wins.
 fn deciding_pod_name<'a>(case: &CallCase<'a>) -> Option<&'a str> {
-    // In reverse, so that the first name wins a tie.
+    // Iterate in reverse so that the first name wins a tie.
     let names = case.pod_names().iter().rev().map(String::as_str);
     names.max_by_key(|name| {
         let decision = decision(case, name, None);
@@ -77,7 +78,8 @@ fn is_http(case: &CallCase<'_>) -> bool {
         && matches!(case.chain.protocol.as_str(), "http" | "http2" | "grpc")
 }
 
-/// `request`: `None` for a connection, or for all requests.
+/// Evaluates the intentions of `service` for the caller. Pass `None` as `request` to evaluate a connection, or all
+/// requests at once.
 fn decision(
     case: &CallCase<'_>,
     service: &str,
@@ -95,7 +97,7 @@ fn decision(
     }
 }
 
-/// A proxy denies all callers until it has received the intentions.
+/// Returns a failed step if a destination proxy has not received its intentions yet, and therefore denies all callers.
 fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     if !service.eq_ignore_ascii_case(&case.destination.name) {
@@ -120,7 +122,7 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
     Some(step.partly(is_partial))
 }
 
-/// An intention with permissions, and no request to evaluate them for.
+/// Builds the step for an intention with L7 permissions when no specific request was queried.
 fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecision) -> ExplainStep {
     let cluster = &case.facts.cluster;
     let found = cluster.reader.intentions_of(service);
@@ -147,7 +149,7 @@ fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecisio
         ))
 }
 
-/// An intention that requires a token, which is not known here.
+/// Builds the step for an intention that requires a JWT. The token is not available here, so it is not validated.
 fn with_token(case: &CallCase<'_>, decision: &IntentionDecision) -> ExplainStep {
     let rule = rule_name(decision);
     let text = format!("the intention {rule} allows requests with a valid JSON Web Token");
@@ -161,14 +163,15 @@ fn rule_name(decision: &IntentionDecision) -> String {
     })
 }
 
-/// The service whose intentions apply to `service`. Advice changes these: a first intention for the name of a port would end
-/// all those that the port inherits, denials included.
+/// Returns the service that defines the intentions applying to `service`. Remedies must change that service's
+/// intentions, because creating the first intention for a port's own name would disable all inherited intentions,
+/// including denials.
 pub(super) fn intentions_owner<'a>(reader: StateReader<'a>, service: &'a str) -> &'a str {
     let inherited = reader.intentions_inherited_from(service).rows;
     inherited.unwrap_or(service)
 }
 
-/// The entry of the intention that decided.
+/// Returns the config entry that contains the deciding intention.
 fn deciding<'a>(
     case: &CallCase<'a>,
     decision: &IntentionDecision,
@@ -179,7 +182,8 @@ fn deciding<'a>(
     entry.rows.map(|entry| &**entry)
 }
 
-/// Whether the deciding intention is for these two services, so that another one would not take precedence.
+/// Returns `true` if the deciding intention names exactly this caller and destination, so that no new intention could
+/// take precedence.
 fn is_exact(case: &CallCase<'_>, service: &str, decision: &IntentionDecision) -> bool {
     decision.matched.as_ref().is_some_and(|rule| {
         rule.source.eq_ignore_ascii_case(&case.caller.name)
@@ -187,7 +191,7 @@ fn is_exact(case: &CallCase<'_>, service: &str, decision: &IntentionDecision) ->
     })
 }
 
-/// Denials that are only recorded.
+/// Returns `true` if audit mode applies, in which denials are recorded but not enforced.
 fn is_audited(case: &CallCase<'_>, decision: &IntentionDecision) -> bool {
     let reader = case.facts.cluster.reader;
     let mesh = reader.config_entry(Kind::Mesh, "mesh").rows;
@@ -196,7 +200,8 @@ fn is_audited(case: &CallCase<'_>, decision: &IntentionDecision) -> bool {
     entries.any(is_in_audit_mode)
 }
 
-/// `method` and `path`: the request in question; empty: all.
+/// Builds the step for an intention decision. `method` and `path` identify the queried request, and are empty if the
+/// query covers all requests.
 fn judged(
     case: &CallCase<'_>,
     service: &str,
@@ -264,7 +269,7 @@ fn judged(
             ),
             allow_caller(case, owner, replaces),
         ),
-        // No permission matches.
+        // An intention applies, but none of its permissions matches the request.
         _ if !rule.is_empty() => (
             format!("no permission of the intention {rule} allows {request}"),
             change_intentions(case, decision, |entry| {
@@ -295,7 +300,8 @@ fn judged(
         .mended_by(remedy)
 }
 
-/// Whether a denial names the caller or the request. One for all callers is a default, like the default policy.
+/// Returns `true` if a denial specifically targets the caller or the request. A wildcard denial is treated as a
+/// default, like the default policy.
 pub(super) fn is_explicit_deny(decision: &IntentionDecision) -> bool {
     let names_caller = decision
         .matched
@@ -305,19 +311,20 @@ pub(super) fn is_explicit_deny(decision: &IntentionDecision) -> bool {
         || decision.reason == "intention.deny" && names_caller
 }
 
-/// Whether an intention of the destination names the caller.
+/// Returns `true` if an intention of the destination lists the caller by name.
 pub(super) fn names_caller(case: &CallCase<'_>) -> bool {
     let rule = decision(case, &case.destination.name, None).matched;
     rule.is_some_and(|rule| rule.source.eq_ignore_ascii_case(&case.caller.name))
 }
 
-/// Advises the label `weft.allow` if it has closed the service, or if nothing else has intentions for a service of a Compose project.
-/// `replaces`: there is an intention for these two services, which no label overrules.
+/// Returns a remedy that allows the caller. Suggests editing the `weft.allow` label if that label restricts the
+/// service, or if the service belongs to a Compose project and has no intentions from other sources. `replaces` is true
+/// if an intention for exactly these two services exists, which a label cannot override.
 fn allow_caller(case: &CallCase<'_>, service: &str, replaces: bool) -> String {
     let reader = case.facts.cluster.reader;
     let project_of = |key: &str| {
         let instances = reader.service_instances(key).rows;
-        // Pods have a project too.
+        // Pods also have a project, so consider only Docker containers.
         let mut containers = instances
             .iter()
             .filter(|one| one.service.short_id().starts_with("docker-"));
@@ -345,7 +352,8 @@ fn allow_caller(case: &CallCase<'_>, service: &str, replaces: bool) -> String {
     format!("add {name} to the label weft.allow of {service}, then: docker compose up -d")
 }
 
-/// Whether the deciding source is a wildcard that does not stand for the caller, and closes the destination all the same.
+/// Returns `true` if the deciding source is a wildcard for a different namespace, which denies the caller even though
+/// it does not match the caller.
 fn is_of_other_namespace(caller: &str, decision: &IntentionDecision) -> bool {
     let source = decision
         .matched
@@ -362,7 +370,7 @@ fn change_intentions(
     let destination = decision.matched.as_ref();
     let destination = destination.map_or(ANY_SERVICE, |rule| &rule.destination);
     let reader = case.facts.cluster.reader;
-    // This entry may name services of every namespace.
+    // The global wildcard entry may list services from any namespace, so suggest editing it manually.
     if destination == EVERY_SERVICE {
         return format!(
             "weft config read -kind service-intentions -name '{EVERY_SERVICE}' >entry.json # correct it, then: weft config write entry.json"
@@ -371,7 +379,7 @@ fn change_intentions(
     change_entry(reader, Kind::ServiceIntentions, destination, change)
 }
 
-/// Adds a permission for one request before the others of the deciding source.
+/// Prepends a permission that allows the given request to the permissions of the deciding source.
 fn permit(entry: &mut Value, decision: &IntentionDecision, method: &str, path: &str) {
     let Some(rule) = &decision.matched else {
         return;
@@ -388,8 +396,8 @@ fn permit(entry: &mut Value, decision: &IntentionDecision, method: &str, path: &
     }
 }
 
-/// An intention that names a service like the caller or the called one, but not these, or the caller's name in another
-/// namespace.
+/// Returns a hint about an intention that was probably meant for this call: its source or destination is misspelled, or
+/// its source is in the wrong namespace.
 fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
     let reader = case.facts.cluster.reader;
     let caller = case.caller.name.as_str();
@@ -433,7 +441,8 @@ fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
     ))
 }
 
-/// A proxy has denied a request. `None`: the present intentions do not explain that.
+/// Builds the step for a request that a proxy denied. Returns `None` if the current intentions do not explain the
+/// denial.
 pub(super) fn observed_denial(
     case: &CallCase<'_>,
     failure: &ObservedFailure<'_>,
@@ -483,7 +492,8 @@ pub(super) fn observed_denial(
     }
     let called = super::failure::called_node(case, failure);
     let node = cluster.node_name(called.unwrap_or(failure.node));
-    // The probe is newer than every change, and knows no request that a permission could deny.
+    // A denied probe implies stale intentions, because the probe ran after all changes and sends no request that an L7
+    // permission could deny.
     if is_probe && called.is_some_and(|called| cluster.report(called).is_none()) {
         let text = format!(
             "the intentions allow the call, but the proxy of {service} on {node} still denies it: {}",

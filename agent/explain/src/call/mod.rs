@@ -1,8 +1,8 @@
-//! Why a service can or cannot call another one.
+//! Explains why one service can or cannot call another.
 //!
-//! Owns: the order of the steps, and which of them an observed failure belongs to.
-//! Never: routes, selects or authorizes in a way of its own: [`summarize_chain`] and [`weft_catalog::intention`] do, as
-//! for the proxies.
+//! Defines the order of the steps and assigns observed failures to them. Routing, instance selection and authorization
+//! are delegated to [`summarize_chain`] and [`weft_catalog::intention`], so that the results match the proxies'
+//! behavior.
 
 mod answer;
 mod chain_repair;
@@ -41,31 +41,31 @@ use crate::step_kind::{ANSWER, CALLER, ROUTE, UPSTREAM};
 pub use other_cluster::upstream_name;
 pub use placeholder::is_placeholder;
 
-/// A question about a call.
+/// Input to a call explanation: the cluster state and the call to explain.
 #[derive(Clone, Copy)]
 pub struct CallFacts<'a> {
     pub cluster: ClusterFacts<'a>,
     pub caller: &'a str,
     pub destination: &'a str,
-    /// The port in Kubernetes that leads to `destination`; `None`: the question is about the name.
+    /// The Kubernetes port that resolves to `destination`, or `None` if the query used a mesh service name.
     pub port: Option<&'a CalledPort>,
-    /// Method of the request; empty: any.
+    /// HTTP method of the request. Empty means any method.
     pub method: &'a str,
-    /// Path of the request, perhaps with a query; empty: any.
+    /// Path of the request, optionally with a query string. Empty means any path.
     pub path: &'a str,
     /// Names and values of the request's headers.
     pub headers: &'a [(String, String)],
 }
 
 impl<'a> CallFacts<'a> {
-    /// The path without its query.
+    /// Returns the path without its query string.
     fn path_only(&self) -> &'a str {
         self.path
             .split_once('?')
             .map_or(self.path, |(path, _)| path)
     }
 
-    /// The value of the `Host` header.
+    /// Returns the value of the `Host` header.
     fn host(&self) -> Option<&'a str> {
         let (_, host) = self
             .headers
@@ -74,7 +74,7 @@ impl<'a> CallFacts<'a> {
         Some(host)
     }
 
-    /// Calls `run` with the request in question, as a proxy sees it with this path.
+    /// Calls `run` with the attributes of the queried request, using `path` normalized as a proxy would normalize it.
     fn with_request<T>(&self, path: &str, run: impl FnOnce(&RequestAttributes<'_>) -> T) -> T {
         let path = weft_mesh::normalized_path(self.cluster.reader, non_empty(path, "/"));
         let field = |name: &str| {
@@ -93,8 +93,8 @@ impl<'a> CallFacts<'a> {
     }
 }
 
-/// Explains why `caller` can or cannot call `destination`. The first failed step is the cause; later ones may contain
-/// the next one.
+/// Explains why `caller` can or cannot call `destination`. The first failed step is the cause. Later failed steps may
+/// reveal further problems.
 #[must_use]
 pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     if let Some(explanation) = placeholder::explain(facts)
@@ -116,11 +116,12 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     let is_proven = case.traffic.is_proven();
     let is_only_probed = case.traffic.requests == 0 && case.caller.proxies.len() == 1;
     for step in &mut steps {
-        // A probe does not use the caller's own port.
+        // A probe bypasses the caller's local upstream port, so its success does not validate that step.
         let is_bypassed = is_only_probed && step.kind == UPSTREAM.id;
         step.is_partial |= is_proven && step.verdict == StepVerdict::Failed && !is_bypassed;
     }
-    // Successes of other hosts and paths prove nothing about this route.
+    // Insert the gateway route only now, because successful requests to other hosts and paths do not prove that this
+    // route works.
     insert_gateway_route(&case, &mut steps);
     steps.splice(..0, hidden_cause::exhausted_proxy(&case));
     comparison::add_steps(&case, &mut steps);
@@ -155,7 +156,7 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     Explanation::conclude(question, steps, true, success).require_success(has_success, unseen)
 }
 
-/// The summary of a call that works.
+/// Returns the summary for a working call.
 fn success(question: &str, traffic: &ObservedTraffic<'_>) -> String {
     match (traffic.is_tcp, traffic.is_proven()) {
         (true, _) => format!("{question}: a connection has reached the application just now"),
@@ -171,7 +172,7 @@ fn success(question: &str, traffic: &ObservedTraffic<'_>) -> String {
     }
 }
 
-/// The steps of a call for one of its requests. `failure`: the request, if it has failed.
+/// Returns the explanation steps for a single request. `failure` is set if that request failed.
 pub(crate) fn request_steps<'a>(
     facts: &CallFacts<'a>,
     failure: Option<ObservedFailure<'a>>,
@@ -197,11 +198,11 @@ fn insert_gateway_route(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
     };
     let traffic = &case.traffic;
     match step.verdict {
-        // Routes commonly share a gateway. That is suspect only while no requests arrive.
+        // Overlapping routes on a gateway are common, so warn only if no requests arrive.
         StepVerdict::Warning if traffic.has_success() || traffic.failure.is_some() => {
             step = ROUTE.ok(step.text)
         }
-        // Such a request has arrived, with headers that the question lacks.
+        // A matching request did reach the service, using headers that the query omits, so skip the routing failure.
         StepVerdict::Failed
             if traffic.failure.is_some() && case.is_specific() && case.facts.host().is_none() =>
         {
@@ -209,7 +210,7 @@ fn insert_gateway_route(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
         }
         _ => {}
     }
-    // Without config entries, the step of the service's own routes adds nothing.
+    // Drop the service's own routing step if it found no problem and involves no config entry.
     steps.retain(|other| {
         other.kind != ROUTE.id
             || !matches!(other.verdict, StepVerdict::Ok | StepVerdict::Skipped)
@@ -254,14 +255,15 @@ fn evaluated_steps(case: &CallCase<'_>) -> Vec<ExplainStep> {
     }) {
         let same = steps.iter_mut().find(|step| step.kind == found.kind);
         match same {
-            // This step only counts failures.
+            // The evaluated step only counts failures, so replace it with the observed step.
             Some(step) if step.kind == ANSWER.id => {
                 if matches!(step.verdict, StepVerdict::Failed | StepVerdict::Warning) {
                     found.text = format!("{}. {}", found.text, step.text);
                 }
                 *step = found;
             }
-            // What the catalog shows is more precise, unless it shows no fault.
+            // Prefer a fault derived from the catalog, which is more precise. Use the observed step only if the catalog
+            // shows no fault.
             Some(step) if step.verdict != StepVerdict::Failed => *step = found,
             Some(step) => step.is_observed |= found.verdict == StepVerdict::Failed,
             None => steps.push(found),
@@ -270,17 +272,17 @@ fn evaluated_steps(case: &CallCase<'_>) -> Vec<ExplainStep> {
     steps
 }
 
-/// What is known about a call.
+/// All information collected about a call.
 struct CallCase<'a> {
     facts: CallFacts<'a>,
     caller: ServicePresence<'a>,
     destination: ServicePresence<'a>,
-    /// Name of the upstream that leads to the destination; the destination's own name, unless another service routes
-    /// requests to it.
+    /// Name of the upstream used to reach the destination. Equals the destination's name unless the requests are routed
+    /// through another service's config entries.
     upstream: String,
-    /// Where the requests of the upstream go.
+    /// Discovery chain of the upstream.
     chain: ChainSummary,
-    /// `None`: the caller is no gateway, or has no HTTP route for the question.
+    /// Gateway routing result. `None` if the caller is not a gateway or has no HTTP route for the query.
     gateway: Option<gateway_route::GatewayRouting>,
     traffic: ObservedTraffic<'a>,
 }
@@ -301,7 +303,7 @@ impl<'a> CallCase<'a> {
             .as_ref()
             .and_then(|routes| gateway_route::routing(facts, routes));
         if gateway.is_some() && routes.is_some_and(|routes| routes.kind == Kind::ApiGateway) {
-            // The routes of an API gateway replace those of a service-router.
+            // An API gateway's routes replace the `service-router` routes, so keep only the default route.
             chain.routes.drain(..chain.routes.len().saturating_sub(1));
         }
         let mut case = Self {
@@ -323,7 +325,7 @@ impl<'a> CallCase<'a> {
         case
     }
 
-    /// The names whose intentions decide at a pod's own address; empty for other calls.
+    /// Returns the service names used to evaluate intentions for a direct call to a pod address. Empty for other calls.
     fn pod_names(&self) -> &'a [String] {
         self.facts
             .port
@@ -331,12 +333,12 @@ impl<'a> CallCase<'a> {
             .unwrap_or_default()
     }
 
-    /// The path in question without its query.
+    /// Returns the queried path without its query string.
     fn path(&self) -> &'a str {
         self.facts.path_only()
     }
 
-    /// The upstream, then the services that its requests may go to.
+    /// Returns the upstream name, followed by the services that its requests may be routed to.
     fn called_services(&self) -> Vec<String> {
         let mut services = vec![self.upstream.clone()];
         for target in self
@@ -354,7 +356,8 @@ impl<'a> CallCase<'a> {
         services
     }
 
-    /// The shares that the request in question may fall into; without a path and a method, those of all routes.
+    /// Returns the traffic splits of the route that matches the queried request, or of all routes if neither a path nor
+    /// a method was given.
     fn shares(&self) -> Vec<&ChainShare> {
         let routes: Vec<&ChainRoute> = if self.is_specific() {
             self.matching_route(self.path()).into_iter().collect()
@@ -362,7 +365,7 @@ impl<'a> CallCase<'a> {
             self.chain.routes.iter().collect()
         };
         let shares = routes.into_iter().flat_map(|route| &route.shares);
-        // Many routes can have the same shares.
+        // Deduplicate, because many routes can share the same splits.
         let mut seen = BTreeSet::new();
         let is_new = |share: &&ChainShare| seen.insert((share.weight, share.targets.as_ptr()));
         shares
@@ -371,12 +374,12 @@ impl<'a> CallCase<'a> {
             .collect()
     }
 
-    /// Whether the question is about a certain request.
+    /// Returns `true` if the query specifies a method or a path.
     fn is_specific(&self) -> bool {
         !(self.facts.method.is_empty() && self.facts.path.is_empty())
     }
 
-    /// The route of the chain for the request in question, if it has this path.
+    /// Returns the discovery chain route that matches the queried request with the given `path`.
     fn matching_route(&self, path: &str) -> Option<&ChainRoute> {
         self.facts.with_request(path, |request| {
             self.chain
@@ -394,7 +397,8 @@ fn non_empty<'t>(text: &'t str, default: &'t str) -> &'t str {
     }
 }
 
-/// Combines the same step for several proxies: the first fault counts, and is partial if others have none.
+/// Merges the results of one step across several proxies. Returns the first fault, marked as partial if some proxies
+/// are not affected.
 fn combined(steps: Vec<ExplainStep>) -> Option<ExplainStep> {
     let find = |verdict: StepVerdict| steps.iter().position(|step| step.verdict == verdict);
     let failed = find(StepVerdict::Failed);

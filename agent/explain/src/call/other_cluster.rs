@@ -1,7 +1,7 @@
-//! Why a call to a service of a peer, or in another datacenter, works or fails.
+//! Explains why a call to a service in a peer cluster or another datacenter works or fails.
 //!
-//! Owns: what the local cluster knows about it: the peering, what is imported, and what the proxies of the caller observe.
-//! Never: knows the intentions of the other cluster; if they deny the call, it says where they are.
+//! Uses only local information: the peering, the imported services, and the observations of the caller's proxies. The
+//! remote cluster's intentions are not available, so a denial is reported with a pointer to that cluster.
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::ReadTrace;
@@ -21,8 +21,8 @@ use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, CONNECTION, DESTINATION, INSTANCES, INTENTION, UPSTREAM};
 use crate::step_kind::{APPLICATION, CERTIFICATE, PROXIES};
 
-/// The steps of a call to another cluster, and its traffic; `None`: the call stays in the local one. `failure`: the
-/// request in question, if it is about one.
+/// Returns the steps and observed traffic of a call to another cluster, or `None` if the call is local. `failure` is
+/// the failed request to explain, if any.
 pub(super) fn steps<'a>(
     facts: &CallFacts<'a>,
     failure: Option<ObservedFailure<'a>>,
@@ -99,7 +99,8 @@ pub(super) fn steps<'a>(
     Some((steps, traffic))
 }
 
-/// The label of the upstream by which `caller` reaches `destination`, such as `db.east.peer`; otherwise `destination` itself.
+/// Returns the label of the upstream through which `caller` reaches `destination`, such as `db.east.peer`. Falls back
+/// to `destination` if there is no such upstream.
 #[must_use]
 pub fn upstream_name(
     reader: weft_catalog::StateReader<'_>,
@@ -116,13 +117,13 @@ pub fn upstream_name(
     let labels = upstreams
         .filter(|upstream| upstream.name.eq_ignore_ascii_case(destination))
         .map(|upstream| upstream_label(upstream, datacenter));
-    // An upstream in this cluster has the shortest label.
+    // Prefer an upstream in the local cluster, which has the shortest label.
     labels
         .min_by_key(String::len)
         .unwrap_or_else(|| destination.to_owned())
 }
 
-/// Explains a call to another cluster; `None`: it stays in the local one.
+/// Explains a call to another cluster. Returns `None` if the call is local.
 pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let (mut steps, traffic) = steps(facts, None)?;
     let is_proven = traffic.is_proven();
@@ -141,7 +142,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
 struct RemoteCall<'c, 'a> {
     facts: &'c CallFacts<'a>,
     upstream: &'c RegisteredUpstream,
-    /// `peer east` or `datacenter dc2`.
+    /// Human-readable name of the remote cluster, such as `peer east` or `datacenter dc2`.
     place: String,
 }
 
@@ -174,7 +175,7 @@ impl RemoteCall<'_, '_> {
             ))
     }
 
-    /// What the peer has sent about the service.
+    /// Builds the steps that check the service data imported from the peer.
     fn import(&self, peering: &v1::Peering) -> Vec<ExplainStep> {
         let service = &self.upstream.name;
         let place = &self.place;
@@ -182,7 +183,7 @@ impl RemoteCall<'_, '_> {
         let trace = ReadTrace::off();
         let reader = import.read(&trace);
         let instances = reader.connect_instances(service).rows;
-        // Each imported service has this entry.
+        // Every imported service has a `service-defaults` entry, even if it has no instances.
         let entry = reader.config_entry(Kind::ServiceDefaults, service).rows;
         if instances.is_empty() && entry.is_none() {
             let step = DESTINATION.failed(format!("{place} does not export {service}"));
@@ -224,7 +225,8 @@ impl RemoteCall<'_, '_> {
         steps
     }
 
-    /// A failure, as the caller's side has seen it. `is_reachable`: the probe has reached the application.
+    /// Builds the step for a failure observed by the caller's proxy. `is_reachable` is true if the probe reached the
+    /// application.
     fn failure(&self, failure: &ObservedFailure<'_>, is_reachable: bool) -> ExplainStep {
         let request = failure.request;
         let place = &self.place;

@@ -1,7 +1,7 @@
-//! Whether the latest failure is from before a change that concerns it. That does not show that the call works again.
+//! Determines whether the latest failure predates a relevant configuration change. An outdated failure does not imply
+//! that the call works again.
 //!
-//! Owns: comparing a failure with the present settings.
-//! Never: explains a failure; [`super::failure`] does.
+//! Only compares the failure with the current configuration. See [`super::failure`] for how failures are explained.
 
 use serde_json::Value;
 use weft_catalog::config_entry::Kind;
@@ -13,7 +13,7 @@ use crate::observed::ObservedFailure;
 
 /// Default of `LocalRequestTimeoutMs`.
 const LOCAL_TIMEOUT_MILLIS: u64 = 15_000;
-/// A proxy ends a request at most this time after its timeout, in milliseconds.
+/// Maximum delay between a timeout expiring and the proxy aborting the request, in milliseconds.
 const TIMEOUT_DELAY_MILLIS: u64 = 100;
 /// Time for a change to reach the proxies, in milliseconds.
 const PROPAGATION_MILLIS: u64 = 1_000;
@@ -34,7 +34,8 @@ pub(super) fn is_outdated(case: &CallCase<'_>) -> bool {
     }
 }
 
-/// Whether a success or a change came after the failure. Without one, it counts even if the catalog shows no cause for it.
+/// Returns `true` if a success or a catalog change occurred after the failure. A failure that is not superseded is
+/// reported even if the catalog shows no cause.
 fn is_superseded(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> bool {
     let cluster = &case.facts.cluster;
     let services = case.called_services();
@@ -48,7 +49,7 @@ fn is_superseded(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> bool {
         || failure.request.began_millis < changed + PROPAGATION_MILLIS
 }
 
-/// The `service-defaults` of the called service.
+/// Returns the destination's `service-defaults` entry as JSON.
 fn defaults(case: &CallCase<'_>) -> Value {
     let reader = case.facts.cluster.reader;
     let entry = reader.config_entry(Kind::ServiceDefaults, &case.destination.name);
@@ -61,7 +62,7 @@ fn has_more_time(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> bool {
     let limit = limit.filter(|limit| *limit > 0);
     let routes = case.chain.routes.iter().map(|route| route.timeout_millis);
     let limits = routes.filter(|limit| *limit > 0);
-    // The default applies only to requests whose route has no timeout.
+    // The default timeout applies only to requests on routes that have no timeout.
     let routes = &case.chain.routes;
     let has_default = routes.is_empty() || routes.iter().any(|route| route.timeout_millis == 0);
     let limits = limits.chain(limit.or(has_default.then_some(LOCAL_TIMEOUT_MILLIS)));
@@ -82,6 +83,6 @@ fn has_other_address(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> bool
     let proxies = case.destination.proxies.iter();
     let mut addresses = proxies.filter_map(|proxy| proxy.local_address());
     let is_same = addresses.any(|address| request.detail.contains(&address));
-    // Only the called side has the address.
+    // Only failures recorded by the destination's proxy contain the application's address.
     !request.outbound && !request.detail.is_empty() && !is_same
 }

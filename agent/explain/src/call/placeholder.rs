@@ -1,4 +1,4 @@
-//! Names in traffic figures that are not services, such as `(nobody)`.
+//! Placeholder names in traffic metrics that are not services, such as `(nobody)`.
 
 use weft_mesh::GatewayRoutes;
 use weft_proto::traffic_names::{CLIENTS, OUTSIDE, UNKNOWN_DESTINATION};
@@ -8,7 +8,7 @@ use crate::explanation::{ExplainStep, Explanation};
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::step_kind::{ANSWER, CALLER, DESTINATION, ROUTE};
 
-/// Whether a name in traffic figures stands for something other than a service.
+/// Returns `true` if a name in traffic metrics is a placeholder rather than a service.
 #[must_use]
 pub fn is_placeholder(name: &str) -> bool {
     meaning(name).is_some()
@@ -30,7 +30,7 @@ fn meaning(name: &str) -> Option<String> {
     Some(format!("{name} is not a service: it represents {meaning}"))
 }
 
-/// `None`: both names are services.
+/// Explains a call that involves a placeholder name. Returns `None` if both names are services.
 pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let summary = meaning(facts.caller).or_else(|| meaning(facts.destination))?;
     let pair = CalledPair {
@@ -39,7 +39,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         method: facts.method,
         path: facts.path_only(),
     };
-    // Records have no host, so they may be about another one.
+    // Failure records do not include the host, so ignore them if the query specifies a host.
     let failure = ObservedTraffic::read(&facts.cluster, &pair)
         .failure
         .filter(|_| facts.host().is_none());
@@ -48,13 +48,14 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         None => format!("{} calls {}", facts.caller, facts.destination),
     };
     let explanation = Explanation::conclude(question, steps(facts, failure)?, false, String::new());
-    // With a host, the question is where the gateway sends the request.
+    // If the query specifies a host, the summary describes where the gateway routes the request.
     let route = explanation.steps.iter().find(|step| step.kind == ROUTE.id);
     let summary = route.map_or(summary, |step| step.text.clone());
     Some(explanation.require_success(false, || summary))
 }
 
-/// What the name stands for, and why the proxy has responded itself. `None`: both names are services.
+/// Returns steps that describe the placeholder and why the proxy did not forward the request. Returns `None` if both
+/// names are services.
 pub(super) fn steps(
     facts: &CallFacts<'_>,
     failure: Option<ObservedFailure<'_>>,

@@ -1,7 +1,7 @@
-//! What the probe of a call has found, and what could not be seen.
+//! Interprets the probe results for a call, and reports what could not be observed.
 //!
-//! Owns: when the probe explains the failures of real calls, and when the two disagree.
-//! Never: explains a reason that proxies record, too; the caller's `explain` function does.
+//! Decides when a probe failure explains the failures of real calls and when the two disagree. Reasons that proxies
+//! also record are explained by the `explain` function that the caller passes in.
 
 use weft_base::counted;
 
@@ -11,9 +11,9 @@ use crate::observed::{ObservedFailure, ObservedTraffic};
 use crate::remedy::on_node;
 use crate::step_kind::{APPLICATION, CONNECTION, PROBE, PROXIES, UPSTREAM};
 
-/// Beginning of the summary of a call without a fault and without a success.
+/// Prefix of the summary for a call with neither a known fault nor an observed success.
 pub(super) const UNCONFIRMED: &str = "cannot confirm that the call works";
-/// Failures that look the same whether the network, a proxy or the application is at fault.
+/// Reason IDs that do not reveal whether the network, a proxy or the application is at fault.
 const SYMPTOMS: [&str; 8] = [
     "proxy.client_gone",
     "proxy.timeout",
@@ -24,11 +24,11 @@ const SYMPTOMS: [&str; 8] = [
     "proxy.connect_waited",
     "proxy.no_endpoint",
 ];
-/// Faults with which calls may still succeed.
+/// Probe faults that do not necessarily make calls fail.
 const SOFT_FAULTS: [&str; 2] = ["probe.application_silent", "probe.packet_loss"];
 
-/// The steps that explain what calls and the probe have met, the most specific one last. `explain`: the step for one failure; `None`
-/// if the present settings do not explain it.
+/// Returns the steps that explain the failures of the probe and of real calls, most specific last. `explain` builds the
+/// step for one failure, and returns `None` if the current configuration does not explain that failure.
 pub(super) fn observed_steps<'a>(
     traffic: &ObservedTraffic<'a>,
     explain: impl Fn(&ObservedFailure<'a>, bool) -> Option<ExplainStep>,
@@ -46,7 +46,7 @@ pub(super) fn observed_steps<'a>(
         .failure
         .is_some_and(|failure| SYMPTOMS.contains(&failure.request.reason.as_str()));
     let of_probe = attempt.and_then(|attempt| {
-        // An application may ignore connections without a request.
+        // An application may legitimately ignore a connection that sends no request, as the probe does.
         if attempt.request.reason == SOFT_FAULTS[0] && traffic.succeeds_meanwhile && !is_symptom {
             return None;
         }
@@ -76,8 +76,8 @@ pub(super) fn observed_steps<'a>(
     of_probe.into_iter().chain(of_calls).collect()
 }
 
-/// The step for a reason that only probes have. `called`: the service, and where the endpoint is, such as `on n2`; and its node,
-/// if it belongs to this cluster.
+/// Builds the step for a reason that only probes report. The tuple contains the service name, the endpoint's location
+/// (such as `on n2`), and the endpoint's node if it is in this cluster.
 pub(super) fn probe_fault(
     cluster: &ClusterFacts<'_>,
     failure: &ObservedFailure<'_>,
@@ -134,7 +134,7 @@ fn host_of(address: &str) -> &str {
         .map_or(address, |(host, _)| host.trim_matches(['[', ']']))
 }
 
-/// What the probe has tried.
+/// Builds the step that summarizes the probe's connection attempts.
 pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) -> ExplainStep {
     let Some(first) = traffic.attempts.first() else {
         return PROBE.skipped("no test connection was made");
@@ -162,7 +162,7 @@ pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) ->
     }
 }
 
-/// The summary of a call of which no success is seen, and no fault.
+/// Returns the summary for a call with neither an observed success nor a known fault.
 pub(super) fn unseen(traffic: &ObservedTraffic<'_>, silent_node: Option<&str>) -> String {
     let seen = match (silent_node, traffic.last_success) {
         (Some(node), _) => format!("the agent on {node} does not report"),

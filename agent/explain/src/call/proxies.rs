@@ -1,4 +1,4 @@
-//! Whether the proxies of both services run, with certificates and the newest configuration.
+//! Checks that the proxies of both services are running, with valid certificates and the latest configuration.
 
 use weft_base::ShellCommand;
 use weft_proto::v1;
@@ -12,7 +12,7 @@ use crate::presence::{RegisteredProxy, ServicePresence};
 use crate::remedy::on_node;
 use crate::step_kind::{CERTIFICATE, PROXIES};
 
-/// Problems of proxies that concern certificates.
+/// Reason IDs of certificate-related proxy problems.
 const CERTIFICATE_PROBLEMS: [&str; 4] = [
     "proxy.leaf_unknown",
     "proxy.leaf",
@@ -22,15 +22,16 @@ const CERTIFICATE_PROBLEMS: [&str; 4] = [
 /// Severity of problems that stop traffic.
 const CRITICAL: &str = "critical";
 
-/// What it means that a live agent does not report.
+/// Message for an agent that is alive but sends no reports.
 pub(super) const CUT_OFF: &str = "its agent cannot reach the servers, so it receives no changes";
 
-/// What lets the agent of a node report again.
+/// Returns the remedy that reconnects the agent on `node` to the servers.
 pub(super) fn reconnect(node: &str) -> String {
     format!("allow TCP from {node} to port 8300 of the servers; weft check on {node} tests that")
 }
 
-/// Proxies of both services that their agents have reported. An external program has certificates of its own.
+/// Returns the proxies of both services that their agents have reported. Externally run proxies are excluded, because
+/// they manage their own certificates.
 fn observed<'c>(
     case: &'c CallCase<'_>,
 ) -> impl Iterator<Item = (&'c RegisteredProxy<'c>, &'c v1::ObservedProxy)> {
@@ -71,7 +72,7 @@ pub(super) fn certificates(case: &CallCase<'_>) -> ExplainStep {
         combined(steps).filter(|step| !step.reason.is_empty()),
         skewed_clock(case),
     ) {
-        // Servers sign no certificate for a machine with a wrong clock.
+        // Servers do not sign certificates for a node with a skewed clock, so report the skew as the cause.
         (Some(step), Some(clock)) => {
             return ExplainStep {
                 verdict: step.verdict,
@@ -134,7 +135,7 @@ fn certificate(
     CERTIFICATE.ok(format!("{place} has a valid certificate"))
 }
 
-/// What lets the agent of `node` get a certificate again, by the text of its problem.
+/// Returns the remedy for a certificate problem on `node`, chosen by the problem's detail message.
 fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
     let detail = detail.to_ascii_lowercase();
     if detail.contains("permission denied") || detail.contains("acl") {
@@ -149,7 +150,8 @@ fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
     }
 }
 
-/// Certificates fail if clocks differ too much. Agents compare theirs with that of their server, and members with each other.
+/// Returns a warning if clock skew could break certificate validation. Uses both the skew between agents and their
+/// server, and the skew between gossip members.
 pub(super) fn skewed_clock(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let mut findings = cluster.findings("gossip.clocks");
@@ -176,7 +178,7 @@ pub(super) fn skewed_clock(case: &CallCase<'_>) -> Option<ExplainStep> {
     })
 }
 
-/// The largest difference between the clock of one of these nodes and that of its server.
+/// Returns a warning for the node with the largest clock skew relative to its server, if that skew is significant.
 pub(super) fn reported_skew<'n>(
     cluster: &ClusterFacts<'_>,
     nodes: impl Iterator<Item = &'n str>,
@@ -204,7 +206,7 @@ pub(super) fn proxies(case: &CallCase<'_>) -> ExplainStep {
         of(&case.destination, false),
         terminating::gateway_problem(case),
     ];
-    // A fault of all proxies of one service is a fault of all calls.
+    // A fault that affects all proxies of either service breaks every call, so it ranks first.
     let rank = |step: &ExplainStep| match step.verdict {
         StepVerdict::Failed if !step.is_partial => 0,
         StepVerdict::Failed => 1,
@@ -253,7 +255,8 @@ fn one_proxy(
     if let Some(step) = problem(case, proxy, observed, is_caller) {
         return step;
     }
-    // While another program has the port of one proxy, the agent does not know which configuration the others use.
+    // While any of its proxies has a port conflict, the agent cannot determine which configuration the other proxies
+    // have applied.
     let has_conflict = observed.problems.iter().any(is_port_conflict);
     if observed.applied_index < observed.wanted_index && !has_conflict {
         let text = format!(
@@ -275,7 +278,7 @@ fn is_port_conflict(problem: &v1::ObservedProblem) -> bool {
     problem.reason == "proxy.listen"
 }
 
-/// A node whose agent has not reported.
+/// Builds the step for a proxy on a node that has sent no recent report.
 fn silent_agent(
     cluster: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,
@@ -286,7 +289,8 @@ fn silent_agent(
     let fault = instance_fault::of_proxy(cluster, service, proxy);
     let fault = fault.filter(|fault| fault.reason == "instance.node_failed");
     match fault {
-        // Failed nodes of the called service are not called; see the step of the instances.
+        // Failed destination nodes receive no calls and are reported by the instances step, so fail here only for the
+        // caller.
         Some(fault) if is_caller => PROXIES
             .failed(fault.text)
             .because(fault.reason)
@@ -305,7 +309,7 @@ fn silent_agent(
     }
 }
 
-/// A problem that stops the traffic of this call.
+/// Returns a failed step if the proxy reports a problem that blocks this call.
 fn problem(
     case: &CallCase<'_>,
     proxy: &RegisteredProxy<'_>,
@@ -357,7 +361,7 @@ fn problem(
         .failed(format!("{place}: {}", found.detail))
         .because(&*found.reason)
         .mended_by(remedy);
-    // The counts of a process that does not respond are from before that.
+    // Mark the step as observed, because the traffic counts of an unresponsive process are stale.
     Some(if found.reason == gateway::PROCESS {
         step.observed()
     } else {

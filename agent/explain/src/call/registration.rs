@@ -1,4 +1,4 @@
-//! Whether both services are registered, each with a proxy.
+//! Checks that both services are registered and have a proxy.
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::ReadTrace;
@@ -15,10 +15,10 @@ use crate::remedy::with_two_services;
 use crate::similar;
 use crate::step_kind::{CALLER, DESTINATION, SERVERS, StepKind};
 
-/// Maximum number of nodes on which a misnamed proxy is looked for.
+/// Maximum number of nodes searched for a misnamed proxy.
 const NODES_MAX: usize = 16;
 
-/// Only if there is no leader.
+/// Returns a step that reports the missing leader, or `None` if the servers have a leader.
 pub(super) fn servers(case: &CallCase<'_>) -> Option<ExplainStep> {
     if case.facts.cluster.has_leader {
         return None;
@@ -39,11 +39,12 @@ pub(super) fn caller(case: &CallCase<'_>) -> ExplainStep {
     idle_caller(case).unwrap_or_else(|| registered(case, CALLER, &case.caller))
 }
 
-/// A known caller that is not registered now makes no calls, so none fail. Jobs are registered only while they run.
+/// Returns an inconclusive step if the caller is known but not currently registered, and therefore makes no calls. This
+/// is normal for jobs, which are registered only while they run.
 fn idle_caller(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let name = &case.caller.name;
-    // The clients of a missing gateway still send requests.
+    // A missing gateway does not count as idle, because its clients still send requests.
     if !case.caller.is_absent() || weft_mesh::GatewayRoutes::read(cluster.reader, name).is_some() {
         return None;
     }
@@ -191,7 +192,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
             "start {name} with weft run, or register it with a sidecar by weft services register; for a container, see weft containers"
         );
         let step = kind.failed(text).because("call.unknown_service");
-        // Which registrations are refused is not reported.
+        // Agents do not report which registrations were rejected, so this can only be a hint.
         return match cluster.findings("agent.in_sync").next() {
             None => step.mended_by(remedy),
             Some((node, _)) => {
@@ -206,7 +207,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
         "no service is registered as {name}. Similar names: {}",
         similar.join(", ")
     );
-    // Both names may be misspelt.
+    // Both names may be misspelled, so correct both in the suggested command.
     let [caller, destination] = [&case.caller, &case.destination].map(|service| {
         let meant = cluster.similar_services(&service.name).first().copied();
         meant
@@ -248,7 +249,8 @@ pub(super) fn add_sidecar(service: &str) -> String {
     )
 }
 
-/// A proxy beside an instance of the service that names another service, and that name.
+/// Finds a proxy on the same node as an instance of `service` that is registered for the wrong service name. Returns
+/// the proxy's ID and that name.
 fn misnamed_proxy(
     cluster: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,

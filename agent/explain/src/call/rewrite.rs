@@ -1,4 +1,4 @@
-//! The path that the called service receives if a route rewrites it.
+//! Computes the path that the destination receives when a route rewrites the request path.
 
 use weft_catalog::config_entry::Kind;
 
@@ -15,7 +15,7 @@ const EXAMPLES_MAX: usize = 16;
 pub(super) struct PathChange {
     kind: Kind,
     name: String,
-    /// As the called proxy normalizes it.
+    /// The rewritten path, normalized as the destination's proxy would normalize it.
     pub(super) path: String,
 }
 
@@ -29,7 +29,7 @@ impl PathChange {
     }
 }
 
-/// The rewrite of the path in question; `None`: it is unchanged, or the question has no path.
+/// Returns the rewrite applied to the queried path, or `None` if the path is unchanged or no path was given.
 pub(super) fn path_change(case: &CallCase<'_>) -> Option<PathChange> {
     let of_gateway = case
         .gateway
@@ -60,7 +60,7 @@ pub(super) fn step(case: &CallCase<'_>) -> Option<ExplainStep> {
     if case.traffic.client_errors == 0 || case.traffic.has_success() {
         return None;
     }
-    // Proxies do not record the paths of responses with a status 4xx, so an example stands for them.
+    // Proxies do not record the paths of requests with a 4xx response, so test the rewrite with an example path.
     let rewriting = case
         .chain
         .routes

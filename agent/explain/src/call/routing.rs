@@ -1,4 +1,4 @@
-//! Where the requests go: protocol, routes, and the instances that get them.
+//! Steps that check how requests are routed: the protocol, the routes, and the target instances.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ pub(super) fn protocol(case: &CallCase<'_>) -> ExplainStep {
         .decided_by(protocol_entry(case))
 }
 
-/// The entry that sets the protocol of the called service.
+/// Returns the config entry that sets the destination's protocol.
 pub(super) fn protocol_entry<'a>(case: &CallCase<'a>) -> Option<&'a ParsedConfigEntry> {
     let reader = case.facts.cluster.reader;
     let own = reader.config_entry(Kind::ServiceDefaults, &case.destination.name);
@@ -90,8 +90,8 @@ pub(super) fn route(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
-/// The step of a call that config entries lead to a peer or datacenter which the caller's agent does not know. Upstreams that
-/// name one themselves are explained in `other_cluster`.
+/// Returns a failed step if config entries route the call to a peer or datacenter that is unknown to the caller's
+/// agent. Upstreams that specify a peer or datacenter directly are handled in `other_cluster`.
 fn unknown_cluster(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let upstream = format!("{}:", case.upstream);
@@ -116,7 +116,7 @@ fn unknown_cluster(case: &CallCase<'_>) -> Option<ExplainStep> {
     Some(step.mended_by(remedy))
 }
 
-/// The step of a call whose chain is too large for the proxies, or for an explanation.
+/// Returns a step if the discovery chain is too large for the proxies, or too large to be explained.
 fn too_large(case: &CallCase<'_>) -> Option<ExplainStep> {
     let mut problems = case.chain.problems.iter();
     let step = problems.find_map(|problem| match problem.reason {
@@ -137,13 +137,13 @@ fn too_large(case: &CallCase<'_>) -> Option<ExplainStep> {
     Some(step.decided_by(chain_entry(case)))
 }
 
-/// Whether none of the targets has an instance, healthy or not.
+/// Returns `true` if no target has any instance, healthy or not.
 fn is_dead(share: &ChainShare) -> bool {
     let mut targets = share.targets.iter();
     targets.all(|target| target.instances.is_empty())
 }
 
-/// The settings of the chain that have no effect explain a share without targets.
+/// Builds the failed step for a split without targets, using the chain's resolver problems as the cause.
 fn leads_nowhere(case: &CallCase<'_>) -> ExplainStep {
     let problems = case.chain.problems.iter();
     let mut problems = problems.filter(|problem| problem.reason.starts_with("proxy.resolver"));
@@ -202,7 +202,7 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
     }
     let similar = cluster.similar_services(&target.service);
     let dead = DeadTarget { subset: "", ..dead };
-    // The service itself is not meant by its own redirect.
+    // Do not suggest the upstream's own name, because a service would not redirect to itself.
     let mut others = similar
         .into_iter()
         .filter(|name| !name.eq_ignore_ascii_case(&case.upstream));
@@ -220,7 +220,7 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
         .mended_by(remedy)
 }
 
-/// The filter of a target's subset, in parentheses.
+/// Returns the filter expression of a target's subset, in parentheses.
 fn filter_of(case: &CallCase<'_>, target: &ChainTarget) -> String {
     let reader = case.facts.cluster.reader;
     let entry = reader.config_entry(Kind::ServiceResolver, &target.service);
@@ -231,7 +231,7 @@ fn filter_of(case: &CallCase<'_>, target: &ChainTarget) -> String {
     subset.map_or_else(String::new, |subset| format!(" ({})", subset.filter))
 }
 
-/// The first entry that determines where requests go.
+/// Returns the upstream's router, splitter or resolver entry, whichever exists first in that order.
 pub(super) fn chain_entry<'a>(case: &CallCase<'a>) -> Option<&'a ParsedConfigEntry> {
     let kinds = [
         Kind::ServiceRouter,
@@ -331,7 +331,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
             .mended_by(remedy);
     }
     let targets = live.iter().filter_map(|share| share.targets.first());
-    // Several shares can lead to one instance.
+    // Deduplicate, because several splits can route to the same instance.
     let all: BTreeSet<_> = targets.flat_map(|target| &target.instances).collect();
     let used = all.iter().filter(|instance| instance.is_used).count();
     if used == all.len() {
@@ -349,7 +349,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
-/// Why the first unused instance of a target gets no calls.
+/// Returns the reason why the first unused instance of `target` receives no calls.
 fn target_fault(case: &CallCase<'_>, target: &ChainTarget) -> Option<InstanceFault> {
     let cluster = &case.facts.cluster;
     let other;

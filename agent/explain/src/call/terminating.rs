@@ -1,6 +1,6 @@
-//! Calls to services outside the mesh: whether a terminating gateway leads there.
+//! Steps for calls to services outside the mesh, which are reached through a terminating gateway.
 //!
-//! Owns: the steps that differ for such a service, because it has no proxies.
+//! Such services have no proxies, so these steps replace the regular proxy-based steps.
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::InstanceHealth;
@@ -11,12 +11,13 @@ use crate::observed::ObservedFailure;
 use crate::remedy::on_node;
 use crate::step_kind::{APPLICATION, DESTINATION, INSTANCES, PROXIES};
 
-/// Reason id: no terminating gateway leads to the service.
+/// Reason ID reported when no terminating gateway routes to the service.
 const NO_GATEWAY: &str = "egress.no_gateway";
 /// Severity of problems that stop traffic.
 const CRITICAL: &str = "critical";
 
-/// Whether a gateway is registered; `None`: the destination is in the mesh.
+/// Checks that a terminating gateway is registered for the destination. Returns `None` if the destination is in the
+/// mesh.
 pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
     let service = &case.destination;
     let cluster = &case.facts.cluster;
@@ -41,7 +42,8 @@ pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
     Some(DESTINATION.ok(text))
 }
 
-/// A problem of a gateway with the destination; `None`: there is none, or no agent has reported it.
+/// Returns a failed step if a gateway reports a critical problem with the destination, or `None` if no such problem was
+/// reported.
 pub(super) fn gateway_problem(case: &CallCase<'_>) -> Option<ExplainStep> {
     let service = &case.destination;
     let cluster = &case.facts.cluster;
@@ -51,7 +53,7 @@ pub(super) fn gateway_problem(case: &CallCase<'_>) -> Option<ExplainStep> {
         let mut problems = observed.problems.iter();
         let problem = problems.find(|problem| {
             let detail = problem.detail.to_ascii_lowercase();
-            // Problems with a certificate have the name in quotes.
+            // Certificate problems mention the service name in quotes.
             let is_of_service = detail.starts_with(&format!("{name}: "))
                 || detail.contains(&format!("\"{name}\""))
                 || problem.reason.starts_with("gateway.");
@@ -69,7 +71,8 @@ pub(super) fn gateway_problem(case: &CallCase<'_>) -> Option<ExplainStep> {
     Some(step.partly(service.gateways.len() > 1))
 }
 
-/// Whether a gateway is healthy; `None`: the destination is in the mesh, or no gateway is registered.
+/// Checks that at least one gateway is healthy. Returns `None` if the destination is in the mesh or no gateway is
+/// registered.
 pub(super) fn instances(case: &CallCase<'_>) -> Option<ExplainStep> {
     let service = &case.destination;
     if !service.is_outside_mesh {
@@ -89,7 +92,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> Option<ExplainStep> {
     Some(INSTANCES.failed(text).because(NO_GATEWAY).mended_by(remedy))
 }
 
-/// The gateway cannot connect to the service.
+/// Builds the failed step for a gateway that cannot connect to the service.
 pub(super) fn unreachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let node = case.facts.cluster.node_name(failure.node);
     let text = format!(

@@ -1,4 +1,4 @@
-//! How the application of the caller reaches the called service: by the local port of an upstream, or by a virtual
+//! Checks how the calling application reaches the destination: through an upstream's local port or through a virtual
 //! address.
 
 use std::net::IpAddr;
@@ -17,15 +17,15 @@ use crate::remedy::on_node;
 use crate::similar;
 use crate::step_kind::UPSTREAM;
 
-/// Maximum number of upstreams of a caller whose routes are followed to the called service.
+/// Maximum number of a caller's upstreams that are searched for a route to the destination.
 const DETOURS_MAX: usize = 64;
-/// Suggested local port of a first upstream.
+/// Local port suggested for a service's first upstream.
 const FIRST_PORT: u16 = 5_000;
-/// End of a fault if another proxy of the same agent has the port.
+/// Suffix of the error message when another proxy of the same agent already listens on the port.
 const OWN_CONFLICT: &str = "already does";
 
-/// Another upstream of the caller whose routes lead to `destination`, with its chain. `None`: there is a direct way, or
-/// none.
+/// Finds another upstream of the caller that routes to `destination`, and returns its name and chain. Returns `None` if
+/// the caller reaches `destination` directly or not at all.
 pub(super) fn detour(
     cluster: &ClusterFacts<'_>,
     caller: &ServicePresence<'_>,
@@ -67,7 +67,7 @@ pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
         )),
         Some(registration) => of_registration(case, proxy, registration),
     });
-    // Workers have other upstreams than the instances of their service, and than each other.
+    // A worker's upstreams can differ from those of its service's instances and of other workers.
     let steps: Vec<_> = case
         .caller
         .proxies
@@ -106,7 +106,7 @@ fn of_registration(
     registration: &ProxyRegistration,
 ) -> ExplainStep {
     let mut upstreams = registration.upstreams.iter();
-    // Another cluster may have a service of the same name, whose upstream does not lead here.
+    // Compare labels rather than names, because an upstream may target a service of the same name in another cluster.
     let datacenter = case.facts.cluster.datacenter;
     let is_meant = |upstream: &&RegisteredUpstream| {
         upstream_label(upstream, datacenter).eq_ignore_ascii_case(&case.upstream)
@@ -183,7 +183,7 @@ fn registered_upstream(
     })
 }
 
-/// The fault that the called service has no port of the requested name.
+/// Returns a failed step if the destination has no port with the name that the upstream requests.
 fn missing_port(
     case: &CallCase<'_>,
     upstream: &RegisteredUpstream,
@@ -214,7 +214,8 @@ fn missing_port(
     Some(failed("proxy.upstream_port", why, remedy))
 }
 
-/// What lets a proxy listen on `address`. `other`: how it gets another port.
+/// Returns the remedy for a proxy that cannot listen on `address`. `other` is the remedy that assigns a different port,
+/// used if another proxy causes the conflict.
 pub(super) fn free_port(
     detail: &str,
     address: &str,
@@ -235,7 +236,8 @@ pub(super) fn free_port(
     format!("{command}: stop the program that it shows")
 }
 
-/// Why a proxy cannot listen on an address. Agents of older versions report the faults of all listeners for each proxy.
+/// Returns the reason why `proxy` cannot listen on `address`. Filters by address, because older agents report the
+/// errors of all listeners on every proxy.
 pub(super) fn listen_fault<'a>(
     cluster: &ClusterFacts<'a>,
     proxy: &RegisteredProxy<'_>,
@@ -250,7 +252,7 @@ pub(super) fn listen_fault<'a>(
     let own = format!("{} ", proxy.id());
     let found = problems.find(|problem| {
         let detail = problem.detail.as_str();
-        // Of two proxies with the same port, one listens.
+        // If two proxies use the same port, only the proxy named at the start of the message failed to listen.
         let is_own = !detail.ends_with(OWN_CONFLICT) || detail.starts_with(&own);
         problem.reason == "proxy.listen" && detail.contains(&address) && is_own
     });

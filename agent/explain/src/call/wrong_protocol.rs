@@ -1,6 +1,6 @@
-//! Applications that use another protocol than the one that the called service is declared with.
+//! Diagnoses applications that use a different protocol from the one declared for the destination.
 //!
-//! Owns: which side does, and what makes both use the same protocol.
+//! Determines which side is mismatched and suggests a change that makes both sides agree.
 
 use serde_json::json;
 use weft_catalog::config_entry::Kind;
@@ -16,7 +16,8 @@ pub(super) fn is_http2(case: &CallCase<'_>) -> bool {
     matches!(case.chain.protocol.as_str(), "http2" | "grpc")
 }
 
-/// A proxy has recognized the other protocol by its first bytes, and describes it in the failure.
+/// Builds the step for a protocol mismatch that a proxy detected from the first bytes and described in the failure
+/// detail.
 pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let caller = &case.caller.name;
     let destination = &case.destination.name;
@@ -50,7 +51,7 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
     } else {
         set_protocol(case, "tcp")
     };
-    // The rest of the text is a remedy too.
+    // Drop the text after the colon, which contains the proxy's own remedy.
     let fault = detail.split_once(": ").map_or(detail, |(fault, _)| fault);
     PROTOCOL
         .failed(fault)
@@ -59,14 +60,14 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         .mended_by(remedy)
 }
 
-/// A proxy could not read a request or a response.
+/// Builds the step for a request or response that a proxy could not parse.
 pub(super) fn unreadable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let caller = &case.caller.name;
     let destination = &case.destination.name;
     let wanted = case.chain.protocol.as_str();
     let is_client = failure.request.reason.starts_with("http.");
     let side = if is_client { caller } else { destination };
-    // An application that does not understand HTTP/2 usually has HTTP/1.
+    // An application that does not support HTTP/2 usually supports HTTP/1.
     let right = if is_http2(case) && !is_client {
         "http"
     } else {

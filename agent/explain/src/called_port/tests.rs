@@ -2,7 +2,8 @@ use serde_json::json;
 
 use super::*;
 
-/// The pod `shop/db-0` has the account `store`, the Services `db` and `metrics`, and the headless Service `peers`.
+/// Builds test records in which the pod `shop/db-0` uses the service account `store` and backs the Services `db`,
+/// `metrics` and `peers` (headless).
 fn records() -> ClusterRecords {
     let keys = ClusterKeys("k");
     let names = json!([
@@ -49,7 +50,7 @@ fn check(texts: &str, expected: &str) {
 }
 
 #[test]
-fn a_service_is_found_by_all_its_names_and_addresses() {
+fn service_resolves_by_dns_name_address_and_node_port() {
     check(
         "metrics:80 shop/metrics:80 Metrics.shop metrics.shop.svc:80 metrics.shop.svc.cluster.local.:80",
         "metrics at 9090 []",
@@ -59,7 +60,7 @@ fn a_service_is_found_by_all_its_names_and_addresses() {
 }
 
 #[test]
-fn each_port_of_a_pod_has_its_own_names() {
+fn pod_ports_resolve_to_separate_mesh_names() {
     check("shop/db-0 fd00::7", "db at 5432 [db]");
     check(
         "shop/db-0:9090 10.1.0.7:9090 [fd00::7]:9090",
@@ -75,7 +76,7 @@ fn each_port_of_a_pod_has_its_own_names() {
 }
 
 #[test]
-fn other_destinations_are_not_taken_for_kubernetes() {
+fn non_kubernetes_destinations_do_not_resolve() {
     check(
         "metrics.example.com:80 metrics.shop.example db-0.com shop/metrics 10.0.0.1:22 10.3.0.1:22 metrics:99999 : /",
         "none",
@@ -83,7 +84,7 @@ fn other_destinations_are_not_taken_for_kubernetes() {
 }
 
 #[test]
-fn a_success_at_another_port_proves_nothing() {
+fn narrow_discards_successes_on_other_ports() {
     let attempt = v1::ObservedRequest {
         source: "web".to_owned(),
         destination: "store".to_owned(),
@@ -116,7 +117,7 @@ fn a_success_at_another_port_proves_nothing() {
 }
 
 #[test]
-fn pods_outside_the_mesh_are_counted() {
+fn endpoints_outside_mesh_are_counted() {
     let mut records = records();
     let outside = RoutedPod {
         name: None,

@@ -1,11 +1,12 @@
-//! Faults of calls: one row per fault.
+//! Table-driven tests for call explanations, with one row per fault.
 
 use serde_json::json;
 
 use super::world::{NOW_MILLIS, TestWorld};
 use crate::{ExplainVerdict, StepVerdict, explain_health, explain_request, services_of_request};
 
-/// Name of the fault, the fault itself, the step that is its cause, and a part of the remedy.
+/// A test case: its name, a function that injects the fault, the ID of the expected cause step, and a substring of the
+/// expected remedy.
 type FaultCase = (&'static str, fn(&mut TestWorld), &'static str, &'static str);
 
 #[rustfmt::skip]
@@ -55,7 +56,7 @@ w.destination = "dbb";}, "caller", "weft explain call web db"),
     ("the default subset is empty", |w| w.entry(subsets(json!({"DefaultSubset": "v3"}))), "route", "weft config write -"),
     ("a route leads to an unknown service", |w| { http(w); w.entry(json!({"Kind": "service-router", "Name": "db", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"Service": "gone"}}]})); }, "route", r#""Routes":[]"#),
     ("the chain is too large", |w| { http(w); w.entry(json!({"Kind": "service-splitter", "Name": "db", "Splits": [{"Weight": 100, "RequestHeaders": {"Set": {"x-large": "v".repeat(100_000)}}}]})); routes(w, 400); }, "route", "weft config read -kind service-router -name db"),
-    // ---- causes that look like others
+    // ---- faults that resemble other faults
     ("a proxy has no file descriptors", |w| { w.fails("db-proxy", "proxy.no_application").detail = "Too many open files".to_owned(); }, "limits:system", "LimitNOFILE"),
     ("a dependency of the service fails", |w| { w.fails("db-proxy", ""); let own = w.fails("db-proxy", "proxy.no_endpoint"); own.source = "db".to_owned();
 own.destination = "disk".to_owned(); }, "answer", "weft explain call db disk"),
@@ -116,7 +117,7 @@ own.destination = "disk".to_owned(); }, "answer", "weft explain call db disk"),
     ("too many connections are open", |w| { w.entry(json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": {"Defaults": {"Limits": {"MaxConnections": 1}}}})); w.fails("web-proxy", "proxy.limit"); }, "limits", "raise Limits"),
     ("the registration limits open connections", |w| { w.upstream("Config", json!({"limits": {"max_connections": 1}})); w.fails("web-proxy", "proxy.limit"); }, "limits", "raise limits in config of the upstream db"),
     ("a limit of 0 allows nothing", |w| w.entry(json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": {"Defaults": {"Limits": {"MaxConnections": 0}}}})), "limits", "weft config write -"),
-    // ---- the application and its answers
+    // ---- the application and its responses
     ("nothing listens behind the proxy", |w| { w.fails("db-proxy", "proxy.no_application"); }, "application", "start db on n2"),
     ("the registered port is wrong", |w| { w.check("db", "passing", "TCP connect 127.0.0.1:9091: Success"); w.fails("db-proxy", "proxy.no_application"); }, "application", "127.0.0.1:9091"),
     ("nothing listens, and there was no call", |w| w.finding("n2", "mesh.services", "db does not accept connections at 127.0.0.1:9090"), "application", "start db on n2"),
@@ -131,13 +132,13 @@ request.instance = "db-2-proxy".to_owned(); } }, "answer", "weft maint -enable -
     ("the application answers with errors", |w| { http(w); w.fails("db-proxy", "").status = 500; }, "answer", "weft tap db -from=web -failures"),
 ];
 
-/// The proxy has recognized the protocol of an application.
+/// Records a `proxy.wrong_protocol` failure in which `proxy` detected the protocol described by `found`.
 fn speaks(world: &mut TestWorld, proxy: &str, found: &str) {
     let request = world.fails(proxy, "proxy.wrong_protocol");
     request.detail = format!("db is declared as http, but its application {found}");
 }
 
-/// `web` is a gateway that does not listen.
+/// Turns `web` into a gateway that is not listening.
 fn gateway(world: &mut TestWorld) {
     let observed = world.observed("web-proxy");
     observed.id = "web".to_owned();
@@ -146,7 +147,7 @@ fn gateway(world: &mut TestWorld) {
     world.service("web").kind = "api-gateway".to_owned();
 }
 
-/// `db` has no sidecar, and a terminating gateway in its place.
+/// Replaces the sidecar of `db` with a terminating gateway.
 fn outside(world: &mut TestWorld) {
     let gateway = world.service("db-proxy");
     gateway.kind = "terminating-gateway".to_owned();
@@ -156,7 +157,7 @@ fn outside(world: &mut TestWorld) {
         .entry(json!({"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "db"}]}));
 }
 
-/// Another program is to run the proxy of `db`.
+/// Marks the proxy of `db` as run by an external program.
 fn external(world: &mut TestWorld) {
     world.observed("db-proxy").run_by = "my proxy".to_owned();
 }
@@ -170,13 +171,13 @@ fn ports() -> Vec<weft_proto::v1::NamedPort> {
     vec![port("http", 9_090), port("admin", 9_091)]
 }
 
-/// All services use HTTP.
+/// Sets the protocol of all services to HTTP.
 fn http(world: &mut TestWorld) {
     world
         .entry(json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}));
 }
 
-/// A router with so many routes to `db` itself, besides the default one.
+/// Adds a router for `db` with `count` routes to `db`, in addition to the default route.
 fn routes(world: &mut TestWorld, count: usize) {
     let routes = vec![json!({"Destination": {"Service": "db"}}); count];
     world.entry(json!({"Kind": "service-router", "Name": "db", "Routes": routes}));
@@ -188,7 +189,7 @@ fn resolver(mut fields: serde_json::Value) -> serde_json::Value {
     fields
 }
 
-/// A resolver with the subsets v1, which has the instance, and v3, which has none.
+/// Builds a resolver with two subsets: `v1`, which contains the instance, and `v3`, which is empty.
 fn subsets(mut fields: serde_json::Value) -> serde_json::Value {
     fields["Subsets"] = json!({
         "v1": {"Filter": "Service.Meta.version == v1", "OnlyPassing": true},
@@ -201,7 +202,7 @@ fn intentions(name: &str, sources: serde_json::Value) -> serde_json::Value {
     json!({"Kind": "service-intentions", "Name": name, "Sources": sources})
 }
 
-/// `web` may only `GET /api…`.
+/// Restricts `web` to `GET` requests with the path prefix `/api`.
 fn only_api(world: &mut TestWorld) {
     http(world);
     world.denies = true;
@@ -213,7 +214,7 @@ fn only_api(world: &mut TestWorld) {
 }
 
 #[test]
-fn the_first_cause_is_the_fault() {
+fn each_injected_fault_is_reported_as_cause_with_remedy() {
     for (name, fault, cause, remedy) in FAULTS {
         let mut world = TestWorld::healthy();
         fault(&mut world);
@@ -227,7 +228,7 @@ fn the_first_cause_is_the_fault() {
 }
 
 #[test]
-fn a_healthy_call_works() {
+fn healthy_call_is_reported_as_working_once_traffic_is_observed() {
     let mut world = TestWorld::healthy();
     let idle = world.explain_call();
     assert_eq!(idle.verdict, ExplainVerdict::Unknown, "{idle:#?}");
@@ -239,7 +240,7 @@ fn a_healthy_call_works() {
 }
 
 #[test]
-fn only_a_container_can_call_a_container_without_a_port() {
+fn missing_local_port_is_allowed_only_between_containers() {
     let mut world = TestWorld::healthy();
     world.proxy("db-proxy", "LocalServicePort", json!(0));
     let mut cause_with_container = |id| {
@@ -257,7 +258,7 @@ fn only_a_container_can_call_a_container_without_a_port() {
 }
 
 #[test]
-fn an_instance_counts_once_however_many_routes_lead_to_it() {
+fn instance_targeted_by_multiple_routes_is_counted_once() {
     let mut world = TestWorld::healthy();
     http(&mut world);
     routes(&mut world, 3);
@@ -267,7 +268,7 @@ fn an_instance_counts_once_however_many_routes_lead_to_it() {
 }
 
 #[test]
-fn without_reports_nothing_is_certain() {
+fn verdict_is_unknown_without_agent_reports() {
     let mut world = TestWorld::healthy();
     for node in ["n1", "n2", "n3"] {
         world.silence(node);
@@ -281,7 +282,7 @@ fn without_reports_nothing_is_certain() {
 }
 
 #[test]
-fn a_repaired_failure_does_not_count() {
+fn failure_is_ignored_after_later_requests_succeed() {
     let mut world = TestWorld::healthy();
     world.fails("db-proxy", "proxy.no_application").began_millis -= 30_000;
     assert_eq!(world.explain_call().verdict, ExplainVerdict::Fails);
@@ -296,8 +297,8 @@ fn a_repaired_failure_does_not_count() {
 }
 
 #[test]
-fn a_removed_cause_does_not_count() {
-    /// Reason, duration in milliseconds, and detail.
+fn failure_is_ignored_after_config_change_removes_cause() {
+    /// A failure's reason ID, duration in milliseconds, and detail message.
     type RepairedFailure = (&'static str, u64, &'static str);
     let repaired: [RepairedFailure; 4] = [
         ("proxy.rate", 1, "db has reached its rate limit"),
@@ -341,7 +342,7 @@ fn a_removed_cause_does_not_count() {
 }
 
 #[test]
-fn a_refusal_can_be_counted_in_the_next_step() {
+fn failure_is_reported_when_counted_in_following_time_step() {
     let mut world = TestWorld::healthy();
     http(&mut world);
     world.fails("web-proxy", "http.malformed").began_millis -= 9_000;
@@ -355,7 +356,7 @@ fn a_refusal_can_be_counted_in_the_next_step() {
 }
 
 #[test]
-fn some_failures_degrade_a_call() {
+fn partial_failures_produce_degraded_verdict() {
     let mut world = TestWorld::healthy();
     world.traffic(0, 100, 5);
     world.fails("db-proxy", "").status = 500;
@@ -368,7 +369,7 @@ fn some_failures_degrade_a_call() {
 }
 
 #[test]
-fn later_steps_show_the_next_fault() {
+fn all_failed_steps_are_reported_in_order() {
     let mut world = TestWorld::healthy();
     world.proxy("web-proxy", "Upstreams", json!([]));
     world.denies = true;
@@ -380,7 +381,7 @@ fn later_steps_show_the_next_fault() {
 }
 
 #[test]
-fn a_request_is_found_by_its_id() {
+fn request_is_explained_by_request_id() {
     let mut world = TestWorld::healthy();
     http(&mut world);
     world.fails("web-proxy", "proxy.no_application").trail =
@@ -402,7 +403,7 @@ fn a_request_is_found_by_its_id() {
 }
 
 #[test]
-fn health_names_what_makes_an_instance_healthy() {
+fn health_explanation_reports_cause_of_critical_instance() {
     let mut world = TestWorld::healthy();
     let healthy = world.with_facts(|cluster| explain_health(cluster, "DB"));
     assert_eq!(healthy.verdict, ExplainVerdict::Works, "{healthy:#?}");
@@ -429,7 +430,7 @@ fn health_names_what_makes_an_instance_healthy() {
 }
 
 #[test]
-fn an_explicit_deny_is_the_intended_state() {
+fn explicit_deny_is_reported_as_intended_without_remedy() {
     for source in [
         json!({"Name": "web", "Action": "deny"}),
         json!({"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/"}}]}),
@@ -446,7 +447,7 @@ fn an_explicit_deny_is_the_intended_state() {
 }
 
 #[test]
-fn a_failure_counts_although_the_catalog_has_no_cause() {
+fn observed_failure_is_reported_without_cause_in_catalog() {
     for reason in [
         "intention.permission_deny",
         "jwt.missing",
@@ -461,7 +462,7 @@ fn a_failure_counts_although_the_catalog_has_no_cause() {
 }
 
 #[test]
-fn a_reset_is_not_blamed_on_the_application() {
+fn connection_reset_during_response_is_only_a_warning() {
     let mut world = TestWorld::healthy();
     world.traffic(0, 10, 0);
     world.fails("db-proxy", "proxy.reset").progress = "first_byte".to_owned();
@@ -473,7 +474,7 @@ fn a_reset_is_not_blamed_on_the_application() {
 }
 
 #[test]
-fn a_rewrite_is_shown_and_intentions_see_its_result() {
+fn intentions_are_evaluated_against_rewritten_path() {
     let mut world = TestWorld::healthy();
     only_api(&mut world);
     world.entry(json!({"Kind": "service-router", "Name": "db", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/v1"}}, "Destination": {"PrefixRewrite": "/api/"}}]}));

@@ -1,4 +1,4 @@
-//! Faults that only a comparison with earlier observations shows.
+//! Tests for faults that are detected by comparison with earlier observations.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use weft_cluster::{CatalogChange, ChangedKind};
 use super::world::{NOW_MILLIS, TestWorld};
 use crate::ExplainVerdict::{Degraded, Fails, Unknown, Works};
 
-/// The removal of an instance on n2, or the failure of its check.
+/// Builds a catalog change on `n2`: an instance deregistration or a check failure, depending on `kind`.
 fn change(kind: ChangedKind, name: &str, seconds_ago: u64) -> Arc<CatalogChange> {
     let check = |status| json!({"Name": "ready", "ServiceID": name, "Status": status}).to_string();
     Arc::new(CatalogChange {
@@ -30,7 +30,7 @@ fn change(kind: ChangedKind, name: &str, seconds_ago: u64) -> Arc<CatalogChange>
 }
 
 #[test]
-fn a_service_that_was_there_is_not_unknown() {
+fn recently_removed_service_is_reported_as_deregistered() {
     let mut world = TestWorld::healthy();
     world.unregister("db");
     world.changes = vec![change(ChangedKind::Service, "db", 40)];
@@ -38,7 +38,7 @@ fn a_service_that_was_there_is_not_unknown() {
 }
 
 #[test]
-fn a_job_between_runs_does_not_fail() {
+fn unregistered_job_between_runs_is_not_reported_as_failure() {
     let mut world = TestWorld::healthy();
     world.caller = "backup";
     world.expect(Fails, "no service is registered");
@@ -49,7 +49,7 @@ fn a_job_between_runs_does_not_fail() {
 }
 
 #[test]
-fn a_flapping_check_fails_but_a_redeployment_does_not() {
+fn flapping_check_is_reported_unless_service_was_redeployed() {
     let mut world = TestWorld::healthy();
     world.succeeds(0);
     world.changes = [20, 50]
@@ -63,7 +63,7 @@ fn a_flapping_check_fails_but_a_redeployment_does_not() {
 }
 
 #[test]
-fn a_success_between_two_failures_proves_nothing() {
+fn failures_recurring_after_success_are_reported_as_intermittent() {
     let mut world = TestWorld::healthy();
     world.succeeds(25_000);
     world.succeeds(0);
@@ -75,7 +75,7 @@ fn a_success_between_two_failures_proves_nothing() {
 }
 
 #[test]
-fn an_agent_that_reports_is_running() {
+fn failed_node_is_described_as_running_while_agent_still_reports() {
     let mut world = TestWorld::healthy();
     world.node_check("n2", "serfHealth");
     world.expect(Fails, "the agent on n2 is running");

@@ -1,4 +1,4 @@
-//! Locks: who holds them, and what frees them.
+//! Tests for lock explanations: which session holds a lock and how it is released.
 
 use weft_catalog::intention::DefaultPolicy;
 use weft_catalog::{Catalog, ReadTrace};
@@ -8,14 +8,14 @@ use weft_proto::v1::{self, KvVerb, stamped::Command};
 use crate::{ClusterFacts, ExplainVerdict, Explanation, LockFacts, explain_lock};
 
 const KEY: &str = "leader/importer";
-/// Cluster time of all commands.
+/// Cluster time at which all test commands are applied.
 const LOCKED_AT: u64 = 1_000_000;
 
 /// A node `n1` with a session that holds a lock.
 struct LockedKey {
     key: &'static str,
     session: v1::Session,
-    /// Status of the node's check afterwards.
+    /// Status of the node's check after the lock is acquired.
     node_status: &'static str,
     ends: bool,
     shows_sessions: bool,
@@ -80,7 +80,7 @@ impl LockedKey {
         commands
     }
 
-    /// The explanation for a key, some seconds after it was locked.
+    /// Explains the lock on `key`, `seconds` after it was acquired.
     fn explain(&self, key: &str, seconds: u64) -> Explanation {
         let mut catalog = Catalog::new();
         for (index, command) in (1..).zip(self.commands()) {
@@ -117,14 +117,14 @@ impl LockedKey {
     }
 }
 
-/// All texts of an explanation.
+/// Joins the texts of all steps in an explanation.
 fn texts(explanation: &Explanation) -> String {
     let texts = explanation.steps.iter().map(|step| step.text.as_str());
     texts.collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
+fn held_lock_reports_holder_and_release_command() {
     let is_alive = "weft session destroy s-1 # only if the lock holder is no longer running";
     let with = |change: fn(&mut LockedKey)| {
         let mut locked = LockedKey::default();
@@ -165,7 +165,7 @@ fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
 }
 
 #[test]
-fn the_lock_delay_ends_by_itself() {
+fn lock_delay_is_reported_until_expiry() {
     let ended = LockedKey {
         ends: true,
         ..LockedKey::default()
@@ -182,7 +182,7 @@ fn the_lock_delay_ends_by_itself() {
 }
 
 #[test]
-fn the_prefix_of_weft_lock_leads_to_its_key() {
+fn weft_lock_prefix_resolves_to_lock_key() {
     let locked = LockedKey {
         key: "backups/nightly/.lock",
         ..LockedKey::default()
@@ -193,7 +193,7 @@ fn the_prefix_of_weft_lock_leads_to_its_key() {
 }
 
 #[test]
-fn a_hidden_session_is_named_by_its_id_only() {
+fn only_session_id_is_shown_without_session_read_permission() {
     let hidden = LockedKey {
         shows_sessions: false,
         ..LockedKey::default()

@@ -1,4 +1,4 @@
-//! Faults that people have with a mesh, and the cause that an explanation has to name first.
+//! Tests that inject common mesh faults and verify that the explanation reports the correct cause.
 
 mod calls;
 mod gateways;

@@ -1,4 +1,4 @@
-//! DNS names: what an agent returns, and why it returns nothing.
+//! Tests for DNS explanations: which records an agent returns, and why an answer is empty.
 
 use serde_json::json;
 
@@ -20,7 +20,7 @@ fn explained(world: &TestWorld, name: &str, record_type: &str) -> Explanation {
 }
 
 #[test]
-fn names_with_records_are_answered() {
+fn resolvable_names_are_explained_without_fault() {
     let world = TestWorld::healthy();
     for (name, expected) in [
         ("db.service.consul", "DNS returns 10.0.0.2"),
@@ -50,7 +50,7 @@ fn names_with_records_are_answered() {
 }
 
 #[test]
-fn empty_responses_have_a_cause_and_a_better_name() {
+fn empty_answer_reports_cause_and_suggests_corrected_name() {
     let mut world = TestWorld::healthy();
     world.check("spare", "critical", "connection refused");
     world.proxy("spare-proxy", "DestinationServiceName", json!("other"));
@@ -134,7 +134,7 @@ fn empty_responses_have_a_cause_and_a_better_name() {
 }
 
 #[test]
-fn a_machine_that_does_not_forward_is_named() {
+fn resolver_that_does_not_forward_is_reported_as_cause() {
     let mut world = TestWorld::healthy();
     world.finding("n1", "dns.resolver", "db.service.consul is not resolved");
     let explanation = explained(&world, "db.service.consul", "");
@@ -146,7 +146,7 @@ fn a_machine_that_does_not_forward_is_named() {
 }
 
 #[test]
-fn an_agent_that_does_not_answer_is_not_blamed_on_the_resolver() {
+fn unresponsive_agent_is_reported_as_dns_no_answer() {
     let mut world = TestWorld::healthy();
     world.finding("n1", "dns.answers", "no answer within 3s");
     let explanation = explained(&world, "db.service.consul", "");
@@ -154,7 +154,7 @@ fn an_agent_that_does_not_answer_is_not_blamed_on_the_resolver() {
 }
 
 #[test]
-fn a_resolver_fails_only_if_it_has_worked_before() {
+fn resolver_step_fails_only_if_forwarding_worked_previously() {
     use weft_proto::v1;
     let mut world = TestWorld::healthy();
     world.observations.reports[0].probes.push(v1::ProbeResult {

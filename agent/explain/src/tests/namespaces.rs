@@ -1,4 +1,4 @@
-//! Services in namespaces: remedies name them so that the commands work.
+//! Tests that remedies use correctly qualified names for services in namespaces.
 
 use serde_json::{Value, json};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
@@ -7,7 +7,7 @@ use super::world::TestWorld;
 use crate::remedy::change_entry;
 use crate::{ClusterFacts, DnsFacts, Explanation, explain_dns, explain_health};
 
-/// `shop/web` calls `shop/cart`, beside the services in `default`.
+/// Builds a world in which `shop/web` calls `shop/cart`, in addition to the services in `default`.
 fn shop() -> TestWorld {
     let mut world = TestWorld::healthy();
     let upstreams = json!([{"DestinationName": "shop/cart", "LocalBindPort": 5000}]);
@@ -28,7 +28,7 @@ fn check(explanation: &Explanation, text: &str, remedy: &str) {
 }
 
 #[test]
-fn a_call_into_another_namespace_needs_an_upstream_and_an_intention_for_it() {
+fn cross_namespace_call_requires_qualified_upstream_and_intention() {
     let mut world = shop();
     world.destination = "db";
     check(
@@ -58,7 +58,7 @@ fn a_call_into_another_namespace_needs_an_upstream_and_an_intention_for_it() {
 }
 
 #[test]
-fn a_name_in_another_namespace_is_suggested_only_to_its_readers() {
+fn name_in_other_namespace_is_suggested_only_with_read_permission() {
     shop().with_facts(|cluster| {
         check(
             &explain_health(cluster, "cart"),
@@ -94,7 +94,7 @@ fn a_name_in_another_namespace_is_suggested_only_to_its_readers() {
 }
 
 #[test]
-fn an_entry_in_a_command_has_consuls_form() {
+fn config_entry_in_remedy_uses_consul_format() {
     let command = shop().with_facts(|cluster| {
         change_entry(
             cluster.reader,

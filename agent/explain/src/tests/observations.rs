@@ -1,4 +1,4 @@
-//! Faults that the catalog does not have: only calls and probes show them.
+//! Tests for faults that are visible only in traffic and probes, not in the catalog.
 
 use serde_json::json;
 use weft_proto::v1;
@@ -6,7 +6,8 @@ use weft_proto::v1;
 use super::world::{NOW_MILLIS, TestWorld};
 use crate::{CalledPort, ExplainVerdict};
 
-/// A probe from `web` that has ended with this reason; empty: at the application.
+/// Builds a world with a probe from `web` that failed with `reason`. If `reason` is empty, the probe reached the
+/// application.
 fn probed(reason: &str, uses_http: bool) -> TestWorld {
     let mut world = TestWorld::healthy();
     let attempt = v1::ObservedRequest {
@@ -25,7 +26,7 @@ fn probed(reason: &str, uses_http: bool) -> TestWorld {
     world
 }
 
-/// Four calls a second, of which the last success was so many milliseconds ago.
+/// Adds 240 successful calls, the last of which ended `ago` milliseconds ago.
 fn succeeded(world: &mut TestWorld, ago: u64) {
     world.traffic(0, 240, 0);
     let counts = world.observations.calls[0].steps[0].counts.as_mut();
@@ -33,7 +34,7 @@ fn succeeded(world: &mut TestWorld, ago: u64) {
 }
 
 #[test]
-fn a_connection_proves_only_a_service_without_http() {
+fn successful_probe_confirms_tcp_service_but_not_http_service() {
     assert_eq!(
         probed("", false).explain_call().verdict,
         ExplainVerdict::Works
@@ -45,7 +46,7 @@ fn a_connection_proves_only_a_service_without_http() {
 }
 
 #[test]
-fn calls_that_have_stopped_do_not_work() {
+fn verdict_is_unknown_when_last_success_is_stale() {
     for (ago, verdict) in [
         (200, ExplainVerdict::Works),
         (6_000, ExplainVerdict::Unknown),
@@ -57,7 +58,7 @@ fn calls_that_have_stopped_do_not_work() {
 }
 
 #[test]
-fn the_probe_shows_what_a_client_was_waiting_for() {
+fn probe_result_identifies_cause_of_client_timeout() {
     for (reason, step, words) in [
         ("", "application", "is slow"),
         (
@@ -92,7 +93,7 @@ fn the_probe_shows_what_a_client_was_waiting_for() {
 }
 
 #[test]
-fn a_deadline_within_a_response_is_a_failure() {
+fn deadline_exceeded_mid_response_is_reported_as_failure() {
     let mut world = probed("", true);
     succeeded(&mut world, 6_000);
     for _ in 0..3 {
@@ -109,7 +110,7 @@ fn a_deadline_within_a_response_is_a_failure() {
 }
 
 #[test]
-fn a_wrong_clock_is_named_while_open_connections_still_work() {
+fn clock_skew_is_reported_even_while_calls_succeed() {
     let mut world = probed("", true);
     succeeded(&mut world, 200);
     world.observations.reports[1].clock_ahead_millis = -7_200_000;
@@ -121,7 +122,7 @@ fn a_wrong_clock_is_named_while_open_connections_still_work() {
 }
 
 #[test]
-fn a_success_in_the_future_proves_nothing() {
+fn success_with_future_timestamp_is_ignored() {
     let mut world = probed("proxy.connect_timeout", true);
     succeeded(&mut world, 0);
     let counts = world.observations.calls[0].steps[0].counts.as_mut();
@@ -130,7 +131,7 @@ fn a_success_in_the_future_proves_nothing() {
 }
 
 #[test]
-fn at_a_pod_the_most_specific_intention_of_its_names_decides_and_health_does_not() {
+fn direct_pod_call_uses_most_specific_intention_and_ignores_health() {
     for (source, verdict) in [("*", ExplainVerdict::Works), ("web", ExplainVerdict::Fails)] {
         let mut world = probed("", false);
         world.port = Some(CalledPort {
@@ -146,7 +147,7 @@ fn at_a_pod_the_most_specific_intention_of_its_names_decides_and_health_does_not
 }
 
 #[test]
-fn a_closed_port_of_a_pod_is_named_as_it_was_called() {
+fn closed_pod_port_is_reported_with_queried_label() {
     let mut world = probed("proxy.no_application", false);
     let label = "port 6000 of the Service shop/db";
     world.port = Some(CalledPort {

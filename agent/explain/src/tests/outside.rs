@@ -13,7 +13,7 @@ fn explained(world: &TestWorld, target: &str) -> Explanation {
 }
 
 #[test]
-fn a_denied_host_needs_a_destination() {
+fn denied_external_host_requires_destination_and_gateway() {
     let mut world = TestWorld::healthy();
     let verdict = |world: &TestWorld, target: &str| {
         let explanation = explained(world, target);
@@ -40,7 +40,7 @@ fn a_denied_host_needs_a_destination() {
 }
 
 #[test]
-fn the_name_of_a_service_is_no_host() {
+fn external_target_parses_hosts_but_not_service_names() {
     let world = TestWorld::healthy();
     for (text, target) in [
         ("db", None),

@@ -1,4 +1,4 @@
-//! Calls from `web` to the service `db` of the peer east, while there is a local `db`, too.
+//! Tests for calls from `web` to the service `db` of the peer `east`, when a local `db` also exists.
 
 use serde_json::json;
 use weft_proto::v1::{self, PeeringStage, peering_command::Change};
@@ -22,7 +22,7 @@ fn peered(gateways: &[&str]) -> TestWorld {
     world
 }
 
-/// East exports `db`, with one instance.
+/// Imports the service `db`, with one instance, from the peer `east`.
 fn import(world: &mut TestWorld) {
     let service = v1::Service {
         id: "db".to_owned(),
@@ -59,7 +59,7 @@ fn import(world: &mut TestWorld) {
 }
 
 #[test]
-fn a_call_to_a_peer_fails_for_reasons_of_its_own() {
+fn call_to_peer_reports_peering_specific_causes() {
     let gateway = ["198.51.100.1:8443"];
     for (gateways, is_exported, failure, cause) in [
         (&gateway[..], true, "", None),

@@ -1,4 +1,5 @@
-//! A small mesh: `web` on n1 calls `db` on n2, and `spare` on n3 does nothing. Each has a sidecar, and all is well.
+//! Test fixture for a small, healthy mesh. `web` on `n1` calls `db` on `n2`, and `spare` on `n3` is idle. Each service
+//! has a sidecar.
 
 use serde_json::{Value, json};
 use weft_catalog::config_entry::ParsedConfigEntry;
@@ -12,19 +13,19 @@ use crate::{CallFacts, CalledPort, ClusterFacts, Explanation, explain_call};
 
 pub(super) const NOW_MILLIS: u64 = 1_800_000_007_000;
 const STEP_MILLIS: u64 = 15_000;
-/// Higher than all indexes of the catalog.
+/// An index higher than any index in the test catalog.
 const NEWEST: u64 = 100_000;
 
 pub(super) struct TestWorld {
     services: Vec<(&'static str, v1::Service)>,
     checks: Vec<v1::Check>,
     entries: Vec<Value>,
-    /// Applied after everything else.
+    /// Peering changes, which are applied after all other commands.
     pub(super) peerings: Vec<Change>,
     pub(super) observations: v1::ObserveReply,
     pub(super) denies: bool,
     pub(super) has_leader: bool,
-    /// When the settings of these services were changed.
+    /// Time of the last configuration change for these services, in Unix milliseconds.
     pub(super) changed_millis: u64,
     pub(super) caller: &'static str,
     pub(super) destination: &'static str,
@@ -32,7 +33,7 @@ pub(super) struct TestWorld {
     pub(super) method: &'static str,
     pub(super) path: &'static str,
     pub(super) headers: Vec<(String, String)>,
-    /// Newest first.
+    /// Catalog changes, newest first.
     pub(super) changes: Vec<std::sync::Arc<weft_cluster::CatalogChange>>,
 }
 
@@ -69,7 +70,7 @@ impl TestWorld {
         world
     }
 
-    /// `name` is a key.
+    /// Registers a service and its sidecar on `node`. `name` is a service key, such as `shop/web`.
     pub(super) fn register(&mut self, node: &'static str, name: &str, upstreams: Value) {
         let own = ServiceName::parse(name);
         let service = v1::Service {
@@ -160,14 +161,14 @@ impl TestWorld {
         self.proxy("web-proxy", "Upstreams", json!([upstream]));
     }
 
-    /// Removes a service or proxy everywhere.
+    /// Removes a service or proxy from the catalog and from the agents' reports.
     pub(super) fn remove(&mut self, id: &str) {
         self.services.retain(|(_, service)| service.id != id);
         self.checks.retain(|check| check.service_id != id);
         self.silence_proxy(id);
     }
 
-    /// Removes a service and its proxy from the catalog; their agent still has them.
+    /// Removes a service and its proxy from the catalog, but keeps the proxy in its agent's report.
     pub(super) fn unregister(&mut self, id: &str) {
         let ids = [id.to_owned(), format!("{id}-proxy")];
         self.services
@@ -175,7 +176,7 @@ impl TestWorld {
         self.checks.retain(|check| !ids.contains(&check.service_id));
     }
 
-    /// Another instance of a service on the same node, with a sidecar.
+    /// Adds a second instance of a service on the same node, with a sidecar.
     pub(super) fn second_instance(&mut self, service: &'static str) {
         let ids = [service.to_owned(), format!("{service}-proxy")];
         let both = self.services.iter();
@@ -212,7 +213,7 @@ impl TestWorld {
         checks.find(|check| check.id == ids[1]).unwrap()
     }
 
-    /// The port of a sidecar does not accept connections.
+    /// Adds a critical check indicating that the sidecar's port does not accept connections.
     pub(super) fn silent_sidecar(&mut self, id: &str) {
         let mut services = self.services.iter();
         let (node, _) = services.find(|(_, service)| service.id == id).unwrap();
@@ -238,13 +239,13 @@ impl TestWorld {
         });
     }
 
-    /// The agent of a node does not report.
+    /// Removes the report of the agent on `node`.
     pub(super) fn silence(&mut self, node: &str) {
         let reports = &mut self.observations.reports;
         reports.retain(|report| report.node_name != node);
     }
 
-    /// The agent of a proxy does not know it.
+    /// Removes proxy `id` from its agent's report.
     pub(super) fn silence_proxy(&mut self, id: &str) {
         for report in &mut self.observations.reports {
             report.proxies.retain(|proxy| proxy.id != id);
@@ -257,7 +258,7 @@ impl TestWorld {
         proxies.find(|proxy| proxy.id == id).unwrap()
     }
 
-    /// A proxy reports a problem that stops traffic.
+    /// Adds a critical problem to the report of proxy `id`.
     pub(super) fn problem(&mut self, id: &str, reason: &str, detail: &str) {
         self.observed(id).problems.push(v1::ObservedProblem {
             reason: reason.to_owned(),
@@ -266,7 +267,7 @@ impl TestWorld {
         });
     }
 
-    /// The diagnostics of a node have found something.
+    /// Adds a diagnostic finding to the report of `node`.
     pub(super) fn finding(&mut self, node: &str, id: &str, detail: &str) {
         let mut reports = self.observations.reports.iter_mut();
         let report = reports.find(|report| report.node_name == node).unwrap();
@@ -277,7 +278,7 @@ impl TestWorld {
         });
     }
 
-    /// A call from `web` to `db` has failed just now, as the proxy of `web` or `db` reports.
+    /// Records a call from `web` to `db` that just failed, as reported by `proxy`.
     pub(super) fn fails(&mut self, proxy: &str, reason: &str) -> &mut v1::ObservedRequest {
         let is_outbound = proxy == "web-proxy";
         let report = &mut self.observations.reports[usize::from(!is_outbound)];
@@ -297,7 +298,7 @@ impl TestWorld {
         report.refusals.last_mut().unwrap()
     }
 
-    /// Calls from `web` to `db` within a step, counted back from the current one.
+    /// Records calls from `web` to `db` in the time step `steps_ago` steps before the current step.
     pub(super) fn traffic(&mut self, steps_ago: u64, requests: u64, failures: u64) {
         let counts = v1::CallCounts {
             requests,
@@ -316,7 +317,7 @@ impl TestWorld {
         });
     }
 
-    /// Ten calls from `web` to `db` have succeeded, the last one so many milliseconds ago.
+    /// Records ten successful calls from `web` to `db`, the last of which ended `ago` milliseconds ago.
     pub(super) fn succeeds(&mut self, ago: u64) {
         self.traffic(
             NOW_MILLIS / STEP_MILLIS - (NOW_MILLIS - ago) / STEP_MILLIS,
@@ -327,7 +328,7 @@ impl TestWorld {
         step.counts.as_mut().unwrap().last_success_millis = NOW_MILLIS - ago;
     }
 
-    /// Asserts the verdict of the call, and a part of its summary.
+    /// Asserts that the call has the given verdict and that its summary contains `words`.
     #[track_caller]
     pub(super) fn expect(&self, verdict: crate::ExplainVerdict, words: &str) -> Explanation {
         let found = self.explain_call();
