@@ -1,4 +1,4 @@
-//! Requests to the agent's own HTTP API.
+//! Client helpers for the local agent's HTTP API.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use weft_config::definition::PROJECT_META;
 use weft_proto::service_name::ServiceName;
 
-/// The agent's HTTP API, with a token.
+/// An authenticated client for the agent's HTTP API.
 #[async_trait]
 pub trait AgentHttpApi: Send + Sync {
-    /// The status and the body of the response. `path` is not encoded, and may end in `?NAME=VALUE`.
+    /// Sends a request and returns the response status and body. `path` is not percent-encoded, and may end in
+    /// `?NAME=VALUE`.
     async fn send(
         &self,
         method: Method,
@@ -20,7 +21,7 @@ pub trait AgentHttpApi: Send + Sync {
     ) -> Result<(StatusCode, String), String>;
 }
 
-/// A key at the end of a path.
+/// Formats a service key as the last segment of a URL path, adding `?ns=` for a non-default namespace.
 pub(crate) fn in_path(key: &str) -> String {
     match ServiceName::parse(key) {
         name if name.is_in_default() => key.to_owned(),
@@ -28,13 +29,13 @@ pub(crate) fn in_path(key: &str) -> String {
     }
 }
 
-/// Whether a server of a version without namespaces has refused a read in one.
+/// Returns `true` if the response indicates that the server is too old to support namespaced reads.
 pub(crate) fn lacks_namespaces(path: &str, status: StatusCode) -> bool {
     status == StatusCode::BAD_REQUEST && path.contains("?ns=")
 }
 
 impl dyn AgentHttpApi + '_ {
-    /// `Null`: there is none, or the token may not read it.
+    /// Fetches `path` as JSON. Returns `Null` if the resource does not exist or the token may not read it.
     pub(crate) async fn read(&self, path: &str) -> Result<Value, String> {
         match self.send(Method::GET, path, String::new()).await? {
             (StatusCode::OK, body) => serde_json::from_str(&body).map_err(|why| why.to_string()),
@@ -44,7 +45,8 @@ impl dyn AgentHttpApi + '_ {
         }
     }
 
-    /// The projects of the instances of a service in the whole datacenter; an empty one stands for those without.
+    /// Returns the Compose projects of a service's instances across the datacenter. An empty string represents
+    /// instances without a project.
     pub(crate) async fn projects_of(&self, key: &str) -> Result<BTreeSet<String>, String> {
         let instances = self
             .read(&format!("/v1/catalog/service/{}", in_path(key)))
@@ -68,7 +70,7 @@ impl dyn AgentHttpApi + '_ {
         let body = json!({"Name": name, "Description": "Compose project"}).to_string();
         let why = match self.send(Method::PUT, "/v1/namespace", body).await? {
             (status, _) if status.is_success() => return Ok(()),
-            // Another host may have been faster.
+            // Another host may have created the namespace concurrently.
             _ if self.has_namespace(name).await? => return Ok(()),
             (StatusCode::FORBIDDEN, _) => format!(
                 "the token for containers lacks the permission; run weft namespace create -name {name} and name its services in the join token, or set docker.token to a token that may write all services in it"
@@ -81,7 +83,7 @@ impl dyn AgentHttpApi + '_ {
         Err(format!("cannot create the namespace {name}: {why}"))
     }
 
-    /// Whether ACLs are known to deny the token this access to a service.
+    /// Returns `true` if ACLs deny the token the given access to `service`. Returns `false` if the check itself fails.
     pub(crate) async fn is_denied(&self, access: &str, service: ServiceName<'_>) -> bool {
         let right = json!([{"Resource": "service", "Namespace": service.namespace(), "Segment": service.name(), "Access": access}]);
         let path = "/v1/internal/acl/authorize";

@@ -1,7 +1,8 @@
-//! Turns the names in `weft.allow` into keys of services.
+//! Resolves the names in the `weft.allow` label to service keys.
 //!
-//! A name without a namespace means the own project's service, wherever that is placed. It leads on to `default` unless another
-//! project has it there. A namespace also stands for what its project has in `default`.
+//! An unqualified name refers to the service in the same project, wherever that service is placed. It falls back to the
+//! service in `default`, unless another project owns that name there. A namespace-qualified name also matches a service
+//! that the corresponding project has placed in `default`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +12,18 @@ use crate::api::AgentHttpApi;
 use crate::declarations::HostDeclarations;
 use crate::placement::{Placement, Placements};
 
-/// Where the catalog has a name that a project uses.
+/// The current owner, according to the catalog, of a service name that a project uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NameHolder {
-    /// The project has it, with this placement.
+    /// The project itself owns the name, with the given placement.
     Own(Placement),
-    /// It is in `default`, and of no project.
+    /// The name is registered in `default` by a service that belongs to no project.
     Machine,
     OtherProject(String),
     Nobody,
 }
 
-/// Looks `PROJECT/NAME` up in the catalog.
+/// Looks up the owner of `PROJECT/NAME` in the catalog.
 pub(crate) async fn name_holder(
     api: &dyn AgentHttpApi,
     service: ServiceName<'_>,
@@ -41,19 +42,21 @@ pub(crate) async fn name_holder(
     })
 }
 
-/// Resolves names during one round.
+/// Resolves caller names during one reconciliation pass.
 pub(crate) struct CallerResolver<'a> {
     pub(crate) api: &'a dyn AgentHttpApi,
     pub(crate) host: &'a HostDeclarations,
     pub(crate) placements: &'a Placements,
     pub(crate) mirrors_projects: bool,
-    /// What the previous round has found, by `PROJECT/NAME`. It counts while a service has no instance, or no server answers.
+    /// Results of the previous pass, keyed by `PROJECT/NAME`. Used as a fallback while a service has no instances or
+    /// the servers are unreachable.
     pub(crate) before: BTreeMap<String, NameHolder>,
     pub(crate) found: BTreeMap<String, NameHolder>,
 }
 
 impl CallerResolver<'_> {
-    /// The keys that `text` stands for in a label of `project` on the service `destination`, and a warning if it may be a mistake.
+    /// Resolves `text`, from a label of `project` on the service `destination`, to service keys. Also returns a warning
+    /// if the name looks like a mistake.
     pub(crate) async fn keys(
         &mut self,
         project: &str,
@@ -81,7 +84,7 @@ impl CallerResolver<'_> {
         let leads_on = is_bare && !(is_claimed && self.mirrors_projects);
         let holder = self.holder(service).await?;
         let mut keys = BTreeSet::new();
-        // Without the setting, a namespace appears only when a service is in it.
+        // Unless projects are mirrored to namespaces, a project's namespace exists only if a service was placed in it.
         if self.mirrors_projects || !is_bare || holder == NameHolder::Own(Placement::Namespace) {
             keys.insert(own);
         }
@@ -100,7 +103,7 @@ impl CallerResolver<'_> {
         Ok((keys, warning))
     }
 
-    /// The keys for `PROJECT/*`.
+    /// Returns the keys that match `PROJECT/*`.
     fn all_of(&self, wildcard: ServiceName<'_>, with_default: bool) -> BTreeSet<String> {
         let names = |placement| self.placements.names(wildcard.namespace(), placement);
         let own = wildcard.key().into_owned();
@@ -127,7 +130,7 @@ impl CallerResolver<'_> {
             (Ok(NameHolder::Nobody) | Err(_), Some(before)) => before.clone(),
             (holder, _) => holder?,
         };
-        // This host knows its own projects before the catalog does.
+        // Prefer this host's placements, which may not have reached the catalog yet.
         let holder = match self.placements.owner(service.name()) {
             Some(other) if holder != NameHolder::Own(Placement::Namespace) => {
                 NameHolder::OtherProject(other.to_owned())

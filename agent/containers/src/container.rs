@@ -1,4 +1,4 @@
-//! Containers and their networks, as far as weft needs them.
+//! The subset of container and network properties that weft uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,10 +14,10 @@ use crate::placement::namespace_of;
 pub(crate) struct Container {
     pub(crate) id: String,
     pub(crate) name: String,
-    /// Unix time in seconds.
+    /// Creation time, in Unix seconds.
     pub(crate) created: i64,
     pub(crate) labels: BTreeMap<String, String>,
-    /// Names of its networks.
+    /// Names of the networks that the container is attached to.
     pub(crate) networks: BTreeSet<String>,
     pub(crate) network_mode: NetworkMode,
     pub(crate) running: Option<RunningContainer>,
@@ -28,55 +28,57 @@ pub(crate) enum NetworkMode {
     #[default]
     Own,
     Host,
-    /// The network of the container with this id or name.
+    /// Shares the network of the container with this ID or name.
     Container(String),
 }
 
 impl Container {
-    /// The value of a label that Compose sets, such as `service`; empty: none.
+    /// Returns the value of a Compose label such as `service`, or an empty string if it is not set.
     pub(crate) fn compose_label(&self, name: &str) -> &str {
         self.labels
             .get(&format!("com.docker.compose.{name}"))
             .map_or("", String::as_str)
     }
 
-    /// Whether `docker compose run` has made it.
+    /// Returns `true` if the container was created by `docker compose run`.
     pub(crate) fn is_one_off(&self) -> bool {
         self.compose_label("oneoff").eq_ignore_ascii_case("true")
     }
 
-    /// Its Compose project, in the form of a namespace; empty: none.
+    /// Returns the container's Compose project as a namespace name, or an empty string if it has no project.
     pub(crate) fn project(&self) -> String {
         namespace_of(self.compose_label("project"))
     }
 }
 
-/// Ports with the host's address for those that are published. That is a loopback address only if the port has no other.
+/// Exposed ports, each with its host address if it is published. A loopback address is stored only if the port is not
+/// published on any other address.
 pub(crate) type ExposedPorts = BTreeMap<u16, Option<SocketAddr>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunningContainer {
-    /// `None`: it uses the network of the host, or of another container. Each start has a new one.
+    /// Path of the network namespace, which changes on every start. `None` if the container shares the network of the
+    /// host or of another container.
     pub(crate) namespace: Option<PathBuf>,
-    /// IPv4 first.
+    /// IP addresses of the container, IPv4 first.
     pub(crate) addresses: Vec<IpAddr>,
     /// The subnet of each address.
     pub(crate) subnets: Vec<IpNet>,
-    /// The host's addresses in its networks.
+    /// The host's addresses in the container's networks.
     pub(crate) gateways: Vec<IpAddr>,
     pub(crate) resolver: Option<Ipv4Addr>,
-    /// TCP.
+    /// Exposed TCP ports.
     pub(crate) ports: ExposedPorts,
     pub(crate) udp_ports: ExposedPorts,
-    /// The variables of its environment that begin with `SERVICE_`.
+    /// Environment variables that start with `SERVICE_`.
     pub(crate) variables: BTreeMap<String, String>,
-    /// Why it is not healthy; `None`: it is, or it has no `HEALTHCHECK`.
+    /// Reason why the container is unhealthy. `None` if it is healthy or has no `HEALTHCHECK`.
     pub(crate) illness: Option<String>,
-    /// Whether its `HEALTHCHECK` has neither passed nor failed yet.
+    /// True if the container's `HEALTHCHECK` has neither passed nor failed yet.
     pub(crate) is_starting: bool,
-    /// Whether it was sent its stop signal.
+    /// True if the container has been sent its stop signal.
     pub(crate) is_stopping: bool,
-    /// As written in the image, such as `SIGQUIT`; empty: SIGTERM.
+    /// Stop signal as specified in the image, such as `SIGQUIT`. Empty means `SIGTERM`.
     pub(crate) stop_signal: String,
 }
 
@@ -85,7 +87,8 @@ impl RunningContainer {
         self.subnets.iter().any(|subnet| subnet.contains(&address))
     }
 
-    /// Leaves it no neighbour in an isolating network, so that the proxy does not connect what the engine keeps apart.
+    /// Narrows the subnet of each isolated network to the container's own address, so that the proxy does not connect
+    /// containers that the engine isolates from each other.
     pub(crate) fn apply_isolation(&mut self, bridges: &[BridgeNetwork]) {
         for (subnet, address) in self.subnets.iter_mut().zip(&self.addresses) {
             if bridges
@@ -97,7 +100,8 @@ impl RunningContainer {
         }
     }
 
-    /// In the mesh, an instance with a warning is called only if there is no better one.
+    /// Returns the container's check status and output. A starting container in the mesh is given a warning status, so
+    /// that it receives calls only if no passing instance exists.
     pub(crate) fn health(&self, is_in_mesh: bool) -> (CheckStatus, String) {
         match &self.illness {
             _ if self.is_stopping => (
@@ -117,7 +121,8 @@ impl RunningContainer {
         }
     }
 
-    /// Whether a signal is meant to end it. Others, such as SIGHUP, leave it in service.
+    /// Returns `true` if `signal` is intended to stop the container. Other signals, such as `SIGHUP`, keep the
+    /// container in service.
     pub(crate) fn is_stopped_by(&self, signal: &str) -> bool {
         let own = match self.stop_signal.trim_start_matches("SIG") {
             "INT" => "2",
@@ -132,7 +137,8 @@ impl RunningContainer {
     }
 }
 
-/// The ports that are published on loopback alone, or those that are published elsewhere.
+/// Returns the ports published only on loopback if `on_loopback` is true, and the ports published on other addresses
+/// otherwise.
 pub(crate) fn published(ports: &ExposedPorts, on_loopback: bool) -> impl Iterator<Item = u16> {
     let published = ports.iter().filter(move |(_, outer)| {
         outer.is_some_and(|outer| outer.ip().is_loopback() == on_loopback)
@@ -140,14 +146,14 @@ pub(crate) fn published(ports: &ExposedPorts, on_loopback: bool) -> impl Iterato
     published.map(|(port, _)| *port)
 }
 
-/// A network on a bridge of the host.
+/// A container network backed by a bridge on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BridgeNetwork {
     pub(crate) name: String,
     /// Name of the bridge on the host.
     pub(crate) interface: String,
     pub(crate) subnets: Vec<IpNet>,
-    /// Whether the engine keeps its containers apart (`enable_icc=false`).
+    /// True if the engine isolates the network's containers from each other (`enable_icc=false`).
     pub(crate) isolates: bool,
 }
 

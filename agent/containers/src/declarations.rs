@@ -1,9 +1,11 @@
-//! The task that does in the cluster what the containers of this host declare: it places their services, creates namespaces, and has
-//! their config entries written.
+//! Task that applies the declarations of this host's containers to the cluster: it places their services, creates
+//! namespaces, and writes their config entries.
 //!
-//! Owns: the placements and their file, and the order: a new placement counts only after the intentions have been brought in line with it.
-//! Never: removes anything because a container has stopped: the service may run on another host. It writes only when what the labels here
-//! mean has changed, so two hosts do not take turns.
+//! Placements are persisted in a file. A new placement takes effect only after the intentions have been updated to
+//! match.
+//!
+//! Nothing is removed when a container stops, because the service may still run on another host. Entries are written
+//! only when the meaning of the local labels changes, so that two hosts do not keep overwriting each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -27,41 +29,42 @@ const RETRIES: Backoff = Backoff::new(Duration::from_millis(400), Duration::from
 /// Interval at which callers that are not on this host are looked up in the catalog.
 const CALLERS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the containers of this host declare. Projects are in the form of their namespace, and services are `PROJECT/NAME`.
+/// The declarations of this host's containers. Projects are identified by their namespace name, and services by
+/// `PROJECT/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HostDeclarations {
-    /// Those with a labelled container in any state.
+    /// Projects that have a labelled container, in any state.
     pub(crate) projects: BTreeSet<String>,
-    /// Oldest container first.
+    /// Claims on service names, oldest container first.
     pub(crate) claims: Vec<NameClaim>,
     /// The services with `weft.shared`.
     pub(crate) shared: BTreeSet<String>,
-    /// One for each running container of the mesh, oldest first.
+    /// Declared config entries of each running mesh container, oldest first.
     pub(crate) entries: Vec<ContainerEntries>,
 }
 
-/// A container of a project that does not share its name.
+/// A claim on a service name by a Compose container that does not set `weft.shared`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NameClaim {
     pub(crate) service: String,
     pub(crate) is_running: bool,
-    /// Where an earlier agent has registered it.
+    /// Placement under which a previous agent process registered the service.
     pub(crate) inherited: Option<Placement>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ContainerEntries {
     pub(crate) service: String,
-    /// Whether it needs a placement; otherwise it is in `default`.
+    /// True if the service needs a placement. Otherwise it is registered in `default`.
     pub(crate) is_claimed: bool,
     pub(crate) declared: DeclaredEntries,
 }
 
-/// What has come of the declarations.
+/// The outcome of applying the declarations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeclarationResults {
     pub(crate) placements: Placements,
-    /// By `PROJECT/NAME`.
+    /// Problem messages, keyed by `PROJECT/NAME`.
     pub(crate) problems: BTreeMap<String, Vec<String>>,
 }
 
@@ -70,22 +73,23 @@ pub(crate) struct DeclarationWriter {
     dns_api: Arc<dyn AgentHttpApi>,
     mirrors_projects: bool,
     file: Option<PathBuf>,
-    /// What the file has.
+    /// The placements last saved to the file.
     saved: Placements,
     placements: Placements,
-    /// The running services whose namespace is known to exist and to be usable.
+    /// Running services for which the namespace has been verified to exist and be usable.
     prepared: BTreeSet<String>,
     holders: BTreeMap<String, NameHolder>,
-    /// By key.
+    /// Config entries that have been written, by service key.
     written: BTreeMap<String, WantedEntries>,
     acme: Option<DockerAcmeConfig>,
-    /// Whether the gateway of `acme` fits what is written.
+    /// True if the `acme` gateway's config entries are up to date with the written routes.
     is_gateway_written: bool,
     results: watch::Sender<DeclarationResults>,
 }
 
 impl DeclarationWriter {
-    /// `apis`: with the token for containers, and with that for DNS. `file`: keeps the placements.
+    /// Creates a writer. `api` uses the token for containers, and `dns_api` uses the DNS token. Placements are
+    /// persisted in `file`.
     pub(crate) fn new(
         (api, dns_api): (Arc<dyn AgentHttpApi>, Arc<dyn AgentHttpApi>),
         mirrors_projects: bool,
@@ -122,12 +126,14 @@ impl DeclarationWriter {
         (writer, receiver)
     }
 
-    /// With settings, routes go to the agents' own gateway, and get certificates.
+    /// Sets the ACME configuration. If present, routes are attached to the agents' built-in gateway and receive
+    /// certificates.
     pub(crate) fn with_acme(self, acme: Option<DockerAcmeConfig>) -> Self {
         Self { acme, ..self }
     }
 
-    /// `declared` is `None` until the containers are known.
+    /// Applies the declarations whenever they change, retrying on problems. `declared` is `None` until the containers
+    /// have been listed.
     pub(crate) async fn follow(mut self, mut declared: watch::Receiver<Option<HostDeclarations>>) {
         let mut retry = RETRIES;
         loop {
@@ -163,7 +169,7 @@ impl DeclarationWriter {
                 self.placements.set(service, placement);
             }
         }
-        // This much needs no server.
+        // Publish the placements found so far right away, because they do not depend on a server.
         self.results.send_if_modified(|results| {
             std::mem::replace(&mut results.placements, self.placements.clone()) != self.placements
         });
@@ -176,7 +182,7 @@ impl DeclarationWriter {
                 problems.insert(claim.service.clone(), vec![why]);
             }
         }
-        // A namespace without instances may be deleted.
+        // Forget stopped services, because their namespace may be deleted once it has no instances.
         self.prepared.retain(|service| running.contains(service));
         self.save().await;
         self.write_entries(host, &mut problems).await;
@@ -238,7 +244,7 @@ impl DeclarationWriter {
         Ok(())
     }
 
-    /// If it fails, the next round tries again.
+    /// Saves the placements if they have changed. A failed write is retried in the next pass.
     async fn save(&mut self) {
         let Some(file) = self.file.clone().filter(|_| self.saved != self.placements) else {
             return;
@@ -340,7 +346,8 @@ impl DeclarationWriter {
     }
 }
 
-/// The newest container of a service decides. If several projects share the service, its names count for each of them.
+/// Computes the desired config entries for a service from its newest container. If several projects share the service,
+/// the allowed caller names are resolved in each project.
 async fn wanted_entries(
     resolver: &mut CallerResolver<'_>,
     key: &str,

@@ -1,6 +1,6 @@
 //! Reads containers, networks and events from the Docker Engine API.
 //!
-//! Owns: the conversion of its types. Never: changes anything there.
+//! Converts the engine's types into this crate's types. All access is read-only.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read as _;
@@ -25,18 +25,19 @@ use crate::container::{
 use crate::secrets;
 
 const TIMEOUT_SECONDS: u64 = 10;
-/// Docker's resolver in all networks but the default one.
+/// Address of Docker's embedded DNS resolver, used in every network except the default network.
 const EMBEDDED_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const RESOLVER_FILE_BYTES_MAX: usize = 64 << 10;
-/// Swarm attaches namespaces to it that are no containers, and would never be admitted.
+/// Swarm's bridge network. It is ignored because Swarm attaches network namespaces to it that are not containers and
+/// would never be admitted by the gate.
 const SWARM_NETWORK: &str = "docker_gwbridge";
-/// Without those of `docker exec`, which each `HEALTHCHECK` causes.
+/// Event actions to subscribe to. Excludes `docker exec` events, which every `HEALTHCHECK` run generates.
 const ACTIONS: [&str; 12] = [
     "create",
     "start",
     "kill",
     "die",
-    // Podman's filter has this name for it.
+    // Podman's event filter uses `died` instead of `die`.
     "died",
     "destroy",
     "rename",
@@ -47,23 +48,24 @@ const ACTIONS: [&str; 12] = [
     "disconnect",
 ];
 
-/// Something has happened to a container or a network.
+/// A container or network event from the engine.
 pub(crate) struct EngineEvent {
-    /// Id of the container; for an event of a network alone, that of the network.
+    /// ID of the container, or of the network if the event involves no container.
     pub(crate) container: String,
     pub(crate) has_died: bool,
-    /// Number of the signal that it was sent.
+    /// Number of the signal sent to the container, for `kill` events.
     pub(crate) signal: Option<String>,
 }
 
-/// What the watcher reads from an engine.
+/// The read operations that the watcher needs from a container engine.
 #[async_trait]
 pub(crate) trait ContainerSource: Sync {
-    /// All containers, without what [`Self::inspect`] finds, and whether each runs. This does not wait for one that is starting.
+    /// Lists all containers with their running state, without the details that [`Self::inspect`] returns. Does not
+    /// block on containers that are starting.
     async fn containers(&self) -> Result<Vec<(Container, bool)>, Error>;
-    /// `None`: it does not run any more.
+    /// Returns the runtime details of a container, or `None` if it is no longer running.
     async fn inspect(&self, id: &str) -> Result<Option<RunningContainer>, Error>;
-    /// The DNS server that a container asks first.
+    /// Returns the container's primary DNS server.
     async fn resolver(&self, container: &Container, namespace: &Path) -> Option<Ipv4Addr>;
     async fn bridges(&self) -> Result<Vec<BridgeNetwork>, Error>;
 }
@@ -77,7 +79,8 @@ impl ContainerEngine {
             TIMEOUT_SECONDS,
             API_DEFAULT_VERSION,
         )?;
-        // An engine refuses even the question for its version if the path has a newer one.
+        // Use an unversioned path, because the engine rejects even the version request if the path contains a newer API
+        // version.
         let unversioned = docker.clone().with_request_modifier(|mut request| {
             let mut parts = request.uri().clone().into_parts();
             parts.path_and_query = Some(http::uri::PathAndQuery::from_static("/version"));
@@ -90,7 +93,7 @@ impl ContainerEngine {
         Docker::connect_with_unix(&socket.to_string_lossy(), TIMEOUT_SECONDS, &version).map(Self)
     }
 
-    /// The events from a Unix time in seconds on.
+    /// Streams the engine's events, starting at `since` (Unix seconds).
     pub(crate) fn events(&self, since: u64) -> impl Stream<Item = Result<EngineEvent, Error>> {
         let filters = HashMap::from([
             (
@@ -108,7 +111,8 @@ impl ContainerEngine {
             let event = event?;
             let actor = event.actor.unwrap_or_default();
             let mut attributes = actor.attributes.unwrap_or_default();
-            // The labels of a container are among its attributes, so these names count only for certain actions.
+            // Event attributes include the container's labels, so trust `container` and `signal` only for the actions
+            // that set them.
             let action = event.action.unwrap_or_default();
             let attached = attributes
                 .remove("container")
@@ -148,7 +152,7 @@ impl ContainerSource for ContainerEngine {
                 .unwrap_or_default();
             let container = Container {
                 id: summary.id.unwrap_or_default(),
-                // The names of links have a second slash.
+                // Skip link aliases, which contain a second slash.
                 name: summary
                     .names
                     .iter()
@@ -238,7 +242,8 @@ impl ContainerSource for ContainerEngine {
             let mut options = network.options.unwrap_or_default();
             let named = options.remove("com.docker.network.bridge.name");
             BridgeNetwork {
-                // In the default network, links are exceptions that weft does not know.
+                // Never treat the default network as isolated, because container links there create exceptions that
+                // weft does not track.
                 isolates: network.name.as_deref() != Some(DEFAULT_NETWORK)
                     && options
                         .get("com.docker.network.bridge.enable_icc")

@@ -1,7 +1,7 @@
-//! Writes the intentions, the protocol and the route that the labels of a service declare.
+//! Writes the intentions, protocol and route that a service's labels declare.
 //!
-//! Owns: the marks by which it recognizes what labels have written. Never: changes what others have written, or takes the route of
-//! another project.
+//! Generated config is marked so that it can be recognized later. Config written by operators is preserved, and a route
+//! that belongs to another project is never taken over.
 
 use std::collections::BTreeMap;
 
@@ -16,41 +16,42 @@ use crate::api::{AgentHttpApi, in_path, lacks_namespaces};
 use crate::https_gateway::{listener_name, route_listener};
 use crate::labels::DeclaredEntries;
 
-/// Key and value in the metadata of an entry from labels.
+/// Metadata key and value that mark a config entry as generated from labels.
 pub(crate) const META_MARK: (&str, &str) = ("weft-applied-by", "container-labels");
-/// Key in the metadata of a route; the value is its gateway, host and path.
+/// Route metadata key that stores the route's gateway, host and path.
 const ROUTE_META: &str = "weft-route";
-/// Key in the metadata of an entry that a resource of Kubernetes has made.
+/// Metadata key that marks a config entry as generated from a Kubernetes resource.
 const KUBERNETES_META: &str = "weft-cluster";
-/// Key and value in the metadata of intentions that turn audit mode on.
+/// Metadata key and value that enable audit mode on an intentions entry.
 const AUDIT_MODE: (&str, &str) = ("weft-mode", "audit");
-/// Key beside it if `weft.audit` has done that.
+/// Metadata key that records that audit mode was enabled by the `weft.audit` label.
 const AUDIT_META: &str = "weft-mode-by";
 const ALL_NAMESPACES: &str = "*/*";
 
-/// What the labels of a service mean.
+/// The desired config entries for a service, derived from its labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WantedEntries {
-    /// With the keys of the callers.
+    /// The declared entries, with caller names resolved to service keys.
     pub(crate) declared: DeclaredEntries,
     pub(crate) project: Option<String>,
     pub(crate) is_shared: bool,
 }
 
 impl WantedEntries {
-    /// The project that the service belongs to.
+    /// Returns the project that owns the service, or `None` if the service is shared or has no project.
     fn owner(&self) -> Option<&str> {
         self.project.as_deref().filter(|_| !self.is_shared)
     }
 
-    /// The other project whose labels have written an entry.
+    /// Returns the project that generated `entry`, if it differs from this service's project.
     fn other_owner<'e>(&self, entry: &'e Value) -> Option<&'e str> {
         let owner = entry["Meta"][PROJECT_META].as_str();
         owner.filter(|owner| self.owner().is_some_and(|own| own != *owner))
     }
 }
 
-/// Brings the entries of the service with this key in line. With `acme`, this agent runs [`LABELS_GATEWAY`].
+/// Reconciles the config entries of the service with key `service`. `acme` is set if this agent runs
+/// [`LABELS_GATEWAY`].
 pub(crate) async fn write(
     api: &dyn AgentHttpApi,
     service: &str,
@@ -117,7 +118,8 @@ pub(crate) async fn write(
         ),
     )
     .await?;
-    // The name has changed hands. Other entries may need the old protocol, and that must not hold up the intentions.
+    // The name now belongs to a different project, so reset the protocol. Use a separate transaction, because other
+    // entries may still require the old protocol and that must not block the intention update.
     if wanted.other_owner(&stored.defaults).is_some()
         && declared.protocol.is_none()
         && declared.route.is_none()
@@ -161,7 +163,8 @@ pub(crate) async fn send(
     }
 }
 
-/// `Null`: there is none. `is_optional`: also if the token may not read it, because labels cannot have written it then.
+/// Reads a config entry, returning `Null` if it does not exist. If `is_optional` is true, also returns `Null` if the
+/// token may not read the entry, because it cannot have been generated from labels in that case.
 pub(crate) async fn read(
     api: &dyn AgentHttpApi,
     path: &str,
@@ -188,7 +191,8 @@ fn refusal((status, body): (StatusCode, String)) -> String {
     format!("{}{remedy}", body.trim())
 }
 
-/// The key of the route's gateway: the project's own, else this agent's, else a machine's in `default`.
+/// Returns the key of the gateway for a route. Prefers the project's gateway, then this agent's built-in gateway, then
+/// a gateway in `default`.
 async fn find_gateway(
     api: &dyn AgentHttpApi,
     wanted: &WantedEntries,
@@ -203,7 +207,8 @@ async fn find_gateway(
     }
     let named = |list: Value| -> Vec<Value> {
         let all = list.as_array().into_iter().flatten();
-        // Only agents with `docker.acme_email` order certificates for their gateway.
+        // Skip the generated gateway unless it is requested by name, because only agents with `docker.acme_email` order
+        // certificates for it.
         all.filter(|one| label.map_or(!is_from_labels(one), |name| one["Name"] == name))
             .cloned()
             .collect()
@@ -244,7 +249,7 @@ pub(crate) fn is_from_labels(entry: &Value) -> bool {
     entry["Meta"][META_MARK.0] == META_MARK.1
 }
 
-/// The key of an entry, or of a reference in an entry of the namespace `own`.
+/// Returns the service key of a config entry, or of a reference inside an entry. The namespace defaults to `own`.
 pub(crate) fn key_of(object: &Value, own: &str) -> String {
     let namespace = object["Namespace"].as_str().filter(|name| !name.is_empty());
     let name = object["Name"].as_str().unwrap_or_default();
@@ -276,12 +281,13 @@ fn with_protocol(mut entry: Value, protocol: &str, wanted: &WantedEntries) -> Va
     entry
 }
 
-/// An item for `/v1/txn/config`. It fails if the entry has changed since it `was` read.
+/// Builds a check-and-set operation for `/v1/txn/config`. The operation fails if the stored entry has changed since it
+/// was read as `was`.
 pub(crate) fn operation(verb: &str, entry: Value, was: &Value) -> Value {
     json!({"Verb": verb, "Entry": entry, "Index": was["ModifyIndex"].as_u64().unwrap_or_default()})
 }
 
-/// Each is `Null` if it does not exist.
+/// The stored config entries of a service. A field is `Null` if that entry does not exist.
 #[derive(Default)]
 struct EntriesOfService {
     intentions: Value,
@@ -289,7 +295,8 @@ struct EntriesOfService {
     route: Value,
 }
 
-/// `listener`: the only listener of the gateway that serves the route; `None`: all that fit.
+/// Computes the transaction operations that turn `stored` into `wanted`. `listener` restricts the route to one gateway
+/// listener. If it is `None`, the route attaches to all matching listeners.
 fn operations(
     service: &str,
     wanted: &WantedEntries,
@@ -334,7 +341,7 @@ fn operations(
     let mut entry = or_new(&stored.intentions, "service-intentions");
     let is_audited = declared.is_audited && !has_restrictions_of_others(&entry);
     let is_mode_changed = set_audit_mode(&mut entry, is_audited);
-    // Audit mode covers only what the entry itself denies, not the default policy.
+    // Audit mode applies only to denials in the entry itself, not to the default policy, so add an explicit deny rule.
     let allowed = declared.allowed.as_deref().or(is_audited.then_some(&[]));
     let sources = changed_sources(namespace, &entry, allowed, gateway);
     if let Some(mut sources) = sources.or_else(|| {
@@ -344,7 +351,7 @@ fn operations(
             .cloned()
     }) {
         for source in sources.iter_mut().filter_map(Value::as_object_mut) {
-            // Only servers may write these.
+            // Remove the `Legacy*` fields, which only servers may write.
             source.retain(|name, _| !name.starts_with("Legacy"));
         }
         let verb = if sources.is_empty() { "delete" } else { "set" };
@@ -359,7 +366,7 @@ fn operations(
             if let Some(owner) = wanted.owner() {
                 meta[PROJECT_META] = owner.into();
             }
-            // The same labels lead to another listener after a change of the certificate authority.
+            // Unchanged labels can map to a different listener after the CA setting changes.
             let stored_listener = stored.route["Parents"][0]["SectionName"].as_str();
             let is_generated =
                 stored_listener.is_none() || stored_listener == listener_name(host).as_deref();
@@ -370,7 +377,8 @@ fn operations(
             {
                 route["Meta"] = meta;
                 route["Parents"] = json!([reference(gateway, namespace)]);
-                // Not at port 80, where it would be served without TLS until there is a certificate.
+                // Bind the route to its HTTPS listener only. On port 80 it would be served without TLS until the
+                // certificate is issued.
                 if let Some(listener) = listener {
                     route["Parents"][0]["SectionName"] = listener.into();
                 }
@@ -395,7 +403,8 @@ fn has_restrictions_of_others(intentions: &Value) -> bool {
         || sources.any(|source| source["Description"] != LABELS_MARK && source["Action"] != "allow")
 }
 
-/// Returns whether that changes the entry. An audit mode that an operator has turned on stays.
+/// Enables or disables audit mode, and returns `true` if the entry changed. Audit mode that an operator enabled is
+/// never disabled.
 fn set_audit_mode(intentions: &mut Value, is_audited: bool) -> bool {
     let (key, value) = AUDIT_MODE;
     let mut meta = intentions["Meta"].as_object().cloned().unwrap_or_default();
@@ -411,7 +420,8 @@ fn set_audit_mode(intentions: &mut Value, is_audited: bool) -> bool {
     true
 }
 
-/// The sources that the intentions of a service in `namespace` need; `None`: they have them.
+/// Returns the new list of intention sources for a service in `namespace`, or `None` if the stored sources are already
+/// correct.
 fn changed_sources(
     namespace: &str,
     stored: &Value,
@@ -420,7 +430,8 @@ fn changed_sources(
 ) -> Option<Vec<Value>> {
     let own = ServiceName::new(namespace, WILDCARD);
     let allows = |key: &str| allowed.into_iter().flatten().any(|one| one == key);
-    // Denying the own namespace also denies the others. If it is allowed, they need a source of their own.
+    // A wildcard deny for the service's namespace also denies all other namespaces. If that wildcard is allowed
+    // instead, the other namespaces need a separate deny source.
     let denied = if allows(&own.key()) && !own.is_in_default() {
         ALL_NAMESPACES.into()
     } else {
@@ -444,7 +455,7 @@ fn changed_sources(
         .flatten()
         .cloned()
         .partition(|source| source["Description"] == LABELS_MARK);
-    // What an operator has decided stays.
+    // Sources defined by an operator take precedence over labels.
     wanted.retain(|name, _| {
         !sources.iter().any(|source| {
             key_of(source, namespace) == *name
@@ -472,7 +483,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_replace_their_own_intentions_and_no_others() {
+    fn labels_replace_only_label_generated_intentions() {
         let stored = json!({"Sources": [{"Name": "batch", "Action": "deny"}, {"Name": "web", "Action": "allow", "Description": LABELS_MARK}, {"Name": "*", "Action": "deny", "Description": LABELS_MARK}]});
         let check = |allowed: Option<&[&str]>| {
             let allowed: Option<Vec<_>> =
@@ -497,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_label_does_not_allow_is_denied_in_every_namespace() {
+    fn callers_not_allowed_by_label_are_denied_in_all_namespaces() {
         for (allowed, expected) in [
             ("web", "shop/*=deny web=allow"),
             ("shop/*", "*/*=deny shop/*=allow"),
@@ -520,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_brings_its_protocol_and_its_intention_and_is_written_once() {
+    fn route_label_writes_protocol_and_intention_idempotently() {
         let declared = DeclaredEntries {
             route: Some((String::new(), "/api".to_owned())),
             ..DeclaredEntries::default()

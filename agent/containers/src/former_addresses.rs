@@ -1,4 +1,5 @@
-//! The addresses of containers that have ended. Programs such as nginx look a name up only once, so these still lead to their services.
+//! Tracks the addresses of stopped containers. Programs such as nginx resolve a name only once, so these addresses must
+//! continue to route to their services.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,12 +12,13 @@ use crate::placement::Placements;
 /// Maximum number of former addresses that are remembered.
 const FORMER_ADDRESSES_MAX: usize = 1_024;
 
-/// The service of the mesh that each address has last belonged to.
+/// Maps each address to the mesh service that most recently used it.
 #[derive(Default)]
 pub(crate) struct AddressOwners(pub(crate) BTreeMap<IpAddr, AddressOwner>);
 
 impl AddressOwners {
-    /// Notes the running containers, with their services if they are instances in the mesh, and returns the former addresses.
+    /// Records the addresses of the running containers and returns the addresses that are no longer in use. Each
+    /// container is paired with its service if it is a mesh instance.
     pub(crate) fn update(
         &mut self,
         running: &[(&RunningContainer, Option<AddressOwner>)],
@@ -30,7 +32,8 @@ impl AddressOwners {
                 .as_deref()
                 .zip(placements.owner(&owner.service))
                 .is_some_and(|(was, is)| was != is);
-            // The subnet of an empty network may pass to another project.
+            // Drop addresses in subnets without running containers, because such a subnet may be reassigned to another
+            // project.
             !has_changed_hands
                 && states().any(|state| state.is_neighbour(*address))
                 && !states().any(|state| state.addresses.contains(address))

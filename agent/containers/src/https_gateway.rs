@@ -1,9 +1,10 @@
-//! The gateway of `docker.acme_email`: its entry, with a listener and a certificate for each host name of a route.
+//! Manages the gateway entry for `docker.acme_email`, with one listener and one certificate per route host name.
 //!
-//! Host names do not share a certificate, so one with a wrong DNS record does not hold up the others. All agents with the setting share
-//! the gateway: each adds its own host names, and removes those that no route in the cluster uses.
+//! Each host name has its own certificate, so that a wrong DNS record for one host does not block the other hosts. All
+//! agents with this setting share the gateway. Each agent adds its own host names and removes host names that no route
+//! in the cluster uses.
 //!
-//! Never: changes an entry without the mark of labels, or a listener that exists.
+//! Entries that were not generated from labels are never modified, and neither are existing listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,11 +18,12 @@ use crate::api::{AgentHttpApi, in_path};
 use crate::entries::{META_MARK, is_from_labels, operation, read, send};
 
 const CERTIFICATE: &str = "acme-certificate";
-/// Key in the metadata of a certificate; the value is the settings that it was written with.
+/// Certificate metadata key that stores the ACME settings with which the entry was written.
 const SETTINGS_META: &str = "weft-acme";
 
-/// Domains that are not in the public DNS, so that public authorities refuse their names: special-use domains (RFC 6761, 6762,
-/// 8375 and 9476), those that ICANN does not delegate, and customary ones of private networks (RFC 6762, appendix G).
+/// Domains outside the public DNS, for which public CAs do not issue certificates. Includes special-use domains (RFC
+/// 6761, 6762, 8375 and 9476), domains that ICANN does not delegate, and domains commonly used in private networks (RFC
+/// 6762, appendix G).
 const PRIVATE_DOMAINS: [&str; 15] = [
     "alt",
     "consul",
@@ -39,12 +41,13 @@ const PRIVATE_DOMAINS: [&str; 15] = [
     "svc",
     "test",
 ];
-/// Domains of the directories of public authorities. Any other directory may be a private authority.
+/// Domains of the ACME directories of public CAs. Any other directory may belong to a private CA.
 const PUBLIC_AUTHORITIES: [&str; 4] = ["letsencrypt.org", "pki.goog", "ssl.com", "zerossl.com"];
 
-/// The listener for HTTPS to which a route for `host` is bound; `None`: the host cannot get a certificate, and is served by HTTP.
+/// Returns the HTTPS listener to bind a route for `host` to. Returns `None` if no certificate can be issued for the
+/// host, in which case the route is served over plain HTTP.
 ///
-/// `acme` is `None` on an agent that only uses the gateway of other agents.
+/// `acme` is `None` on an agent that only uses a gateway run by other agents.
 pub(crate) async fn route_listener(
     api: &dyn AgentHttpApi,
     acme: Option<&DockerAcmeConfig>,
@@ -65,7 +68,8 @@ pub(crate) async fn route_listener(
     Ok(None)
 }
 
-/// Whether an operator has written the `acme-certificate` of this name, or has given the listener another certificate.
+/// Returns `true` if an operator wrote the `acme-certificate` entry called `name`, or configured a different
+/// certificate on the listener.
 async fn has_certificate_of_operator(api: &dyn AgentHttpApi, name: &str) -> Result<bool, String> {
     let certificate = read(api, &format!("{CERTIFICATE}/{}", in_path(name)), false).await?;
     if !certificate.is_null() && !is_from_labels(&certificate) {
@@ -78,7 +82,7 @@ async fn has_certificate_of_operator(api: &dyn AgentHttpApi, name: &str) -> Resu
         .any(|reference| reference["Kind"] != CERTIFICATE || reference["Name"] != name))
 }
 
-/// An empty `directory` is that of Let's Encrypt.
+/// Returns `true` if `directory` belongs to a public CA. An empty `directory` means Let's Encrypt.
 fn is_public_authority(directory: &str) -> bool {
     let url = directory.parse::<Uri>().ok();
     let host = url.as_ref().and_then(Uri::host);
@@ -92,7 +96,8 @@ fn is_in_any_domain(host: &str, domains: &[&str]) -> bool {
         .any(|domain| host.ends_with(&format!(".{domain}")))
 }
 
-/// The name of the listener and of the certificate for a host; `None`: not even a private authority issues a certificate for the host.
+/// Returns the name used for a host's listener and certificate, or `None` if even a private CA would not issue a
+/// certificate for the host.
 pub(crate) fn listener_name(host: &str) -> Option<String> {
     let host = host.to_ascii_lowercase();
     let is_local =
@@ -100,14 +105,15 @@ pub(crate) fn listener_name(host: &str) -> Option<String> {
     (!is_local).then(|| format!("{LABELS_GATEWAY}-{host}"))
 }
 
-/// Brings the gateway in line with the routes, which are written already. `hosts`: those of this agent's containers. Returns why some of
-/// them get no certificate.
+/// Reconciles the gateway with the routes, which must already be written. `hosts` contains the host names of this
+/// agent's containers. Returns an error message for each host that cannot obtain a certificate.
 pub(crate) async fn write(
     api: &dyn AgentHttpApi,
     acme: &DockerAcmeConfig,
     hosts: &BTreeSet<String>,
 ) -> Result<BTreeMap<String, String>, String> {
-    // Read before the routes: if another agent adds a route and its listener after that, the index of the write is outdated.
+    // Read the gateway before the routes, so that the check-and-set write fails if another agent adds a route and
+    // listener in between.
     let stored = read(api, &format!("api-gateway/{LABELS_GATEWAY}"), false).await?;
     let routes = read(api, "http-route?ns=*", false).await?;
     let certificates = read(api, CERTIFICATE, false).await?;
@@ -174,7 +180,8 @@ fn new_gateway() -> Value {
         "Listeners": [{"Name": "http", "Port": 80, "Protocol": "http"}]})
 }
 
-/// `None`: the stored certificate has these settings, or is an operator's.
+/// Returns the operation that creates or updates a certificate entry. Returns `None` if the stored entry is up to date
+/// or was written by an operator.
 fn certificate_change(
     acme: &DockerAcmeConfig,
     name: &str,

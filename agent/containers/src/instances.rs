@@ -1,7 +1,6 @@
-//! Decides what each running container becomes: which registrations, and whether it is captured or closed.
+//! Plans the registrations of each running container, and whether its traffic is captured or blocked.
 //!
-//! Owns: the namespace, the project and the capture rules of each container.
-//! Never: does any IO.
+//! Determines each container's namespace, project and capture rules. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,18 +23,18 @@ use crate::placement::{Placement, Placements};
 use crate::registration::{instance_id, registration};
 use crate::{registrator, shared_network};
 
-/// What a running container becomes.
+/// The planned registrations and network rules for a running container.
 #[derive(Debug, Default)]
 pub(crate) struct PlannedContainer {
     pub(crate) instances: Vec<ServiceDefinition>,
     pub(crate) asks_for_mesh: bool,
-    /// The network namespace whose rules protect it, which may be another container's.
+    /// The network namespace in which the container's rules are installed. It may belong to another container.
     pub(crate) namespace: Option<PathBuf>,
-    /// `None`: it is closed if it asks for the mesh.
+    /// Capture rules to install. If `None`, a container that requests the mesh has its traffic blocked.
     pub(crate) capture: Option<CaptureRules>,
-    /// Why it has no instance.
+    /// Reason why the container was not registered.
     pub(crate) refusal: Option<String>,
-    /// What does not work, although it has one.
+    /// Problems that do not prevent the container from being registered.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -43,16 +42,17 @@ pub(crate) struct PlannedContainer {
 pub(crate) type PlannedContainers<'a> =
     Vec<(&'a Container, &'a RunningContainer, PlannedContainer)>;
 
-/// A container with the services that its labels ask for.
+/// A container and the services that its labels declare.
 struct LabelledContainer<'a> {
     container: &'a Container,
-    /// In the form of a namespace; empty: none.
+    /// The Compose project as a namespace name, or empty if the container has no project.
     project: String,
     services: Result<Vec<LabelledService>, String>,
 }
 
 impl LabelledContainer<'_> {
-    /// The service that needs a placement. Only weft's labels ask for one, and they declare a single service.
+    /// Returns the service that needs a placement, if any. Only `weft.*` labels require a placement, and they declare a
+    /// single service.
     fn claim(&self) -> Option<ServiceName<'_>> {
         let service = self.services.iter().flatten().next()?;
         (!service.is_shared && !self.project.is_empty())
@@ -64,12 +64,12 @@ pub(crate) struct InstancePlanner {
     helper: PathBuf,
     mirrors_projects: bool,
     addresses: AddressOwners,
-    /// Where an earlier agent has registered containers, by their id.
+    /// Placements used by the previous agent process, by container ID.
     inherited: BTreeMap<String, Placement>,
 }
 
 impl InstancePlanner {
-    /// `registered`: the instances that an earlier agent has made of containers.
+    /// Creates a planner. `registered` contains the container instances that a previous agent process registered.
     pub(crate) fn new<'a>(
         helper: PathBuf,
         mirrors_projects: bool,
@@ -107,8 +107,8 @@ impl InstancePlanner {
         }
     }
 
-    /// Plans the running containers by the `results` of earlier declarations, and returns the current ones. `token`: that of their
-    /// registrations.
+    /// Plans the running containers using the `results` of earlier declarations, and also returns the current
+    /// declarations. `token` is the ACL token for the registrations.
     pub(crate) fn plan<'a>(
         &mut self,
         containers: &'a [Container],
@@ -185,7 +185,7 @@ impl InstancePlanner {
         (planned.collect(), host)
     }
 
-    /// `None`: the container is no instance in the mesh.
+    /// Returns the service that owns the container's addresses, or `None` if the container is not a mesh instance.
     fn address_owner(
         &self,
         one: &LabelledContainer<'_>,
@@ -205,7 +205,7 @@ impl InstancePlanner {
     fn declarations(&self, all: &[LabelledContainer<'_>]) -> HostDeclarations {
         let mut host = HostDeclarations::default();
         for one in all {
-            // Registrator's services have no project, and declare nothing.
+            // Skip Registrator services, which have no project and declare no config entries.
             let first = one.services.iter().flatten().next();
             let Some(labelled) =
                 first.filter(|service| service.mesh.is_some() || !service.is_shared)
@@ -237,7 +237,7 @@ impl InstancePlanner {
         host
     }
 
-    /// The namespace of a container's services; `None`: not decided yet.
+    /// Returns the namespace of a container's services, or `None` if the placement is not decided yet.
     fn namespace<'c>(
         &self,
         one: &'c LabelledContainer<'_>,
@@ -264,7 +264,8 @@ impl InstancePlanner {
             .claims
             .iter()
             .map(|claim| ServiceName::parse(&claim.service));
-        // In `default`, a service of the project and one of a machine with its name are the same.
+        // List only services placed in the project's namespace. In `default`, a project's service is indistinguishable
+        // from a machine's service of the same name.
         let in_namespace = claimed.filter(|service| {
             service.is_in(&one.project)
                 && (self.mirrors_projects || placements.get(*service) == Some(Placement::Namespace))
@@ -279,7 +280,8 @@ impl InstancePlanner {
         })
     }
 
-    /// The oldest container of the mesh in a subnet takes its `former` addresses, so that a change rewrites a single registration.
+    /// Plans a single container. The oldest mesh container in a subnet takes over all of the subnet's `former`
+    /// addresses, so that a change rewrites only one registration.
     fn plan_one(
         &self,
         one: &LabelledContainer<'_>,
@@ -334,7 +336,7 @@ impl InstancePlanner {
             definition.container = Some(Arc::new(origin));
             if let Some(sidecar) = &mut definition.sidecar {
                 sidecar.container.clone_from(&definition.container);
-                // Other machines have no route to the container: the proxy has a port of the host.
+                // Other hosts have no route to the container, so the proxy is advertised on a host port instead.
                 sidecar.service.address.clear();
                 sidecar.service.tagged_addresses.clear();
                 if container.is_one_off() {
@@ -348,7 +350,8 @@ impl InstancePlanner {
     }
 }
 
-/// A container whose service is not placed yet. In the mesh it is held like one that waits for its proxy.
+/// Plans a container whose service has no placement yet. A mesh container is held at the gate, as if it were waiting
+/// for its proxy.
 fn waiting(
     services: &[LabelledService],
     state: &RunningContainer,
@@ -414,7 +417,8 @@ fn check_network(service: &LabelledService, state: &RunningContainer) -> Result<
 }
 
 fn wanted_services(container: &Container) -> Result<Vec<LabelledService>, String> {
-    // In the mesh, a guest is a part of the service that has its network, and a one-off container needs an identity.
+    // In the mesh, a container that shares another container's network is part of that container's service. One-off
+    // containers are registered only in the mesh, where they need an identity.
     let has_none = if labels::asks_for_mesh(&container.labels) {
         matches!(container.network_mode, NetworkMode::Container(_))
     } else {

@@ -1,6 +1,7 @@
-//! Reads what the `weft.*` labels of a container ask for.
+//! Parses the `weft.*` labels of a container.
 //!
-//! Owns: their names and values. Never: guesses: one wrong label makes all of them wrong, because the missing one may restrict.
+//! Parsing is strict: one invalid label invalidates all labels, because the invalid label may have been intended to
+//! restrict access.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -39,27 +40,27 @@ const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
 
 type Labels = BTreeMap<String, String>;
 
-/// A service that a container asks to be an instance of.
+/// A service that a container declares through its labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LabelledService {
     pub(crate) name: String,
-    /// Id of the instance; `None`: from the container's name.
+    /// Instance ID. If `None`, the ID is derived from the container name.
     pub(crate) id: Option<String>,
-    /// The container's own port; `None`: from the image.
+    /// The port inside the container. If `None`, a port exposed by the image is used.
     pub(crate) port: Option<u16>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: BTreeMap<String, String>,
     pub(crate) is_udp: bool,
     pub(crate) checks: LabelledChecks,
-    /// Settings that have no effect.
+    /// Warnings about settings that have no effect.
     pub(crate) warnings: Vec<String>,
-    /// Whether it belongs to no project, and so is in `default`.
+    /// True if the service is not owned by a project, and is therefore registered in `default`.
     pub(crate) is_shared: bool,
-    /// `None`: it is not in the mesh.
+    /// Capture rules and declared config entries. `None` if the service is not in the mesh.
     pub(crate) mesh: Option<(CaptureRules, DeclaredEntries)>,
 }
 
-/// The checks that the agent runs beside the container's `HEALTHCHECK`.
+/// Checks that the agent runs in addition to the container's `HEALTHCHECK`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LabelledChecks {
     pub(crate) http_path: Option<String>,
@@ -70,20 +71,20 @@ pub(crate) struct LabelledChecks {
     pub(crate) timeout: Option<String>,
 }
 
-/// What labels declare for a service in the whole cluster.
+/// Cluster-wide configuration that labels declare for a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeclaredEntries {
-    /// The only callers; `None`: the labels do not say.
+    /// The exclusive list of allowed callers. `None` if `weft.allow` is not set.
     pub(crate) allowed: Option<Vec<String>>,
-    /// Whether other callers are only recorded.
+    /// True if calls from other callers are only recorded rather than denied.
     pub(crate) is_audited: bool,
     pub(crate) protocol: Option<String>,
-    /// Host name, empty for all, and prefix of the path.
+    /// Host name and path prefix of the route. An empty host name matches all hosts.
     pub(crate) route: Option<(String, String)>,
     pub(crate) gateway: Option<String>,
 }
 
-/// Whether the container asks for the mesh, or probably means to.
+/// Returns `true` if the labels enable the mesh, or appear to be intended to enable it.
 pub(crate) fn asks_for_mesh(labels: &Labels) -> bool {
     match labels.get(MESH) {
         Some(value) => value != "false",
@@ -94,10 +95,11 @@ pub(crate) fn asks_for_mesh(labels: &Labels) -> bool {
     }
 }
 
-/// The label that a name is, or is a misspelling of.
+/// Returns the known label that `name` matches, tolerating small misspellings.
 fn meant(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
-    // Labels of others, such as `web.port`, are not far from ours.
+    // Tolerate fewer edits without the `weft.` prefix, because third-party labels such as `web.port` are similar to
+    // weft's labels.
     let edits_max = if name.starts_with(PREFIX) { 2 } else { 1 };
     nearest_name(
         &name,
@@ -107,7 +109,7 @@ fn meant(name: &str) -> Option<&'static str> {
     .filter(|_| !name.starts_with(META))
 }
 
-/// `None`: the container has none of weft's labels.
+/// Parses a container's labels. Returns `None` if the container has no weft labels.
 pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> {
     let ours: Vec<_> = labels
         .keys()
@@ -244,7 +246,8 @@ fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
     })
 }
 
-/// `NAME` or `NAMESPACE/NAME`. A project with underscores may be written as Compose has it.
+/// Parses a service reference of the form `NAME` or `NAMESPACE/NAME`. The namespace may also be given as a Compose
+/// project name with underscores.
 fn reference(label: &str, text: &str, may_be_all: bool) -> Result<String, String> {
     let parsed = ServiceName::parse(text);
     let name = match parsed.name() {
@@ -261,7 +264,7 @@ fn reference(label: &str, text: &str, may_be_all: bool) -> Result<String, String
     }
 }
 
-/// A Compose service may have dots, which a DNS label and a certificate of the mesh cannot.
+/// Replaces dots with hyphens. Compose service names may contain dots, but DNS labels and mesh certificates may not.
 pub(crate) fn without_dots(name: &str) -> String {
     name.replace('.', "-")
 }
@@ -295,7 +298,7 @@ fn port(label: &str, text: &str) -> Result<u16, String> {
         .ok_or_else(|| format!("{label}: {text:?} is not a port"))
 }
 
-/// The items of a list with commas.
+/// Splits a comma-separated list into trimmed, non-empty items.
 pub(crate) fn list(text: Option<&String>) -> Vec<String> {
     let items = text
         .into_iter()
@@ -307,7 +310,7 @@ pub(crate) fn list(text: Option<&String>) -> Vec<String> {
         .collect()
 }
 
-/// Labels from words such as `weft.port=80`.
+/// Builds labels from space-separated pairs such as `weft.port=80`.
 #[cfg(test)]
 pub(crate) fn written(words: &str) -> Labels {
     words
@@ -322,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistake_is_named_and_closes_a_container_that_may_mean_the_mesh() {
+    fn invalid_labels_are_reported_and_mesh_labels_fail_closed() {
         for (words, error, is_closed) in [
             (
                 "weft.service=a weft.mseh=true",
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_may_have_a_namespace() {
+    fn allow_label_accepts_namespace_qualified_callers() {
         let allowed = |text: &str| {
             Some(
                 declared_entries(&written(&format!("weft.allow={text}")))
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dot_in_the_name_of_a_compose_service_becomes_a_hyphen() {
+    fn dots_in_compose_service_name_are_replaced_with_hyphens() {
         let labels = written(
             "com.docker.compose.service=laravel.test weft.mesh=true weft.allow=queue.worker",
         );
@@ -411,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_others_are_no_mistakes() {
+    fn unrelated_labels_are_ignored() {
         for words in [
             "",
             "web.port=80 test.mesh=true",
@@ -427,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn compose_names_the_service_and_an_empty_list_allows_nobody() {
+    fn service_name_defaults_to_compose_name_and_empty_allow_list_is_kept() {
         let service = parse(&written(
             "com.docker.compose.service=DB weft.mesh=true weft.allow= \
              weft.route=shop.example/api/v1 weft.meta.mesh=a",

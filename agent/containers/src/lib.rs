@@ -1,10 +1,12 @@
-//! Makes services of the containers on this host, by their labels, and puts them into the mesh (ADR 55).
+//! Registers this host's containers as services based on their labels, and adds them to the mesh (ADR 55).
 //!
-//! [`ContainerWatcher`] compares whole states: an event of the engine only says when to look. `labels` reads what a container asks
-//! for, `instances` decides what it becomes, `protection` has it captured or closed, and `declarations` does the rest in the cluster:
-//! the namespace of its service (`placement`), its intentions (`callers`) and its route (`entries`).
+//! [`ContainerWatcher`] reconciles the full state, and engine events only trigger a new pass. `labels` parses a
+//! container's labels, `instances` plans its registrations, and `protection` captures or blocks its traffic.
+//! `declarations` applies the cluster-wide configuration: the service's namespace (`placement`), intentions (`callers`)
+//! and route (`entries`).
 //!
-//! Owns: the registrations with a `ContainerOrigin`. Never: starts, stops or changes a container, or carries traffic.
+//! This crate manages the registrations that have a `ContainerOrigin`. It does not start, stop or modify containers,
+//! and it does not carry traffic.
 #![forbid(unsafe_code)]
 
 mod api;

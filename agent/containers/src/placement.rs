@@ -1,7 +1,7 @@
-//! The namespace of a Compose project, and whether each of its services is there or in `default` (ADR 64).
+//! Maps Compose projects to namespaces, and tracks whether each service is placed in its project's namespace or in
+//! `default` (ADR 64).
 //!
-//! Owns: the form of a project's name, and which project a name in `default` belongs to on this host.
-//! Never: does any IO.
+//! Also records which project on this host owns each name in `default`. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +9,16 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use weft_proto::service_name::{ServiceName, parse_namespace};
 
-/// Maximum number of placements of projects that are gone.
+/// Maximum number of placements retained for removed projects.
 const FORMER_PLACEMENTS_MAX: usize = 1_024;
-/// Characters of a project's name before its hash.
+/// Maximum number of characters of a project name that are kept before the hash suffix.
 const READABLE_CHARS_MAX: usize = 40;
 const HASH_BYTES: usize = 8;
 
-/// The namespace of a project; empty if the project is.
+/// Returns the namespace name for a project, or an empty string if `project` is empty.
 ///
-/// The three forms cannot be confused: they have at most one, two and three hyphens in a row.
+/// The result is the name unchanged, the name with `_` replaced by `--`, or a shortened name followed by `---` and a
+/// hash. These forms cannot collide, because their longest runs of hyphens differ.
 pub(crate) fn namespace_of(project: &str) -> String {
     let has_single_separators = !project.split(['-', '_']).any(str::is_empty);
     let plain = project.replace('_', "--");
@@ -37,17 +38,18 @@ pub(crate) fn namespace_of(project: &str) -> String {
     format!("{}---{hash}", readable.to_ascii_lowercase())
 }
 
-/// Where a service of a project is.
+/// The namespace in which a project's service is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Placement {
     Default,
     Namespace,
-    /// It was in its namespace when the project was removed, and returns there unless that has been deleted.
+    /// The service was in its project's namespace when the project was removed. It is placed there again unless the
+    /// namespace has been deleted.
     FormerlyNamespace,
 }
 
-/// The placements on this host, by `PROJECT/NAME`, with the project in the form of its namespace.
+/// The placements on this host, keyed by `PROJECT/NAME`, where `PROJECT` is the project's namespace name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Placements(BTreeMap<String, Placement>);
 
@@ -60,7 +62,7 @@ impl Placements {
         self.0.insert(service.key().into_owned(), placement);
     }
 
-    /// The key of a project's service in the catalog; `None`: it is not placed.
+    /// Returns the catalog key of a project's service, or `None` if the service has no placement.
     pub(crate) fn key(&self, service: ServiceName<'_>) -> Option<String> {
         match self.get(service)? {
             Placement::Default => Some(service.name().to_owned()),
@@ -69,13 +71,13 @@ impl Placements {
         }
     }
 
-    /// The project that a name in `default` belongs to.
+    /// Returns the project that owns `name` in `default`.
     pub(crate) fn owner(&self, name: &str) -> Option<&str> {
         let owned = self.with(Placement::Default).find(|one| one.name() == name);
         owned.map(ServiceName::namespace)
     }
 
-    /// The names of a project's services with this placement.
+    /// Returns the names of a project's services that have the given placement.
     pub(crate) fn names(&self, project: &str, placement: Placement) -> impl Iterator<Item = &str> {
         let own = self.with(placement).filter(move |one| one.is_in(project));
         own.map(ServiceName::name)
@@ -86,8 +88,9 @@ impl Placements {
         all.map(|(service, _)| ServiceName::parse(service))
     }
 
-    /// Releases the names of all other projects. A name is not released earlier, because the project's remaining containers may have
-    /// its address, and their intentions may allow it.
+    /// Releases the names of all projects that are not in `projects`. Names are held until the whole project is
+    /// removed, because its remaining containers may have cached a name's address, and their intentions may still allow
+    /// that name.
     pub(crate) fn keep_projects(&mut self, projects: &BTreeSet<String>) {
         let mut former = 0;
         self.0.retain(|service, placement| {
@@ -108,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_project_keeps_its_name_as_far_as_possible() {
+    fn namespace_name_preserves_project_name_where_possible() {
         for (project, namespace) in [
             ("", ""),
             ("my-shop-2", "my-shop-2"),
@@ -120,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_projects_have_the_same_namespace() {
+    fn distinct_projects_map_to_distinct_namespaces() {
         let mut projects = vec![String::new()];
         for _ in 0..5 {
             let longer = projects

@@ -1,6 +1,8 @@
-//! Installs the rules of the containers that ask for the mesh, and lets all others through the host's gate.
+//! Installs network rules for containers that request the mesh, and admits all other containers through the host's
+//! gate.
 //!
-//! Owns: what the helper has done for each namespace. Never: admits a container that asks for the mesh before it is captured.
+//! Tracks the rules that the helper has installed in each network namespace. A mesh container is never admitted before
+//! its traffic is captured.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,16 +20,17 @@ use weft_capture::{
 use crate::container::{BridgeNetwork, Container, DEFAULT_NETWORK};
 use crate::labels::asks_for_mesh;
 
-/// The gate is renewed well within its lease.
+/// Interval between renewals of the gate. Much shorter than the gate's lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(8);
 const REQUESTS_AT_ONCE: usize = 2;
-/// Time for the proxy of a new container to listen. After it, the container is closed until it does.
+/// Time allowed for a new container's proxy to start listening. After that, the container's traffic is blocked until
+/// the proxy listens.
 pub(crate) const STARTING_MAX: Duration = Duration::from_secs(5);
 
-/// By the network namespace of a container, those of its allowed callers.
+/// Maps a container's network namespace to the network namespaces of its allowed callers.
 pub(crate) type AllowedSenders = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
-/// The requests of [`CaptureClient`] that protect containers.
+/// The subset of [`CaptureClient`] operations used to protect containers.
 #[async_trait]
 pub(crate) trait RuleWriter: Send + Sync {
     fn generation(&self) -> Option<HelperGeneration>;
@@ -60,30 +63,31 @@ impl RuleWriter for CaptureClient {
     }
 }
 
-/// State of a container that asks for the mesh.
+/// Protection state of a container that requests the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProtectionState {
     Captured(Box<CaptureRules>),
-    /// It waits at the gate for its proxy. Unlike rules of its own, the gate keeps its first packets.
+    /// The container is held at the gate until its proxy listens. Unlike per-container rules, the gate preserves the
+    /// container's first packets.
     Held,
     Closed,
-    /// The helper has not done either, for this reason.
+    /// The helper failed to capture or block the container's traffic. Contains the error message.
     Unknown(String),
 }
 
 pub(crate) struct ContainerProtection {
     helper: Arc<dyn RuleWriter>,
-    /// The helper that has written the rules.
+    /// Generation of the helper process that wrote the current rules.
     generation: Option<HelperGeneration>,
     /// The addresses from which each container accepts datagrams.
     senders: BTreeMap<PathBuf, Vec<IpAddr>>,
-    /// The networks in which the gate holds all calls.
+    /// Networks in which the gate delays all connections of a container until that container is admitted.
     held_networks: BTreeSet<String>,
-    /// By namespace, with the time at which the container was first seen.
+    /// State of each container and the time at which it was first seen, by network namespace.
     states: BTreeMap<PathBuf, (ProtectionState, Duration)>,
-    /// The last gate that the helper has confirmed, and when.
+    /// The gate most recently confirmed by the helper, and the time of that confirmation.
     gate: Option<(HostGate, Duration)>,
-    /// Why the gate could not be set.
+    /// Error from the last attempt to set the gate.
     pub(crate) gate_error: Option<io::Error>,
 }
 
@@ -104,7 +108,8 @@ impl ContainerProtection {
         self.states.get(namespace)
     }
 
-    /// Captures each of these containers whose proxy listens, and closes the others and those without rules.
+    /// Captures the traffic of each container in `wanted` once its proxy listens. Blocks containers that have no
+    /// capture rules or no listening proxy.
     pub(crate) async fn protect(
         &mut self,
         wanted: Vec<(&Container, Option<CaptureRules>)>,
@@ -152,7 +157,8 @@ impl ContainerProtection {
             .await;
     }
 
-    /// Lets each container receive datagrams from its allowed neighbours. One that `allowed` lacks keeps its rules. Returns the last error.
+    /// Allows each container to receive datagrams from its permitted neighbours. Containers missing from `allowed` keep
+    /// their current rules. Returns the last error, if any.
     pub(crate) async fn allow_datagrams(
         &mut self,
         containers: &[Container],
@@ -171,7 +177,7 @@ impl ContainerProtection {
             let Some(senders) = allowed.get(*namespace) else {
                 continue;
             };
-            // Its own multicast and broadcast datagrams come back to it.
+            // Include the container itself, because its own multicast and broadcast datagrams are looped back to it.
             let senders = senders
                 .iter()
                 .chain([*namespace])
@@ -190,7 +196,7 @@ impl ContainerProtection {
         result
     }
 
-    /// Sets the gate if it has changed, or has to be renewed.
+    /// Updates the gate if its contents have changed or its lease is due for renewal.
     pub(crate) async fn admit(
         &mut self,
         containers: &[Container],
@@ -257,7 +263,8 @@ impl ContainerProtection {
         }
     }
 
-    /// Makes the next [`Self::admit`] set the gate: a container may have another interface in the same namespace.
+    /// Forces the next [`Self::admit`] call to set the gate. This is needed because a container's interface can change
+    /// while its namespace remains the same.
     pub(crate) fn forget_gate(&mut self) {
         self.gate = None;
     }
@@ -292,7 +299,7 @@ mod tests {
     use crate::labels::written;
 
     #[test]
-    fn a_network_is_held_before_its_first_container_of_the_mesh_starts() {
+    fn network_is_held_before_first_mesh_container_starts() {
         let container = |labels: &str, network: &str, namespace: Option<&str>| Container {
             labels: written(labels),
             networks: [network.to_owned()].into(),

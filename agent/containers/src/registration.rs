@@ -1,4 +1,4 @@
-//! The registration of a container's service: its id, address, ports and checks.
+//! Builds the registration for a container's service: its ID, address, ports and checks.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use weft_proto::v1;
 use crate::container::{Container, RunningContainer};
 use crate::labels::LabelledService;
 
-/// An instance turns critical if the engine has said nothing about it for this long.
+/// TTL of the container health check. An instance becomes critical if the engine reports no status for this long.
 const HEALTH_TTL: &str = "1m";
 const CHECK_INTERVAL: &str = "2s";
 
-/// Key of the check that has the health from the engine.
+/// Returns the ID of the check that mirrors the container health reported by the engine.
 pub(crate) fn health_check_id(instance: &v1::Service) -> String {
     key_in(
         &instance.namespace,
@@ -22,12 +22,12 @@ pub(crate) fn health_check_id(instance: &v1::Service) -> String {
     )
 }
 
-/// Key of the check of a port that the image does not expose.
+/// Returns the ID of the TCP check for a port that the image does not expose.
 pub(crate) fn port_check_id(instance: &v1::Service) -> String {
     format!("{}:port", health_check_id(instance))
 }
 
-/// `all`: the services of the container.
+/// Returns the instance ID for `service`. `all` contains every service of the container.
 pub(crate) fn instance_id(
     container: &Container,
     service: &LabelledService,
@@ -45,7 +45,7 @@ pub(crate) fn instance_id(
     }
 }
 
-/// The body that would register the instance by the API.
+/// Builds the JSON body that would register the instance through the HTTP API.
 pub(crate) fn registration(
     id: &str,
     service: &LabelledService,
@@ -94,7 +94,8 @@ pub(crate) fn registration(
     let mut body = json!({"ID": id, "Name": service.name, "Address": address, "Port": port, "Tags": service.tags, "Meta": service.meta, "Checks": checks, "Token": token});
     if service.mesh.is_some() {
         body["Meta"][CONTAINER_META] = "true".into();
-        // Not its loopback address, whose callers programs such as PostgreSQL trust.
+        // Connect to the container's network address rather than loopback, because programs such as PostgreSQL trust
+        // loopback clients.
         body["Connect"] = json!({"SidecarService": {"Proxy": {"Mode": "transparent", "LocalServiceAddress": address, "Config": {"builtin_proxy": true}}}});
         let ports: BTreeSet<_> = exposed.keys().chain([&own]).collect();
         if ports.len() > 1 {

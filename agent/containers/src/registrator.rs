@@ -1,6 +1,7 @@
-//! Reads Registrator's `SERVICE_*` labels and variables.
+//! Parses Registrator's `SERVICE_*` labels and environment variables.
 //!
-//! Source: Registrator docs, "Service Object". Only ports with a name become services, as with its flag `-explicit`.
+//! Only named ports become services, as with Registrator's `-explicit` flag. See "Service Object" in the Registrator
+//! documentation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +9,10 @@ use crate::container::{ExposedPorts, RunningContainer};
 use crate::labels::{LabelledChecks, LabelledService, list, service_name};
 use crate::secrets;
 
-/// By name in lowercase, without `SERVICE_` and the port.
+/// Settings keyed by lowercase name, without the `SERVICE_` prefix and the port.
 type RegistratorSettings = BTreeMap<String, String>;
 
-/// One service for each port with a name.
+/// Returns one service for each named port.
 pub(crate) fn parse(
     labels: &BTreeMap<String, String>,
     running: &RunningContainer,
@@ -79,7 +80,7 @@ pub(crate) fn parse(
     Ok(services)
 }
 
-/// The published ports, or all if none is.
+/// Returns the published ports, or all exposed ports if no port is published.
 fn offered(ports: &ExposedPorts) -> BTreeSet<u16> {
     let has_published = ports.values().any(Option::is_some);
     ports
@@ -129,7 +130,7 @@ fn service(
         },
         warnings,
         meta: settings,
-        // Registrator knows no projects.
+        // Registrator has no concept of projects.
         is_shared: true,
         mesh: None,
     }
@@ -141,7 +142,7 @@ mod tests {
     use crate::labels::written;
 
     #[test]
-    fn the_settings_of_a_program_are_no_metadata() {
+    fn application_settings_and_secrets_are_excluded_from_metadata() {
         let running = RunningContainer {
             variables: written(
                 "SERVICE_NAME=orders SERVICE_DATABASE_URL=postgres://a:b@db SERVICE_DB_PW=x SERVICE_80_DSN=y SERVICE_CLUSTER=a:b@c SERVICE_ZONE=a",
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn each_port_with_a_name_is_a_service() {
+    fn each_named_port_becomes_separate_service() {
         for (variables, ports, expected) in [
             (
                 "SERVICE_NAME=web SERVICE_REGION=eu SERVICE_PASSWORD=x",

@@ -1,8 +1,10 @@
-//! Keeps the secrets in a container's environment out of the catalog, which every reader of services sees.
+//! Prevents secrets in a container's environment from leaking into the catalog, which is visible to every token that
+//! can read services.
 
-/// Parts of the names of secrets.
+/// Substrings that mark a variable name as a secret.
 const SECRET_WORDS: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
-/// Other variables may be the program's own settings, and no pattern finds every secret among those.
+/// Allowlist of environment variable names that may become metadata. Other variables may be application settings, and
+/// no pattern can detect every secret among them.
 const DESCRIPTIVE_NAMES: [&str; 12] = [
     "cluster",
     "datacenter",
@@ -17,17 +19,17 @@ const DESCRIPTIVE_NAMES: [&str; 12] = [
     "version",
     "zone",
 ];
-/// Shorter values occur in any text.
+/// Minimum length of a secret to mask. Shorter values would match unrelated text.
 const MASKED_BYTES_MIN: usize = 4;
 
-/// Whether Registrator's setting `name`, in lowercase, may become metadata.
+/// Returns `true` if the Registrator setting `name` (in lowercase) may be published as metadata.
 pub(crate) fn is_metadata(name: &str, value: &str, is_variable: bool) -> bool {
     (!is_variable || DESCRIPTIVE_NAMES.contains(&name))
         && !is_secret_name(name)
         && password_in(value).is_none()
 }
 
-/// The output of a `HEALTHCHECK` without the secrets among `variables`, which are `NAME=VALUE`.
+/// Masks secrets from `variables` (given as `NAME=VALUE`) in the output of a `HEALTHCHECK`.
 pub(crate) fn masked(output: &str, variables: &[String]) -> String {
     let pairs = variables
         .iter()
@@ -51,7 +53,7 @@ fn is_secret_name(name: &str) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
-/// The password of `[SCHEME://]USER:PASSWORD@HOST`.
+/// Extracts the password from `[SCHEME://]USER:PASSWORD@HOST`.
 fn password_in(value: &str) -> Option<&str> {
     let (user, _) = value
         .split_once("://")
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_output_of_a_check_has_no_password_of_a_variable() {
+    fn passwords_from_environment_are_masked_in_check_output() {
         let variables = [
             "DATABASE_URL=postgres://app:first@db/app",
             "MYSQL_PWD=second",

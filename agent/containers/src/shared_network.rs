@@ -1,15 +1,16 @@
-//! Containers with `network_mode: service:NAME`, which run in the network of another container.
+//! Handles guest containers, which use `network_mode: service:NAME` to run in another container's network.
 //!
-//! Nothing can distinguish the calls of the two, so in the mesh they are one service: that of the network's owner.
+//! Calls from the guest and from the network's owner cannot be distinguished, so the mesh treats both containers as the
+//! owner's service.
 
 use crate::container::{Container, NetworkMode};
 use crate::labels::{self, LabelledService, asks_for_mesh, list};
 
 const ALLOW: &str = "weft.allow";
-/// The labels that add to those of the owner.
+/// List-valued labels that are merged from a guest into the network owner's labels.
 const LISTS: [&str; 3] = [ALLOW, "weft.public", "weft.exclude"];
 
-/// The container whose network `guest` uses.
+/// Returns the container that owns the network used by `guest`.
 pub(crate) fn owner_of<'a>(guest: &Container, all: &'a [Container]) -> Option<&'a Container> {
     let NetworkMode::Container(owner) = &guest.network_mode else {
         return None;
@@ -18,7 +19,8 @@ pub(crate) fn owner_of<'a>(guest: &Container, all: &'a [Container]) -> Option<&'
     named.or_else(|| all.iter().find(|one| one.id.starts_with(owner)))
 }
 
-/// Gives guests the addresses and ports of their owners. In the mesh, it moves their labels and their names in `weft.allow` to the owners.
+/// Copies each network owner's addresses and ports to its guest containers. For mesh containers, also merges the
+/// guest's list labels into the owner, and replaces the guest's name with the owner's name in `weft.allow`.
 pub(crate) fn merged(all: &[Container]) -> Vec<Container> {
     let mut merged = all.to_vec();
     let mut renamed = Vec::new();
@@ -68,7 +70,7 @@ pub(crate) fn merged(all: &[Container]) -> Vec<Container> {
     merged
 }
 
-/// Why a guest that asks for the mesh does not get all of it.
+/// Returns a warning if the mesh labels of a guest container cannot be fully applied.
 pub(crate) fn problem(guest: &Container, owner: &Container) -> Option<String> {
     let name = &owner.name;
     if !asks_for_mesh(&owner.labels) {

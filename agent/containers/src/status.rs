@@ -1,4 +1,4 @@
-//! What the agent shows about its containers: the response of `/v1/agent/containers`, a metric, and the log.
+//! Reports container status through the `/v1/agent/containers` endpoint, a metric and the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,11 +40,11 @@ pub(crate) struct ComposeContainerStatus {
     name: String,
     project: String,
     compose_service: String,
-    /// Its key in the catalog; empty: none.
+    /// Catalog key of the container's service, or empty if it is not registered.
     service: String,
     in_mesh: bool,
     labels: BTreeMap<String, String>,
-    /// Without those on loopback.
+    /// Published ports, excluding ports published only on loopback.
     published_ports: BTreeSet<u16>,
     #[serde(rename = "UDPPorts")]
     udp_ports: Vec<u16>,
@@ -52,7 +52,7 @@ pub(crate) struct ComposeContainerStatus {
 }
 
 impl ComposeContainerStatus {
-    /// `None`: it belongs to no project.
+    /// Builds the status of a container. Returns `None` if the container belongs to no Compose project.
     pub(crate) fn of(
         container: &Container,
         state: &RunningContainer,
@@ -85,10 +85,10 @@ impl ComposeContainerStatus {
     }
 }
 
-/// The containers as the watcher has last seen them. Clones share them.
+/// The container statuses last reported by the watcher. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct ContainerStatuses {
-    /// With what concerns all of them.
+    /// The per-container statuses, and the problems that affect the whole host.
     last: Arc<Mutex<(Vec<ContainerStatus>, Vec<String>)>>,
     projects: Arc<Mutex<Vec<ComposeContainerStatus>>>,
     counts: Family<[(&'static str, &'static str); 1], Gauge>,
@@ -114,7 +114,7 @@ impl ContainerStatuses {
         *self.projects.lock() = containers;
     }
 
-    /// Replaces all, and logs what is new.
+    /// Replaces all statuses, and logs state changes and new problems.
     pub fn set(&self, containers: Vec<ContainerStatus>, problems: Vec<String>) {
         let mut last = self.last.lock();
         for problem in problems.iter().filter(|problem| !last.1.contains(problem)) {

@@ -1,7 +1,7 @@
-//! The loop that follows the engine.
+//! The reconciliation loop that watches the container engine.
 //!
-//! Owns: the last known containers, when to look again, and the order: a container is held, registered, captured, and only then admitted.
-//! Never: forgets a container because the engine does not answer.
+//! Each new container is held, registered, captured and finally admitted, in that order. The last known containers are
+//! retained while the engine is unresponsive.
 
 #[cfg(test)]
 mod tests;
@@ -33,13 +33,13 @@ use crate::registration::{health_check_id, port_check_id};
 use crate::shared_network;
 use crate::status::{ComposeContainerStatus, ContainerStatus, ContainerStatuses};
 
-/// Interval at which everything is read again, whatever the events have said.
+/// Interval between full resyncs with the engine, independent of events.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause while a new container waits for its proxy.
+/// Delay between passes while a new container waits for its proxy.
 const STARTING_PAUSE: Duration = Duration::from_millis(25);
-/// Pause after a failure, and while there is a problem.
+/// Delay between passes after a failure or while a problem persists.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A container that outlives its stop signal by this time is in service again.
+/// Time after which a container that is still running despite its stop signal is returned to service.
 const STOPPING_MAX: Duration = Duration::from_mins(2);
 const PERMISSION_TIMEOUT: Duration = Duration::from_millis(100);
 const INSPECTIONS_AT_ONCE: usize = 8;
@@ -48,42 +48,42 @@ const INSPECTIONS_AT_ONCE: usize = 8;
 pub struct WatcherConfig {
     pub engine_socket: PathBuf,
     pub helper_socket: PathBuf,
-    /// The secret for registrations. It may change while the agent runs.
+    /// Returns the ACL token secret for registrations, which may change while the agent runs.
     pub token: Box<dyn Fn() -> Arc<str> + Send + Sync>,
-    /// Called while no helper answers.
+    /// Starts the capture helper. Called whenever the helper is unreachable.
     pub start_helper: Box<dyn FnMut() + Send + Sync>,
-    /// With that secret.
+    /// API client that authenticates with the registration token.
     pub api: Arc<dyn AgentHttpApi>,
-    /// With the agent's token for DNS.
+    /// API client that authenticates with the agent's DNS token.
     pub dns_api: Arc<dyn AgentHttpApi>,
-    /// Whether each Compose project is a namespace.
+    /// True if each Compose project is mapped to its own namespace.
     pub mirrors_projects: bool,
-    /// `None`: routes need a gateway of the operator.
+    /// ACME settings for the built-in gateway. If `None`, routes require a gateway configured by an operator.
     pub acme: Option<weft_config::runtime::DockerAcmeConfig>,
-    /// Keeps which project each name belongs to.
+    /// File that persists which project owns each service name.
     pub names_file: Option<PathBuf>,
-    /// By the network namespace of a container, those of the callers that its intentions allow.
+    /// Maps a container's network namespace to the network namespaces of the callers that its intentions allow.
     pub senders: watch::Receiver<AllowedSenders>,
     pub local: LocalState,
     pub statuses: ContainerStatuses,
     pub clock: Arc<dyn Clock>,
 }
 
-/// Keeps registrations and capture in line with the containers of this host.
+/// Keeps registrations and capture rules in sync with the containers on this host.
 pub struct ContainerWatcher {
     config: WatcherConfig,
     planner: InstancePlanner,
     protection: ContainerProtection,
     containers: Vec<Container>,
     bridges: Vec<BridgeNetwork>,
-    /// When everything was last read; `None`: nothing is known yet.
+    /// Time of the last full read from the engine. `None` before the first read.
     read_at: Option<Duration>,
     engine_error: Option<String>,
-    /// Since when the rules for UDP could not be written.
+    /// Time at which writing the UDP rules started failing.
     senders_failed_at: Option<Duration>,
-    /// Ids of the containers that events have named since.
+    /// IDs of the containers mentioned in events since the last read.
     changed: BTreeSet<String>,
-    /// When a container was sent its stop signal, by id.
+    /// Time at which each container was sent its stop signal, by container ID.
     stopping: BTreeMap<String, Duration>,
     registered: BTreeMap<String, RegisteredInstance>,
     declared: watch::Sender<Option<HostDeclarations>>,
@@ -93,12 +93,12 @@ pub struct ContainerWatcher {
 struct RegisteredInstance {
     definition: ServiceDefinition,
     since: Duration,
-    /// The last reported health, and when it was found.
+    /// The last reported health, and the time at which it was observed.
     health: Option<((CheckStatus, String), Duration)>,
 }
 
 impl ContainerWatcher {
-    /// Runs until it is dropped. Registrations and rules stay, for the next agent.
+    /// Runs until the future is dropped. Registrations and rules are left in place for the next agent process.
     pub fn run(config: WatcherConfig) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (declared, to_write) = watch::channel(None);
@@ -156,7 +156,7 @@ impl ContainerWatcher {
         }
     }
 
-    /// Returns why the engine was lost.
+    /// Watches the engine until the connection fails, and returns the error message.
     async fn follow_engine(&mut self) -> String {
         let engine = match ContainerEngine::connect(&self.config.engine_socket).await {
             Ok(engine) => engine,
@@ -198,7 +198,8 @@ impl ContainerWatcher {
         }
     }
 
-    /// Applies at once what must not wait for an engine that is stopping too.
+    /// Records an engine event. Stop signals and container exits take effect immediately, because the engine itself may
+    /// be shutting down and unable to serve another read.
     fn note(&mut self, event: EngineEvent) {
         if let Some(container) = self
             .containers
@@ -265,7 +266,7 @@ impl ContainerWatcher {
         Ok(())
     }
 
-    /// Brings everything in line with the known containers. Returns when to do that again.
+    /// Reconciles registrations and rules with the known containers. Returns the delay until the next pass.
     async fn apply(&mut self) -> Duration {
         if self.read_at.is_none() {
             self.config
@@ -292,9 +293,10 @@ impl ContainerWatcher {
             .map(|(container, _, one)| (*container, one.capture.clone()))
             .collect();
         self.protection.protect(wanted, now).await;
-        // Before the gate lets the first datagrams of a new container pass.
+        // Update the UDP rules before the gate admits a new container's first datagrams.
         let senders_problem = self.allow_datagrams(&containers, now).await;
-        // Without the engine no new container is admitted, so the lease must end: it holds networks outside the mesh.
+        // While the engine is unreachable, new containers cannot be admitted. Let the gate's lease expire, because the
+        // gate also holds traffic in networks outside the mesh.
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
         }
@@ -343,7 +345,8 @@ impl ContainerWatcher {
         pause
     }
 
-    /// Returns a problem only if it lasts: the namespace of a container that ends is gone before its event arrives.
+    /// Updates the UDP rules. Returns a problem only if the error persists, because a stopping container's namespace
+    /// disappears before its event arrives.
     async fn allow_datagrams(&mut self, containers: &[Container], now: Duration) -> Option<String> {
         let senders = self.config.senders.borrow_and_update().clone();
         let since = self.senders_failed_at.take().unwrap_or(now);
@@ -357,7 +360,8 @@ impl ContainerWatcher {
             .then(|| format!("the rules for UDP are not up to date: {error}"))
     }
 
-    /// Registers first, so that the address of a container that has ended leads to its successor without a gap.
+    /// Registers the planned instances and then removes stale registrations. In this order, a stopped container's
+    /// address routes to its replacement without a gap.
     async fn register(
         &mut self,
         planned: &mut [(&Container, &RunningContainer, PlannedContainer)],
@@ -411,7 +415,8 @@ impl ContainerWatcher {
                         Some(other) if other.container.is_none() => {
                             return Err(format!("another registration has the id {id}"));
                         }
-                        // Its checks run in the old namespace, and its sidecar may have to go.
+                        // Deregister first, because the checks still run in the old network namespace and the sidecar
+                        // may need to be removed.
                         Some(old)
                             if namespace(&old.container) != namespace(&definition.container) =>
                         {
@@ -441,7 +446,7 @@ impl ContainerWatcher {
         )
     }
 
-    /// Reports the health of a container's instances. In the mesh, one is not healthy before it is captured.
+    /// Reports the health of a container's instances. A mesh instance is not healthy until its traffic is captured.
     async fn report_health(
         &mut self,
         state: &RunningContainer,
@@ -450,7 +455,7 @@ impl ContainerWatcher {
     ) {
         let mut health = state.health(planned.asks_for_mesh);
         let mut confirmed_at = self.read_at.unwrap_or_default();
-        // With `live-restore` it still runs, and its callers should not lose it.
+        // With `live-restore`, the container keeps running without the engine, so keep it available to callers.
         if self.engine_error.is_some() && health.0 != CheckStatus::Critical && planned.asks_for_mesh
         {
             health = (
@@ -467,7 +472,8 @@ impl ContainerWatcher {
             .filter(|_| health.0 != CheckStatus::Critical)
         {
             None | Some((ProtectionState::Captured(_), _)) => {}
-            // A new instance is critical already, and one of an earlier agent is probably captured.
+            // Leave the status unchanged for now. A new instance is already critical, and an instance inherited from a
+            // previous agent process is probably captured.
             Some((_, since)) if now < *since + STARTING_MAX => return,
             Some(_) => {
                 health = (
@@ -489,7 +495,7 @@ impl ContainerWatcher {
             else {
                 continue;
             };
-            // If it is not saved, the next round tries again.
+            // If the update fails, the next pass retries it.
             if self
                 .config
                 .local
@@ -510,7 +516,8 @@ impl ContainerWatcher {
         else {
             return "waiting for the servers to confirm that its name is available".to_owned();
         };
-        // Without servers there is no answer, and other containers must not wait for it.
+        // Use a timeout, because this request hangs while the servers are unreachable and must not delay other
+        // containers.
         let checking = self.config.api.is_denied("write", ServiceName::parse(key));
         if tokio::time::timeout(PERMISSION_TIMEOUT, checking).await == Ok(true) {
             return format!(
@@ -520,7 +527,7 @@ impl ContainerWatcher {
         "its proxy does not listen; weft proxy status shows why".to_owned()
     }
 
-    /// `None`: the container asks for nothing.
+    /// Builds a container's status. Returns `None` if the container requests neither a registration nor the mesh.
     async fn status(
         &self,
         container: &Container,
@@ -594,7 +601,8 @@ impl ContainerWatcher {
     }
 }
 
-/// A container that cannot be inspected stays as it `was`, and does not hold up the others.
+/// Refreshes a container's runtime state if it is stale. If inspection fails, keeps the previous state `was`, so that
+/// other containers are not blocked.
 async fn read_container(
     engine: &dyn ContainerSource,
     mut container: Container,
@@ -627,7 +635,7 @@ async fn read_container(
     container
 }
 
-/// Deregisters the instances of containers whose id `is_gone`.
+/// Deregisters every container instance for which `is_gone` returns `true`, given the instance ID.
 pub async fn remove_registrations(local: &LocalState, is_gone: impl Fn(&str) -> bool) {
     for (id, _) in local
         .services()
@@ -640,7 +648,8 @@ pub async fn remove_registrations(local: &LocalState, is_gone: impl Fn(&str) -> 
     }
 }
 
-/// The engine's client names only the step that has failed.
+/// Returns the message of the innermost error source, because the engine client's top-level error names only the failed
+/// step.
 fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |error| error.source())
         .last()

@@ -1,4 +1,4 @@
-//! The planner and the writer together, against a stand-in for the API.
+//! Tests the planner and the declaration writer together against a fake API.
 
 use async_trait::async_trait;
 use http::{Method, StatusCode};
@@ -12,7 +12,7 @@ use crate::container::Container;
 use crate::instances::InstancePlanner;
 use crate::instances::tests::container;
 
-/// Responses by path.
+/// Fake agent API that stores responses by request path.
 #[derive(Default)]
 struct FakeApi {
     stored: Mutex<BTreeMap<String, Value>>,
@@ -96,7 +96,8 @@ impl TestHost {
         }
     }
 
-    /// The keys under which the containers are registered. Each is `PROJECT/NAME` and labels; `-` before it: it is stopped.
+    /// Runs one pass and returns the keys under which the containers are registered. Each container is given as
+    /// `PROJECT/NAME` followed by its labels. A leading `-` marks a stopped container.
     async fn run(&mut self, containers: &[&str]) -> String {
         let containers: Vec<_> = (1..)
             .zip(containers)
@@ -144,7 +145,7 @@ impl TestHost {
             .unwrap_or_default()
     }
 
-    /// Writes an entry in `default` as an operator does.
+    /// Stores a config entry in `default`, as if an operator had written it.
     fn store(&self, path: &str, entry: &Value) {
         self.api
             .stored
@@ -167,7 +168,8 @@ impl TestHost {
         host
     }
 
-    /// The listener to which the route of `web` is bound; `None`: it is served by HTTP.
+    /// Returns the HTTPS listener that the route of `web` is bound to, or `None` if the route is served over plain
+    /// HTTP.
     fn listener_of_web(&self) -> Option<String> {
         let parent = &self.entry("http-route/web-labels")["Parents"][0];
         assert_eq!(parent["Name"], "weft-edge");
@@ -203,7 +205,7 @@ impl TestHost {
 }
 
 #[tokio::test]
-async fn the_setting_puts_all_into_namespaces_but_shared_services_and_those_without_a_project() {
+async fn project_mirroring_skips_shared_and_projectless_services() {
     let containers = ["my_shop/db", "test/db", "test/mail weft.shared=true", "/db"];
     assert_eq!(
         TestHost::new(true).run(&containers).await,
@@ -212,7 +214,7 @@ async fn the_setting_puts_all_into_namespaces_but_shared_services_and_those_with
 }
 
 #[tokio::test]
-async fn a_service_whose_name_is_taken_stays_in_its_namespace() {
+async fn service_placed_in_namespace_remains_there_after_conflict_ends() {
     let folder = tempfile::tempdir().unwrap();
     let api = Arc::<FakeApi>::default();
     let start = || TestHost::start(api.clone(), false, Some(folder.path().join("names")));
@@ -233,7 +235,7 @@ async fn a_service_whose_name_is_taken_stays_in_its_namespace() {
 }
 
 #[tokio::test]
-async fn a_name_is_released_with_the_last_container_of_its_project() {
+async fn name_is_released_when_last_project_container_is_removed() {
     let mut host = TestHost::new(false);
     assert_eq!(host.run(&["live/db", "live/web"]).await, "db web");
     assert_eq!(host.run(&["live/db", "test/web"]).await, "db test/web");
@@ -241,7 +243,7 @@ async fn a_name_is_released_with_the_last_container_of_its_project() {
 }
 
 #[tokio::test]
-async fn a_project_has_one_placement_on_all_hosts() {
+async fn placement_matches_existing_instances_on_other_hosts() {
     let mut host = TestHost::new(false);
     for (key, project) in [
         ("db", Some("live")),
@@ -259,7 +261,7 @@ async fn a_project_has_one_placement_on_all_hosts() {
 }
 
 #[tokio::test]
-async fn what_an_earlier_agent_has_registered_keeps_its_name() {
+async fn service_registered_by_previous_agent_keeps_placement() {
     let mut host = TestHost::new(false);
     let labels = "weft.service=db weft.mesh=true";
     let mut old = crate::instances::tests::plan(&mut host.planner, &[container(2, labels, &[])]);
@@ -274,7 +276,7 @@ async fn what_an_earlier_agent_has_registered_keeps_its_name() {
 }
 
 #[tokio::test]
-async fn a_namespace_that_cannot_be_created_closes_only_what_needs_it() {
+async fn namespace_creation_failure_affects_only_dependent_containers() {
     let mut host = TestHost::new(false);
     for (status, expected) in [
         (StatusCode::FORBIDDEN, "docker.token"),
@@ -293,7 +295,7 @@ async fn a_namespace_that_cannot_be_created_closes_only_what_needs_it() {
 }
 
 #[tokio::test]
-async fn a_label_allows_the_own_caller_in_any_order_of_starts() {
+async fn allow_label_resolves_to_same_project_regardless_of_start_order() {
     let live = "live/db weft.allow=web";
     let test = "test/db weft.allow=web";
     let mut host = TestHost::new(false);
@@ -316,7 +318,7 @@ async fn a_label_allows_the_own_caller_in_any_order_of_starts() {
 }
 
 #[tokio::test]
-async fn a_label_leads_on_to_a_machine_and_names_other_projects() {
+async fn allow_label_resolves_machine_services_and_other_projects() {
     for (mirrors_projects, label, expected) in [
         (true, "web", "test/web"),
         (true, "nobody", "test/nobody"),
@@ -350,7 +352,7 @@ async fn a_label_leads_on_to_a_machine_and_names_other_projects() {
 }
 
 #[tokio::test]
-async fn a_shared_service_allows_the_caller_of_each_of_its_projects() {
+async fn shared_service_allows_callers_from_every_declaring_project() {
     let mut host = TestHost::new(true);
     let db =
         ["live", "test"].map(|project| format!("{project}/db weft.shared=true weft.allow=web"));
@@ -360,7 +362,7 @@ async fn a_shared_service_allows_the_caller_of_each_of_its_projects() {
 }
 
 #[tokio::test]
-async fn a_project_takes_neither_the_route_nor_the_protocol_of_another() {
+async fn project_does_not_take_over_route_or_protocol_of_other_project() {
     let mut host = TestHost::new(false);
     let api = ["live", "test"]
         .map(|project| format!("{project}/api weft.route=/ weft.gateway=edge weft.allow="));
@@ -383,7 +385,7 @@ async fn a_project_takes_neither_the_route_nor_the_protocol_of_another() {
 }
 
 #[tokio::test]
-async fn a_host_name_has_a_certificate_while_any_agent_has_a_route_for_it() {
+async fn certificate_is_kept_while_any_agent_routes_hostname() {
     let mut one = TestHost::with_acme(Arc::default(), "a@b");
     let mut other = TestHost::with_acme(one.api.clone(), "c@d");
     let certificate = "acme-certificate/weft-edge-a.example";
@@ -407,7 +409,7 @@ async fn a_host_name_has_a_certificate_while_any_agent_has_a_route_for_it() {
 const PRIVATE_DIRECTORY: &str = "https://ca.corp.internal/acme/directory";
 
 #[tokio::test]
-async fn a_name_that_the_authority_refuses_is_served_by_http() {
+async fn hostname_ineligible_for_certificate_is_served_over_http() {
     let staging = "https://acme-staging-v02.api.letsencrypt.org/directory";
     for (directory, name, has_https) in [
         ("", "app.internal", false),
@@ -427,7 +429,7 @@ async fn a_name_that_the_authority_refuses_is_served_by_http() {
 }
 
 #[tokio::test]
-async fn a_stored_route_follows_a_change_of_the_authority() {
+async fn route_listener_is_updated_when_acme_directory_changes() {
     let api = Arc::<FakeApi>::default();
     for (directory, has_https) in [
         (PRIVATE_DIRECTORY, true),
@@ -443,7 +445,7 @@ async fn a_stored_route_follows_a_change_of_the_authority() {
 }
 
 #[tokio::test]
-async fn a_private_name_keeps_https_with_a_certificate_of_an_operator() {
+async fn private_hostname_uses_https_with_operator_certificate() {
     const NAME: &str = "weft-edge-app.internal";
     let tls = json!({"Certificates": [{"Kind": "inline-certificate", "Name": "own"}]});
     for entry in [
@@ -459,7 +461,7 @@ async fn a_private_name_keeps_https_with_a_certificate_of_an_operator() {
 }
 
 #[tokio::test]
-async fn the_gateway_and_the_certificates_of_an_operator_stay() {
+async fn operator_gateway_and_certificates_are_not_modified() {
     for (kind, name, is_refused) in [
         ("api-gateway", "weft-edge", true),
         ("acme-certificate", "weft-edge-a.example", false),
@@ -476,7 +478,7 @@ async fn the_gateway_and_the_certificates_of_an_operator_stay() {
 }
 
 #[tokio::test]
-async fn audit_mode_ends_with_its_label_and_lifts_nothing_of_an_operator() {
+async fn audit_label_toggles_audit_mode_without_overriding_operator() {
     let mut host = TestHost::new(false);
     let path = "service-intentions/db";
     let is_audited = |host: &TestHost| host.entry(path)["Meta"]["weft-mode"] == "audit";

@@ -41,7 +41,7 @@ fn planner() -> InstancePlanner {
 }
 
 #[test]
-fn an_instance_has_the_address_at_which_others_reach_it() {
+fn instance_is_registered_with_reachable_address_and_port() {
     for (labels, ports, expected) in [
         ("", &[(80, ""), (443, "")][..], "172.18.0.2:80"),
         ("", &[(80, ""), (443, "0.0.0.0:8443")], ":8443"),
@@ -71,7 +71,7 @@ fn an_instance_has_the_address_at_which_others_reach_it() {
 }
 
 #[test]
-fn a_container_of_a_project_is_held_until_its_service_is_placed() {
+fn project_container_is_held_until_service_is_placed() {
     let labels = "weft.service=db weft.mesh=true weft.port=1 com.docker.compose.project=shop";
     let containers = [container(2, labels, &[])];
     let waiting = plan(&mut planner(), &containers).remove(0);
@@ -113,7 +113,7 @@ fn a_container_of_a_project_is_held_until_its_service_is_placed() {
 }
 
 #[test]
-fn an_address_leads_to_its_former_service_until_another_container_has_it() {
+fn former_address_maps_to_service_until_reused() {
     let web = || container(2, "weft.service=web weft.mesh=true", &[]);
     let db = || container(3, "weft.service=db weft.mesh=true", &[(5432, "")]);
     let mut planner = planner();
@@ -123,7 +123,7 @@ fn an_address_leads_to_its_former_service_until_another_container_has_it() {
         (vec![web(), container(3, "", &[])], ""),
         (vec![web()], ""),
         (vec![web(), db()], ""),
-        // No caller that has cached it is left.
+        // All containers have stopped, so no caller can still have the address cached.
         (vec![], ""),
         (vec![web()], ""),
     ] {
@@ -146,7 +146,7 @@ fn an_address_leads_to_its_former_service_until_another_container_has_it() {
 }
 
 #[test]
-fn only_a_port_on_loopback_is_opened_to_the_host() {
+fn only_loopback_published_ports_are_opened_to_host() {
     let ports = [(80, "0.0.0.0:8080"), (81, ""), (5432, "127.0.0.1:15432")];
     let planned = plan(
         &mut planner(),
@@ -162,7 +162,7 @@ fn only_a_port_on_loopback_is_opened_to_the_host() {
 }
 
 #[test]
-fn an_exclusion_does_not_apply_to_neighbours_in_the_mesh() {
+fn exclude_label_does_not_apply_to_mesh_neighbours() {
     let containers = [
         container(2, "weft.service=web weft.mesh=true weft.exclude=25", &[]),
         container(3, "weft.service=mail weft.mesh=true", &[]),
@@ -176,7 +176,7 @@ fn an_exclusion_does_not_apply_to_neighbours_in_the_mesh() {
 }
 
 #[test]
-fn a_one_off_container_has_an_identity_but_is_no_instance() {
+fn one_off_container_is_registered_only_for_mesh_identity() {
     let one_off = |labels: &str| {
         container(
             2,
@@ -205,7 +205,7 @@ fn a_one_off_container_has_an_identity_but_is_no_instance() {
 }
 
 #[test]
-fn a_container_in_the_network_of_another_is_a_part_of_that() {
+fn container_sharing_network_is_merged_into_owner_service() {
     let guest = |number, labels| Container {
         network_mode: NetworkMode::Container("id2".to_owned()),
         running: Some(RunningContainer::default()),
@@ -237,7 +237,7 @@ fn a_container_in_the_network_of_another_is_a_part_of_that() {
 }
 
 #[test]
-fn no_setting_of_registrator_is_ignored_in_silence() {
+fn registrator_settings_are_applied_or_produce_warning() {
     let mut dns = container(
         2,
         "SERVICE_NAME=dns SERVICE_443_CHECK_HTTPS=/up SERVICE_443_CHECK_SCRIPT=true",

@@ -1,4 +1,4 @@
-//! The watcher with a real local state, and stand-ins for the engine, the helper and the clock.
+//! Tests the watcher with a real local state and a fake engine, helper and clock.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,7 +27,7 @@ struct HostFacts {
     lacks_helper: bool,
     denies_token: bool,
     generation: Option<HelperGeneration>,
-    /// What the helper has done.
+    /// Log of the requests that the fake helper has handled.
     requests: Vec<String>,
 }
 
@@ -173,7 +173,7 @@ impl WatchedHost {
         }
     }
 
-    /// Changes the host, runs one round, and returns what the helper has done in it.
+    /// Applies `change` to the host, runs one pass, and returns the helper requests made during that pass.
     async fn after(&mut self, change: impl FnOnce(&mut HostFacts)) -> String {
         change(&mut self.host.0.lock());
         if self.watcher.engine_error.is_none() {
@@ -184,7 +184,7 @@ impl WatchedHost {
         std::mem::take(&mut self.host.0.lock().requests).join("; ")
     }
 
-    /// State and problems of the oldest container.
+    /// Returns the state and problems of the oldest container.
     fn status(&self) -> String {
         let first = &self.watcher.config.statuses.to_json()["Containers"][0];
         format!("{} {}", first["State"].as_str().unwrap(), first["Problems"])
@@ -220,7 +220,7 @@ fn state(facts: &mut HostFacts) -> &mut RunningContainer {
     facts.containers[0].running.as_mut().unwrap()
 }
 
-/// A host on which a container has started, and waits for its proxy.
+/// Builds a host with one started container that is waiting for its proxy.
 async fn waiting() -> WatchedHost {
     let mut host = WatchedHost::new();
     host.host.0.lock().lacks_proxy = true;
@@ -248,7 +248,7 @@ async fn captured() -> WatchedHost {
 }
 
 #[tokio::test]
-async fn a_container_is_admitted_and_healthy_only_once_it_is_captured() {
+async fn container_is_admitted_and_healthy_only_after_capture() {
     let host = waiting().await;
     assert_eq!([host.status(), host.health()], ["starting []", "critical"]);
     let mut host = captured().await;
@@ -257,7 +257,7 @@ async fn a_container_is_admitted_and_healthy_only_once_it_is_captured() {
 }
 
 #[tokio::test]
-async fn a_container_that_no_gate_holds_is_closed_at_once() {
+async fn container_in_ungated_network_is_blocked_immediately() {
     let mut host = waiting().await;
     let elsewhere = Container {
         networks: ["shop", "macvlan"].map(str::to_owned).into(),
@@ -270,7 +270,7 @@ async fn a_container_that_no_gate_holds_is_closed_at_once() {
 }
 
 #[tokio::test]
-async fn a_container_without_a_proxy_is_closed_with_the_cause() {
+async fn container_without_proxy_is_blocked_and_cause_is_reported() {
     let mut host = waiting().await;
     assert_eq!(
         host.after(|facts| facts.now += STARTING_MAX).await,
@@ -285,7 +285,7 @@ async fn a_container_without_a_proxy_is_closed_with_the_cause() {
 }
 
 #[tokio::test]
-async fn a_container_that_ends_while_it_waits_leaves_nothing() {
+async fn container_exiting_before_capture_is_deregistered() {
     let mut host = waiting().await;
     assert_eq!(
         host.after(|facts| facts.containers.clear()).await,
@@ -295,7 +295,7 @@ async fn a_container_that_ends_while_it_waits_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_restarted_container_is_captured_in_its_new_namespace() {
+async fn restarted_container_is_captured_in_new_namespace() {
     let mut host = captured().await;
     assert_eq!(
         host.after(|facts| state(facts).namespace = Some("new".into()))
@@ -306,7 +306,7 @@ async fn a_restarted_container_is_captured_in_its_new_namespace() {
 }
 
 #[tokio::test]
-async fn a_missing_helper_is_shown_and_a_new_one_writes_all_rules_again() {
+async fn missing_helper_is_reported_and_new_helper_rewrites_rules() {
     let mut host = WatchedHost::new();
     host.host.0.lock().lacks_helper = true;
     host.after(|facts| facts.containers = vec![db(2)]).await;
@@ -321,7 +321,7 @@ async fn a_missing_helper_is_shown_and_a_new_one_writes_all_rules_again() {
 }
 
 #[tokio::test]
-async fn an_instance_is_a_last_resort_before_its_first_check_and_without_the_engine() {
+async fn health_is_warning_while_starting_or_engine_is_unreachable() {
     let mut host = captured().await;
     host.after(|facts| state(facts).is_starting = true).await;
     assert_eq!(host.health(), "warning");
@@ -333,7 +333,7 @@ async fn an_instance_is_a_last_resort_before_its_first_check_and_without_the_eng
 }
 
 #[tokio::test]
-async fn only_its_stop_signal_takes_an_instance_out_of_service() {
+async fn only_stop_signal_marks_instance_critical() {
     let mut host = captured().await;
     for (signal, health, is_stopping) in [("1", "passing", false), ("15", "critical", true)] {
         host.watcher.note(EngineEvent {
@@ -352,7 +352,7 @@ async fn only_its_stop_signal_takes_an_instance_out_of_service() {
 }
 
 #[tokio::test]
-async fn a_sender_is_allowed_before_it_is_admitted_and_its_address_passes_on_without_that_right() {
+async fn udp_permission_precedes_admission_and_is_revoked_on_address_reuse() {
     let mut host = captured().await;
     host.senders
         .send_replace([("/run/netns/2".into(), ["/run/netns/3".into()].into())].into());
@@ -369,7 +369,7 @@ async fn a_sender_is_allowed_before_it_is_admitted_and_its_address_passes_on_wit
 }
 
 #[tokio::test]
-async fn the_next_agent_knows_the_addresses_of_containers_that_have_ended() {
+async fn former_addresses_survive_agent_restart() {
     let mut host = captured().await;
     host.after(|facts| facts.containers.extend([db(3), db(4)]))
         .await;
