@@ -1,6 +1,7 @@
-//! Holds the deletion of a pod's network until its proxy has closed.
+//! Delays the deletion of a pod's network until its proxy has shut down.
 //!
-//! Once the interface is gone, nothing can tell callers that their tunnels to the pod have ended, and their next calls would hang.
+//! Once the interface is removed, callers can no longer be notified that their tunnels to the pod have closed, and
+//! their next calls would hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,17 +13,17 @@ use weft_pod_records::node_files::PodSandbox;
 use crate::plugin::PluginRequest;
 use crate::protection::{NodeProtection, PodProtection};
 
-/// The plugin waits no longer.
+/// Maximum time that the CNI plugin is made to wait for a pod's proxy to shut down.
 const CLOSING_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct PodEndings {
-    /// The network namespaces of the sandboxes in the last round.
+    /// Network namespaces of the sandboxes that existed in the previous pass.
     running: BTreeSet<PathBuf>,
-    /// Those that still exist without their sandbox.
+    /// Network namespaces that still exist although their sandbox was removed.
     ended: BTreeSet<PathBuf>,
     closing: Vec<ClosingPod>,
-    /// A plugin goes on when its request is dropped.
+    /// Pending deletion requests. Dropping a request lets the CNI plugin proceed.
     pub(crate) requests: Vec<PluginRequest>,
 }
 
@@ -33,7 +34,8 @@ struct ClosingPod {
 }
 
 impl PodEndings {
-    /// Notes the sandboxes that are gone. Returns the `listed` namespaces without theirs.
+    /// Records which sandboxes have been removed. Returns the `listed` network namespaces, excluding the namespaces of
+    /// removed sandboxes.
     pub(crate) fn update(
         &mut self,
         sandboxes: &BTreeMap<String, PodSandbox>,
@@ -70,10 +72,11 @@ impl PodEndings {
         Some(others)
     }
 
-    /// Lets the plugins go on if no proxy listens in the ended pods any more.
+    /// Completes the pending deletion requests once no proxy is listening in any removed pod.
     pub(crate) async fn answer(&mut self, protection: &NodeProtection) {
         while let Some(pod) = self.closing.last().filter(|_| !self.requests.is_empty()) {
-            // The helper accepts the rules only while a proxy listens.
+            // Use `capture` to test for the proxy, because the helper accepts the rules only while a proxy is
+            // listening.
             if matches!(
                 protection.helper.capture(&pod.namespace, &pod.rules).await,
                 Ok(true)

@@ -1,9 +1,10 @@
-//! Puts the pods of a Kubernetes node into the mesh (ADR 56).
+//! Adds the pods of a Kubernetes node to the mesh (ADR 56).
 //!
-//! [`PodWatcher`] follows what the controller has written for this node. `pods` finds each pod's network and makes its proxies, `protection`
-//! installs its rules, and `plugin` answers the CNI plugin, which holds a new pod until then. `starts` finds the pods that it did not hold.
+//! [`PodWatcher`] watches the records that the controller writes for this node. `pods` finds each pod's network and
+//! builds its proxies, and `protection` installs its rules. `plugin` responds to the CNI plugin, which delays a new
+//! pod's start until those rules are in place. `starts` detects pods that started without being delayed.
 //!
-//! Never: talks to Kubernetes, or registers a pod in the catalog.
+//! This crate does not contact Kubernetes or register pods in the catalog.
 #![forbid(unsafe_code)]
 
 mod endings;

@@ -1,4 +1,4 @@
-//! The agent's side of the CNI plugin: its socket, and the files in which it notes sandboxes.
+//! The agent's interface to the CNI plugin: the request socket, and the files in which the plugin records sandboxes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,22 +14,23 @@ const REQUEST_BYTES_MAX: u64 = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The plugin's question whether a pod may start.
+/// A request from the CNI plugin for permission to start a pod.
 pub(crate) struct PluginRequest {
-    /// Empty: the plugin only reports that a sandbox is gone.
+    /// UID of the pod. When the plugin reports a deleted sandbox, this is empty or contains the network namespace path.
     pub(crate) uid: String,
-    /// Closed when the plugin stops waiting.
+    /// Channel for the response. Closed when the plugin stops waiting.
     pub(crate) answer: oneshot::Sender<String>,
 }
 
-/// Passes on the requests at the agent's socket in `dir`. Returns only if it cannot listen.
+/// Listens on the agent's socket in `dir` and forwards plugin requests to `requests`. Returns only if the socket cannot
+/// be opened.
 pub(crate) async fn serve(dir: &Path, requests: mpsc::Sender<PluginRequest>) -> io::Result<()> {
     let listener = weft_capture::listen_privately(&dir.join(AGENT_SOCKET))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     loop {
         match listener.accept().await {
-            // Without an answer, the plugin decides by the pod's namespace.
+            // Errors can be ignored, because without a response the plugin decides based on the pod's namespace.
             Ok((stream, _)) => _ = tokio::spawn(answer(stream, requests.clone())),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
@@ -50,12 +51,12 @@ async fn answer(mut stream: UnixStream, requests: mpsc::Sender<PluginRequest>) -
     requests.send(PluginRequest { uid, answer }).await.ok()?;
     tokio::select! {
         answer = answered => stream.write_all(answer.ok()?.as_bytes()).await.ok(),
-        // The plugin sends nothing more, so it has closed the connection.
+        // The plugin sends no further data, so a completed read means that it closed the connection.
         _ = stream.read_u8() => None,
     }
 }
 
-/// The sandboxes that the plugin has noted, by the uid of the pod.
+/// Reads the sandboxes recorded by the CNI plugin, keyed by pod UID.
 pub(crate) fn sandboxes(dir: &Path) -> BTreeMap<String, PodSandbox> {
     let files = std::fs::read_dir(dir.join(SANDBOXES))
         .into_iter()
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_is_closed_when_the_plugin_gives_up() {
+    async fn request_is_closed_when_plugin_disconnects() {
         let (mut plugin, agent) = UnixStream::pair().unwrap();
         let (requested, mut requests) = mpsc::channel(1);
         let answering = tokio::spawn(answer(agent, requested));

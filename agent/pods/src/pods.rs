@@ -1,6 +1,6 @@
-//! Decides which network belongs to each pod, and which proxies and rules a pod of the mesh gets.
+//! Assigns a network namespace to each pod, and computes the proxies and rules for mesh pods.
 //!
-//! Never: does any IO.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,27 +22,28 @@ use weft_pod_records::{
 };
 use weft_proto::service_name::ServiceName;
 
-/// A name without ports still needs a listener: it refuses the pod's other callers, or accepts them in permissive mode.
+/// Placeholder port for a service name without ports. Such a name still needs a listener, which rejects the pod's other
+/// callers or accepts them in permissive mode.
 const NO_PORT: u16 = 1;
 
-/// What is known about a node. The next agent starts with it, so that it takes no proxy away.
+/// The known pods and settings of a node. Restored after an agent restart, so that no running proxy is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct KnownPods {
-    /// `None`: not read yet.
+    /// Cluster settings. `None` until they have been read.
     pub(crate) settings: Option<ClusterSettings>,
     pub(crate) addresses: Arc<ClusterAddresses>,
     pub(crate) routing: Arc<ClusterRouting>,
-    /// By uid, like the networks.
+    /// Pod records, keyed by pod UID like `networks`.
     pub(crate) records: BTreeMap<String, PodRecord>,
     pub(crate) networks: BTreeMap<String, (PathBuf, IpAddr)>,
-    /// The IPv6 addresses of the pods that have both versions.
+    /// IPv6 addresses of dual-stack pods.
     pub(crate) second_addresses: BTreeMap<String, IpAddr>,
 }
 
 impl KnownPods {
-    /// Finds the network of each pod. Its address decides only if the plugin has not seen it: the API may have an address that another
-    /// pod has got since.
+    /// Assigns a network namespace to each pod. Matches by IP address only if the CNI plugin has no record of the pod,
+    /// because the Kubernetes API may report an address that has since been reassigned.
     pub(crate) fn assign_networks(
         &mut self,
         sandboxes: &BTreeMap<String, PodSandbox>,
@@ -73,7 +74,8 @@ impl KnownPods {
                         .iter()
                         .any(|(other, (was, _))| other != uid && was == namespace)
                 };
-                // A terminating pod may have lost its address. One that was terminating before weft came must not stay open.
+                // A terminating pod's address may already have been reassigned. However, a pod that was terminating
+                // before weft started must still be protected.
                 let is_reused = || {
                     self.records
                         .iter()
@@ -110,7 +112,7 @@ impl KnownPods {
         }
     }
 
-    /// The proxies of all pods. `helper`: socket of `weft capture`.
+    /// Builds the proxy registrations of all pods. `helper` is the socket path of `weft capture`.
     pub(crate) fn proxies(&self, helper: &Path, token: &str) -> NodePods {
         let mut pods = NodePods {
             addresses: self.addresses.clone(),
@@ -204,7 +206,7 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
     }
 }
 
-/// The bodies that would register a name of a pod, and its proxy.
+/// Builds the JSON bodies that would register one of a pod's service names and its proxy.
 fn registrations(name: &str, mesh: &MeshPod, service: &PodService, pod: &PodOrigin) -> Vec<Value> {
     let key = ServiceName::parse(&service.name);
     let namespace = key.namespace();
@@ -229,7 +231,7 @@ fn registrations(name: &str, mesh: &MeshPod, service: &PodService, pod: &PodOrig
         let upstreams = mesh.upstreams.iter().map(|upstream| {
             let mut body = json!(upstream);
             let called = ServiceName::parse(&upstream.destination_name);
-            // Without a namespace, it would be in the pod's own.
+            // Set the namespace explicitly, because it would otherwise default to the pod's namespace.
             if !(called.is_in_default() && key.is_in_default()) {
                 body["DestinationName"] = called.name().into();
                 body["DestinationNamespace"] = called.namespace().into();
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_from_before_a_reboot_does_not_lead_into_another_pod() {
+    fn stale_pod_address_does_not_match_other_pod_network() {
         let mut known = known(&["before", "now"]);
         let sandbox = PodSandbox {
             namespace: "a".into(),
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_pod_has_its_ipv6_address_before_the_api_reports_it() {
+    fn ipv6_address_is_read_from_sandbox_before_api_reports_address() {
         let ipv6: IpAddr = "fd00::7".parse().unwrap();
         let mut known = known(&["both", "only"]);
         let sandbox = |ipv4: Option<IpAddr>| PodSandbox {
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_was_terminating_before_the_agent_came_is_found_unless_its_address_is_reused() {
+    fn already_terminating_pod_is_matched_unless_address_is_reused() {
         for (uids, owner) in [(&["ending"][..], "ending"), (&["ending", "new"], "new")] {
             let mut known = known(uids);
             known.records.get_mut("ending").unwrap().is_terminating = true;
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminating_pod_keeps_its_network_and_gets_no_other() {
+    fn terminating_pod_keeps_network_but_is_never_reassigned() {
         let mut known = known(&["old"]);
         let mut assign = |namespace: Option<&str>| {
             known.assign_networks(
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_and_upstream_of_a_pod_keeps_its_namespace() {
+    fn pod_services_and_upstreams_preserve_namespaces() {
         let services = ["staging/web", "front"].map(|name| json!({"Id": "pod", "Name": name}));
         let upstreams = ["ledger", "staging/db"]
             .map(|name| json!({"DestinationName": name, "LocalBindPort": name.len()}));
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_a_proxy_for_each_name_and_a_refused_one_has_none() {
+    fn pod_has_one_proxy_per_name_unless_rejected() {
         let mut known = KnownPods {
             settings: Some(ClusterSettings::default()),
             ..known(&["pod"])

@@ -1,6 +1,6 @@
 //! Installs redirect rules in mesh pods, and removes them from other pods.
 //!
-//! Owns: the rules that the helper has written in each network namespace, and the node's rules for probes.
+//! Tracks the rules that the helper has written in each network namespace, and the node-level rules for kubelet probes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,12 +12,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use weft_capture::{CaptureClient, CaptureRules, HelperGeneration, NamespaceAddresses};
 
-/// Time for the proxy of a running pod to listen. After it, the pod is closed until it does.
+/// Time allowed for a running pod's proxy to start listening. After that, the pod's traffic is blocked until the proxy
+/// listens.
 const STARTING_MAX: Duration = Duration::from_secs(5);
-/// The helper restores deleted probe rules by itself. The request is repeated at this interval to learn if it cannot.
+/// Interval for re-sending the probe rules request. The helper restores deleted rules on its own, so this only detects
+/// when it fails to do so.
 const PROBES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The requests of [`CaptureClient`] that protect pods.
+/// The subset of [`CaptureClient`] operations used to protect pods.
 #[async_trait]
 pub(crate) trait PodRuleWriter: Send + Sync {
     fn generation(&self) -> Option<HelperGeneration>;
@@ -60,20 +62,20 @@ impl PodRuleWriter for CaptureClient {
     }
 }
 
-/// The rules that a pod's network namespace has.
+/// The current state of the rules in a pod's network namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PodProtection {
     Released,
-    /// Waits for its proxy since this time.
+    /// The pod has been waiting for its proxy since the given time.
     Starting(Duration),
     Captured(CaptureRules),
     /// The rules are in place but no proxy listens, so all calls are refused.
     Closed(CaptureRules),
-    /// The helper has failed, for this reason.
+    /// The helper request failed. Contains the error message.
     Unknown(String),
 }
 
-/// What a network namespace needs.
+/// The desired state of the rules in a network namespace.
 pub(crate) enum WantedProtection {
     Release,
     Capture(CaptureRules),
@@ -82,14 +84,14 @@ pub(crate) enum WantedProtection {
 
 pub(crate) struct NodeProtection {
     pub(crate) helper: Arc<dyn PodRuleWriter>,
-    /// By the path of the network namespace.
+    /// Protection state, keyed by network namespace path.
     pub(crate) states: BTreeMap<PathBuf, PodProtection>,
-    /// The run of the helper that has written the rules.
+    /// Generation of the helper process that wrote the current rules.
     generation: Option<HelperGeneration>,
     probes: Option<ConfirmedProbes>,
 }
 
-/// The probe targets for which the helper has confirmed that the node has rules.
+/// Probe targets for which the helper has confirmed that the node's rules are installed.
 struct ConfirmedProbes {
     targets: Vec<SocketAddr>,
     at: Duration,
@@ -105,7 +107,8 @@ impl NodeProtection {
         }
     }
 
-    /// Has all rules written again if another helper has started: a new version may write other ones.
+    /// Forces all rules to be rewritten if the helper has restarted, because a new helper version may write different
+    /// rules.
     pub(crate) fn notice_new_helper(&mut self) {
         let generation = self.helper.generation();
         if generation.is_some() && generation != self.generation {
@@ -116,7 +119,7 @@ impl NodeProtection {
         }
     }
 
-    /// Lets the kubelet reach these addresses without the proxy.
+    /// Allows kubelet probes to reach `targets` without passing through the proxy.
     pub(crate) async fn set_probes(
         &mut self,
         targets: Vec<SocketAddr>,
@@ -131,7 +134,7 @@ impl NodeProtection {
                 .set_probes(targets.clone())
                 .await
                 .map_err(|error| match error.kind() {
-                    // The rules are probably still there.
+                    // If the helper is merely unreachable, the existing rules are probably still in place.
                     io::ErrorKind::NotConnected => error,
                     _ => io::Error::other(format!(
                         "the rules that let the probes of pods pass cannot be written: {error}"
@@ -142,7 +145,7 @@ impl NodeProtection {
         Ok(())
     }
 
-    /// If it fails, [`Self::protect`] tries again and keeps the error.
+    /// Removes the rules from a captured namespace. On failure, [`Self::protect`] retries and records the error.
     pub(crate) async fn release_captured(&mut self, namespace: &Path) {
         if let Some(state @ PodProtection::Captured(_)) = self.states.get_mut(namespace)
             && self.helper.release(namespace).await.is_ok()
@@ -151,7 +154,7 @@ impl NodeProtection {
         }
     }
 
-    /// Namespaces that are not `wanted` keep their rules.
+    /// Applies the `wanted` state to each namespace. Namespaces missing from `wanted` keep their current rules.
     pub(crate) async fn protect(
         &mut self,
         wanted: BTreeMap<PathBuf, WantedProtection>,

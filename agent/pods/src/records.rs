@@ -1,6 +1,6 @@
-//! Follows the controller's keys, and reports to it the pods that were captured late.
+//! Watches the controller's KV records, and reports late-captured pods back to the controller.
 //!
-//! Never: takes keys that are missing or cannot be read for an empty cluster.
+//! Missing or unreadable keys are treated as errors, never as an empty cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,31 +16,34 @@ use weft_pod_records::routing::ClusterRouting;
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Changes of addresses reach all agents, so each reads them at most this often.
+/// Minimum delay between reads of the shared records. Every address change is sent to all agents, so reads are
+/// throttled.
 const SHARED_PAUSE: Duration = Duration::from_millis(50);
 const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// The key/value store, through the agent's HTTP API.
+/// Access to the KV store through the agent's HTTP API.
 #[async_trait]
 pub trait KeyStore: Send + Sync {
-    /// A blocking query for the keys below a prefix. It may omit those that have not changed since `index`.
+    /// Runs a blocking query for the keys under `prefix`. The response may omit keys that have not changed since
+    /// `index`.
     async fn list(&self, prefix: &str, index: u64) -> Result<ListedKeys, String>;
-    /// Sets a key; `None` deletes it.
+    /// Sets `key` to `value`, or deletes the key if `value` is `None`.
     async fn write(&self, key: &str, value: Option<String>) -> Result<(), String>;
 }
 
 /// The response to [`KeyStore::list`].
 pub struct ListedKeys {
     pub index: u64,
-    /// The wrapping sum of the modify indexes of all keys; `None`: none is omitted.
+    /// Wrapping sum of the modify indexes of all keys, including omitted keys. `None` if the response contains every
+    /// key.
     pub index_sum: Option<u64>,
-    /// Empty if there are no keys.
+    /// Response body. Empty if there are no keys.
     pub body: Vec<u8>,
 }
 
-/// The new content of a prefix, or why it cannot be read.
+/// The new contents of a watched prefix, or the error from reading it.
 pub(crate) enum PodRecordChange {
-    /// By uid.
+    /// This node's pod records, keyed by pod UID.
     Pods(Result<BTreeMap<String, PodRecord>, String>),
     Shared(Result<SharedRecords, String>),
 }
@@ -70,7 +73,7 @@ impl StoredKey {
     }
 }
 
-/// Sends each change of the node's pods and of the shared records, until `changes` is closed.
+/// Sends every change to the node's pods or the shared records to `changes`, until that channel is closed.
 pub(crate) async fn follow(
     store: &dyn KeyStore,
     keys: ClusterKeys<'_>,
@@ -130,7 +133,8 @@ fn parse_shared(stored: &[StoredKey], keys: ClusterKeys<'_>) -> Result<SharedRec
 
 type ReadKeys<'a> = Result<&'a [StoredKey], String>;
 
-/// Merges listed keys into the sorted `known` ones. Returns false if keys were deleted or restored, so that all must be read again.
+/// Merges `listed` into the sorted `known` keys. Returns `false` if keys were deleted or restored, in which case a full
+/// read is required.
 fn merge(known: &mut Vec<StoredKey>, listed: Vec<StoredKey>, index_sum: Option<u64>) -> bool {
     let Some(index_sum) = index_sum else {
         *known = listed;
@@ -163,7 +167,7 @@ async fn follow_prefix(
         let is_whole = index == 0;
         index = listed.as_ref().map_or(0, |listed| listed.index);
         let pause = if listed.is_ok() { pause } else { RETRY_PAUSE };
-        // No node is without pods: the agent's own is always there.
+        // An empty result is an error, because every node runs at least the agent's own pod.
         let merged = listed.and_then(|listed| {
             let keys = serde_json::from_slice(&listed.body)
                 .map_err(|_| format!("the controller has not written {prefix} yet"))?;
@@ -185,7 +189,7 @@ async fn follow_prefix(
     }
 }
 
-/// Writes each new list of the pods that were captured late to `key`.
+/// Writes the list of late-captured pods to `key` whenever the list changes.
 pub(crate) async fn report_late_pods(
     store: &dyn KeyStore,
     key: &str,
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_keys_are_merged_and_a_deletion_is_noticed() {
+    fn merge_applies_changed_keys_and_detects_deletions() {
         let mut known = keys(&[("a", 1), ("c", 2)]);
         assert!(merge(&mut known, keys(&[("b", 3), ("c", 4)]), Some(8)));
         assert!(known.iter().map(|one| &one.key).eq(["a", "b", "c"]));

@@ -1,6 +1,7 @@
-//! Finds the pods that were captured late: they asked for the mesh from their start, and the CNI plugin did not hold them.
+//! Detects pods that were captured late, meaning that they requested the mesh from the start but the CNI plugin did not
+//! delay them.
 //!
-//! Never: does any IO, or counts a running pod that was labelled later.
+//! Pods that were labelled while already running do not count as late. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,30 +11,32 @@ use weft_pod_records::node_files::PodSandbox;
 
 use crate::pods::KnownPods;
 
-/// After a reboot, a pod has its old address and a new sandbox for a moment before the plugin asks about it.
+/// Grace period before a pod is marked as late. After a reboot, a pod briefly has its old address and a new sandbox
+/// before the CNI plugin's request arrives.
 const SUSPECTED_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum PodStart {
-    /// It asked for the mesh before it had a network.
+    /// The pod requested the mesh before it had a network.
     Expected,
-    /// The plugin held it until it was captured.
+    /// The CNI plugin delayed the pod's start until its traffic was captured.
     Held,
     Late,
 }
 
-/// How the pods of this node have started, by uid.
+/// Tracks whether each pod on this node was captured before it started, by pod UID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct PodStarts {
     known: BTreeMap<String, PodStart>,
-    /// Since when each of these pods seems to be late.
+    /// Time at which each pod was first suspected of being captured late.
     #[serde(skip)]
     suspected: BTreeMap<String, Duration>,
 }
 
 impl PodStarts {
-    /// For the pods of an agent of version 0.1, which did not save how they started.
+    /// Marks all pods as captured on time. Used for state saved by agent version 0.1, which did not record how pods
+    /// started.
     pub(crate) fn assume_held(pods: &KnownPods) -> Self {
         let mut starts = Self::default();
         pods.networks.keys().for_each(|uid| starts.note_held(uid));
@@ -44,7 +47,7 @@ impl PodStarts {
         self.known.insert(uid.to_owned(), PodStart::Held);
     }
 
-    /// `waiting`: the pods that the plugin holds now.
+    /// Updates the start state of each pod. `waiting` contains the pods that the CNI plugin is currently delaying.
     pub(crate) fn update(
         &mut self,
         pods: &KnownPods,
@@ -54,7 +57,7 @@ impl PodStarts {
     ) {
         self.known.retain(|uid, start| match pods.records.get(uid) {
             Some(pod) => pod.mesh.is_some() || *start == PodStart::Held,
-            // After a restore, the records of newer pods are missing until the controller writes them again.
+            // After a snapshot restore, the records of newer pods are missing until the controller writes them again.
             None => *start == PodStart::Held && sandboxes.contains_key(uid),
         });
         let suspected = std::mem::take(&mut self.suspected);
@@ -81,7 +84,7 @@ impl PodStarts {
         }
     }
 
-    /// Whether [`Self::update`] has to run again soon.
+    /// Returns `true` if a pod is suspected of being late, so that [`Self::update`] must run again soon.
     pub(crate) fn has_suspects(&self) -> bool {
         !self.suspected.is_empty()
     }

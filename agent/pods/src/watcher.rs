@@ -1,7 +1,7 @@
-//! The loop that follows the controller and the CNI plugin.
+//! The reconciliation loop that watches the controller's records and serves the CNI plugin.
 //!
-//! Owns: the order: a pod gets its proxies, then its probes pass, then it is captured, and only then may it start.
-//! Never: forgets a pod because the servers do not answer.
+//! For each pod, it declares the proxies, exempts the probes and captures the traffic, in that order, before allowing
+//! the pod to start. Known pods are retained while the servers are unreachable.
 
 #[cfg(test)]
 mod tests;
@@ -31,16 +31,16 @@ use crate::protection::{NodeProtection, PodProtection, PodRuleWriter, WantedProt
 use crate::records::{self, KeyStore, PodRecordChange};
 use crate::starts::PodStarts;
 
-/// Name of the file with the [`SavedPods`].
+/// Name of the file that stores the [`SavedPods`].
 const KNOWN_PODS: &str = "known.json";
 /// Name of the socket of `weft capture`.
 const HELPER_SOCKET: &str = "helper.sock";
-/// Interval at which the namespaces are listed again.
+/// Interval at which the network namespaces are listed again.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause while a pod waits for its proxy.
+/// Delay between passes while a pod waits for its proxy.
 const STARTING_PAUSE: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The plugin gets a reason before it gives up.
+/// Maximum time to delay a response to the CNI plugin, so that it receives a reason before its own timeout expires.
 const WAITING_MAX: Duration = Duration::from_secs(9);
 const QUEUE_LENGTH: usize = 64;
 const CAPTURED_LATE: &str = "it was captured late: the CNI plugin did not hold it. Restart it to close the connections that it opened before the capture";
@@ -49,9 +49,9 @@ const CAPTURED_LATE: &str = "it was captured late: the CNI plugin did not hold i
 pub struct PodWatcherConfig {
     pub cluster: String,
     pub node: String,
-    /// The secret for the certificates of pods.
+    /// ACL token secret used to request certificates for pods.
     pub token: String,
-    /// The directories that it shares with the plugin.
+    /// Runtime directory. Like `state_dir`, it is shared with the CNI plugin.
     pub run_dir: PathBuf,
     pub state_dir: PathBuf,
     pub local: LocalState,
@@ -59,32 +59,34 @@ pub struct PodWatcherConfig {
     pub clock: Arc<dyn Clock>,
 }
 
-/// Keeps proxies and capture in line with the pods of this node.
+/// Keeps proxies and capture rules in sync with the pods on this node.
 pub struct PodWatcher {
     config: PodWatcherConfig,
     known: KnownPods,
     starts: PodStarts,
-    /// What the files and the proxies were made from.
+    /// The state from which the saved files and the proxies were last generated.
     published: Option<SavedPods>,
-    /// The uids of the pods that were captured late, for the controller.
+    /// UIDs of the pods that were captured late, to be reported to the controller.
     late: watch::Sender<Vec<String>>,
-    /// Whether the pods have been read since the start: an earlier agent's may lack a label.
+    /// True once the pod records have been read since startup. Records restored from a previous agent process may be
+    /// missing a label.
     is_current: bool,
-    /// Why the pods of this node cannot be read.
+    /// Error from the last attempt to read this node's pod records.
     pods_error: Option<String>,
-    /// Why the settings and addresses cannot be read.
+    /// Error from the last attempt to read the shared settings and addresses.
     shared_error: Option<String>,
     protection: NodeProtection,
-    /// `None`: the helper has not listed them.
+    /// Network namespaces with their addresses. `None` if the helper has not listed them successfully.
     namespaces: Option<NamespaceAddresses>,
     namespaces_listed_at: Duration,
-    /// Pods that have had a network. One that has lost it has ended, before the API says so.
+    /// Pods that have had a network at some point. A pod that loses its network has terminated, even if the Kubernetes
+    /// API does not report that yet.
     started: BTreeSet<String>,
     waiting: Vec<WaitingPod>,
     endings: PodEndings,
 }
 
-/// What an agent leaves for the next one.
+/// State that is saved for the next agent process.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct SavedPods {
@@ -100,13 +102,13 @@ struct SavedStarts {
     starts: PodStarts,
 }
 
-/// A pod that the plugin holds.
+/// A pod for which the CNI plugin is waiting for permission to start.
 struct WaitingPod {
     request: PluginRequest,
     since: Duration,
 }
 
-/// Whether a pod that the plugin holds may start, or the reason why not.
+/// The decision on whether a waiting pod may start, with the reason if it may not.
 enum StartVerdict {
     Start,
     Wait(String),
@@ -114,7 +116,8 @@ enum StartVerdict {
 }
 
 impl PodWatcher {
-    /// Declares the proxies that an earlier agent had. That must precede the first snapshot for the proxy process.
+    /// Creates a watcher and declares the proxies saved by the previous agent process. Must be called before the first
+    /// snapshot is sent to the proxy process.
     #[must_use]
     pub fn restore(config: PodWatcherConfig) -> Self {
         let helper = CaptureClient(config.run_dir.join(HELPER_SOCKET));
@@ -145,7 +148,7 @@ impl PodWatcher {
         watcher
     }
 
-    /// Runs until it is dropped. The rules stay, for the next agent.
+    /// Runs until the future is dropped. Rules are left in place for the next agent process.
     pub fn run(self, store: Box<dyn KeyStore>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (requested, requests) = mpsc::channel(QUEUE_LENGTH);
@@ -208,7 +211,7 @@ impl PodWatcher {
     }
 
     fn note_request(&mut self, request: PluginRequest) {
-        // For a deletion, the plugin sends the path of the network namespace, or nothing.
+        // For a deletion, the plugin sends the network namespace path or an empty string instead of a UID.
         if request.uid.is_empty() || request.uid.starts_with('/') {
             self.endings.requests.push(request);
         } else {
@@ -222,7 +225,7 @@ impl PodWatcher {
         Some(format!("the pods of this node cannot be read: {why}"))
     }
 
-    /// Brings everything in line with the known pods. Returns when to do that again.
+    /// Reconciles proxies and rules with the known pods. Returns the delay until the next pass.
     async fn apply(&mut self) -> Duration {
         let now = self.config.clock.monotonic();
         let sandboxes = plugin::sandboxes(&self.config.run_dir);
@@ -243,7 +246,7 @@ impl PodWatcher {
         let protected = self.protect(now).await;
         self.answer_plugin(now);
         self.endings.answer(&self.protection).await;
-        // Again, so that the next agent knows which pods were held.
+        // Publish again so that the saved state records which pods were captured before starting.
         let published = published.and_then(|()| self.publish());
         let errors = [listed, published, protected]
             .into_iter()
@@ -270,7 +273,7 @@ impl PodWatcher {
                     }
                 }
                 StartVerdict::Wait(_) if now < pod.since + WAITING_MAX => self.waiting.push(pod),
-                // The plugin may have given up.
+                // Ignore send errors, because the plugin may have timed out.
                 StartVerdict::Wait(why) | StartVerdict::Refuse(why) => {
                     _ = pod.request.answer.send(why)
                 }
@@ -278,7 +281,7 @@ impl PodWatcher {
         }
     }
 
-    /// The time until the next round, unless something changes.
+    /// Returns the delay until the next pass if no change occurs earlier.
     fn pause(&self, has_problems: bool) -> Duration {
         if !self.endings.requests.is_empty() {
             return STARTING_PAUSE;
@@ -300,7 +303,7 @@ impl PodWatcher {
         }
     }
 
-    /// Whether a pod of the mesh runs in a network that was not found.
+    /// Returns `true` if the network namespace of a running mesh pod has not been found.
     fn lacks_network(&self) -> bool {
         self.known.records.iter().any(|(uid, pod)| {
             pod.mesh.is_some()
@@ -317,7 +320,7 @@ impl PodWatcher {
             LIST_INTERVAL
         };
         if self.namespaces.is_none() || now >= self.namespaces_listed_at + interval {
-            // An old list must not be used if this fails.
+            // Clear the list first, so that a stale list is not used if the request fails.
             self.namespaces = None;
             self.namespaces = Some(self.protection.helper.namespaces().await?);
             self.namespaces_listed_at = now;
@@ -332,7 +335,8 @@ impl PodWatcher {
             .set_pods(self.known.proxies(&helper, &self.config.token));
     }
 
-    /// Passes changes on to the proxies, the controller, the next agent and the plugin.
+    /// Publishes state changes to the proxies and the controller, and to the files read by the next agent process and
+    /// the CNI plugin.
     fn publish(&mut self) -> io::Result<()> {
         let before = self.published.as_ref();
         if before.is_none_or(|was| was.known != self.known) {
@@ -369,7 +373,8 @@ impl PodWatcher {
         Ok(())
     }
 
-    /// A pod loses its rules before its proxy and its probe rules. In between, its calls and probes would be refused.
+    /// Removes the capture rules of pods that are leaving the mesh. This must happen before their proxies and probe
+    /// rules are removed, or their calls and probes would be refused in the meantime.
     async fn release_leaving_pods(&mut self) {
         for (uid, (namespace, _)) in &self.known.networks {
             if self
@@ -444,7 +449,7 @@ impl PodWatcher {
         }
     }
 
-    /// `None`: the pod does not ask for the mesh, or does not run.
+    /// Builds a pod's status. Returns `None` if the pod is not in the mesh or is not running.
     fn status(&self, uid: &str, pod: &PodRecord) -> Option<ContainerStatus> {
         let mesh = pod.mesh.as_ref()?;
         let (state, problem) = match self.protection_of(uid) {

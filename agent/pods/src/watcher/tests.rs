@@ -1,4 +1,4 @@
-//! The watcher's loop in paused time, with a real local state, and stand-ins for the helper, the key/value store and the plugin.
+//! Tests the watcher loop with paused time, a real local state, and a fake helper, KV store and CNI plugin.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -43,7 +43,7 @@ struct NodeFacts {
     lacks_proxy: bool,
     lacks_nat: bool,
     probes: Vec<SocketAddr>,
-    /// What the helper has changed.
+    /// Log of the rule changes made by the fake helper.
     changes: Vec<String>,
 }
 
@@ -200,7 +200,7 @@ impl WatchedNode {
         }
     }
 
-    /// With a pod that the plugin has held, and that runs now.
+    /// Builds a node with a running pod that was captured before it started.
     async fn with_held_pod() -> Self {
         let node = Self::new();
         node.set_pod(Some(pending())).await;
@@ -239,7 +239,7 @@ impl WatchedNode {
         std::fs::write(dir.join(UID), sandbox.to_string()).unwrap();
     }
 
-    /// Does what the plugin does for `ADD`.
+    /// Simulates the CNI plugin's `ADD` command.
     fn add_sandbox(&self, namespace: &str) -> oneshot::Receiver<String> {
         self.note_sandbox(namespace);
         let (answer, answered) = oneshot::channel();
@@ -248,7 +248,7 @@ impl WatchedNode {
         answered
     }
 
-    /// What the helper has changed since the last call.
+    /// Returns the rule changes that the helper has made since the previous call.
     fn changes(&self) -> String {
         std::mem::take(&mut self.fake.facts.lock().changes).join(", ")
     }
@@ -265,7 +265,8 @@ impl WatchedNode {
         !self.local.pods().services.is_empty()
     }
 
-    /// Whether the pod is reported as captured late. The finding and the key for the controller must agree.
+    /// Returns `true` if the pod is reported as captured late. Asserts that the status and the key written for the
+    /// controller agree.
     async fn is_late(&self) -> bool {
         sleep(LIST_INTERVAL).await;
         let is_late = self.statuses.to_json().to_string().contains(CAPTURED_LATE);
@@ -306,7 +307,7 @@ fn labelled_later() -> PodRecord {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_its_record_and_its_proxy() {
+async fn pod_start_waits_for_record_and_proxy() {
     let node = WatchedNode::new();
     let mut answer = node.add_sandbox("a");
     node.change(|facts| facts.lacks_proxy = true).await;
@@ -317,7 +318,7 @@ async fn a_pod_waits_for_its_record_and_its_proxy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_added_twice_is_captured_once_in_each_namespace() {
+async fn repeated_add_captures_each_namespace_once() {
     let node = WatchedNode::with_held_pod().await;
     for (namespace, changes) in [("a", ""), ("b", "capture b")] {
         for answer in [node.add_sandbox(namespace), node.add_sandbox(namespace)] {
@@ -328,7 +329,7 @@ async fn a_pod_that_is_added_twice_is_captured_once_in_each_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_deleted_while_it_waits_leaves_nothing() {
+async fn pod_deleted_while_waiting_is_cleaned_up() {
     let node = WatchedNode::new();
     node.change(|facts| facts.lacks_proxy = true).await;
     let answer = node.add_sandbox("a");
@@ -340,7 +341,7 @@ async fn a_pod_that_is_deleted_while_it_waits_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_pod_is_closed_and_gets_the_reason_at_once() {
+async fn rejected_pod_is_blocked_and_reason_is_returned_immediately() {
     let node = WatchedNode::new();
     let mut pod = pending();
     pod.mesh.as_mut().unwrap().refusal = Some("the name is taken".to_owned());
@@ -351,7 +352,7 @@ async fn a_refused_pod_is_closed_and_gets_the_reason_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_pods_outside_the_mesh_start_without_the_helper() {
+async fn only_non_mesh_pods_start_when_helper_is_unavailable() {
     let node = WatchedNode::new();
     node.change(|facts| facts.lacks_helper = true).await;
     node.set_pod(Some(PodRecord::default())).await;
@@ -365,7 +366,7 @@ async fn only_pods_outside_the_mesh_start_without_the_helper() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_pod_is_closed_until_its_proxy_listens_and_released_without_the_label() {
+async fn running_pod_is_captured_when_labelled_and_released_when_unlabelled() {
     let node = WatchedNode::new();
     node.change(|facts| facts.lacks_proxy = true).await;
     node.change(|facts| facts.namespace = Some("a")).await;
@@ -387,7 +388,7 @@ async fn a_running_pod_is_closed_until_its_proxy_listens_and_released_without_th
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_restarts_without_servers_keeps_pods_and_starts_none() {
+async fn restart_without_servers_keeps_proxies_and_blocks_new_pods() {
     let node = WatchedNode::with_held_pod().await;
     node.change(|facts| facts.lacks_servers = true).await;
     let node = node.restart();
@@ -397,7 +398,7 @@ async fn an_agent_that_restarts_without_servers_keeps_pods_and_starts_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_cannot_be_read_is_a_problem_and_releases_no_pod() {
+async fn unparsable_record_is_reported_and_rules_are_kept() {
     for key in [KEYS.pods(NODE) + UID, KEYS.settings()] {
         let node = WatchedNode::with_held_pod().await;
         node.change(|facts| _ = facts.keys.insert(key.clone(), "?".to_owned()))
@@ -408,7 +409,7 @@ async fn a_record_that_cannot_be_read_is_a_problem_and_releases_no_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_helper_writes_all_rules_again() {
+async fn rules_are_rewritten_after_helper_restart() {
     let node = WatchedNode::with_held_pod().await;
     node.change(|facts| {
         facts.generation = Some(HelperGeneration::default());
@@ -419,7 +420,7 @@ async fn a_new_helper_writes_all_rules_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probe_rules_that_cannot_be_restored_are_a_problem() {
+async fn failure_to_restore_probe_rules_is_reported() {
     let node = WatchedNode::with_held_pod().await;
     node.fake.facts.lock().lacks_nat = true;
     sleep(LIST_INTERVAL).await;
@@ -429,7 +430,7 @@ async fn probe_rules_that_cannot_be_restored_are_a_problem() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_started_before_the_first_agent_is_late_until_it_ends() {
+async fn pod_started_before_agent_is_reported_late_until_deleted() {
     for has_plugin in [false, true] {
         let node = WatchedNode::new();
         node.fake.facts.lock().namespace = Some("a");
@@ -444,7 +445,7 @@ async fn a_pod_that_started_before_the_first_agent_is_late_until_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_passes_no_plugin_is_late_also_after_an_outage_and_a_restart() {
+async fn pod_bypassing_plugin_is_reported_late_across_outage_and_restart() {
     let node = WatchedNode::new();
     node.set_pod(Some(PodRecord {
         address: None,
@@ -461,7 +462,7 @@ async fn a_pod_that_passes_no_plugin_is_late_also_after_an_outage_and_a_restart(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_is_late_if_the_plugin_has_stopped_waiting() {
+async fn pod_is_reported_late_when_plugin_stops_waiting() {
     let node = WatchedNode::new();
     drop(node.add_sandbox("a"));
     node.set_pod(Some(running())).await;
@@ -469,7 +470,7 @@ async fn a_pod_is_late_if_the_plugin_has_stopped_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_held_after_a_reboot_is_never_late() {
+async fn pod_delayed_by_plugin_after_reboot_is_not_reported_late() {
     let node = WatchedNode::new();
     node.note_sandbox("a");
     node.set_pod(Some(running())).await;
@@ -479,7 +480,7 @@ async fn a_pod_that_is_held_after_a_reboot_is_never_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_pods_of_an_earlier_version_are_not_late() {
+async fn pods_saved_by_older_agent_version_are_not_reported_late() {
     let node = WatchedNode::with_held_pod().await;
     let file = node.dir.path().join(KNOWN_PODS);
     let mut known: KnownPods = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
@@ -490,7 +491,7 @@ async fn the_pods_of_an_earlier_version_are_not_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_whose_record_a_restore_has_removed_is_not_late() {
+async fn pod_is_not_reported_late_after_record_is_recreated() {
     let node = WatchedNode::with_held_pod().await;
     node.set_pod(None).await;
     node.set_pod(Some(running())).await;
@@ -498,7 +499,7 @@ async fn a_pod_whose_record_a_restore_has_removed_is_not_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_network_of_a_deleted_pod_stays_until_its_proxy_has_closed() {
+async fn network_deletion_waits_for_proxy_shutdown() {
     use oneshot::error::TryRecvError;
     let node = WatchedNode::new();
     node.change(|facts| facts.namespace = Some("/a")).await;
