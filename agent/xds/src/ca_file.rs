@@ -1,17 +1,19 @@
-//! The file in which an agent keeps the CAs of its gRPC port for Envoy.
+//! The file in which the agent publishes the CA certificates of its gRPC port for Envoy.
 //!
-//! Envoy reads a PEM file in its bootstrap configuration only once. It watches a file of the secret discovery service (SDS), so an
-//! Envoy that names this one follows a replacement of the cluster's CA without a restart.
-//! Source: Envoy docs, "Secret discovery service".
+//! Envoy reads a PEM file from its bootstrap configuration only once, but it watches secret discovery service (SDS)
+//! files for changes. An Envoy that references this SDS file therefore picks up a rotation of the cluster's CA without
+//! a restart.
+//!
+//! See "Secret discovery service" in the Envoy documentation.
 
 use serde_json::json;
 
-/// Name of the file in the agent's data directory.
+/// Name of the SDS file in the agent's data directory.
 pub const FILE_NAME: &str = "envoy-ca.json";
 /// Name of the secret in the file.
 pub const SECRET_NAME: &str = "weft.agent-ca";
 
-/// The content for these CAs, in PEM.
+/// Returns the file contents for the given PEM-encoded CA certificates.
 #[must_use]
 pub fn content(roots: &str) -> String {
     let secret = json!({

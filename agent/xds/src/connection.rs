@@ -1,4 +1,4 @@
-//! A connection to a gRPC port, which ends when its client's certificate is revoked.
+//! A gRPC connection that is closed when the client's certificate is revoked.
 
 use std::io;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tonic::transport::server::Connected;
 /// Resolves when a client certificate is no longer accepted.
 pub type CertificateRevocation = BoxFuture<'static, ()>;
 
-/// Checks a client certificate that TLS has verified. The result is `None` if the certificate is revoked already.
+/// Checks a TLS-verified client certificate for revocation. Resolves to `None` if the certificate is already revoked.
 pub type CertificateCheck = Arc<
     dyn Fn(CertificateDer<'static>) -> BoxFuture<'static, Option<CertificateRevocation>>
         + Send
@@ -30,7 +30,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 /// An accepted connection, which counts towards the limit until it is closed.
 pub(super) struct GrpcConnection {
     stream: Box<dyn ByteStream>,
-    /// `None`: the client has presented no certificate.
+    /// Resolves when the client's certificate is revoked. `None` if the client presented no certificate.
     revocation: Option<Fuse<CertificateRevocation>>,
     _permit: OwnedSemaphorePermit,
 }
@@ -44,7 +44,7 @@ impl GrpcConnection {
         }
     }
 
-    /// Checks the client's certificate, if it has presented one. Returns `None` if the certificate is revoked.
+    /// Checks the client's certificate, if it presented a certificate. Returns `None` if the certificate is revoked.
     pub(super) async fn admit(
         mut self,
         certificate: Option<CertificateDer<'static>>,
@@ -69,7 +69,7 @@ impl AsyncRead for GrpcConnection {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // HTTP/2 always has a read pending, so this also ends an idle connection.
+        // HTTP/2 always has a read pending, so failing the read also closes an idle connection.
         if let Some(revocation) = &mut self.revocation
             && (revocation.is_terminated() || revocation.poll_unpin(cx).is_ready())
         {
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Connects a client whose certificate, if it has one, is valid until `revoked` is cancelled.
+    /// Connects a client, optionally with a certificate that is valid until `revoked` is cancelled.
     async fn connect(
         has_certificate: bool,
         revoked: &CancellationToken,
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn revocation_ends_an_idle_connection() {
+    async fn revocation_closes_idle_connection() {
         let revoked = CancellationToken::new();
         let (mut client, mut connection) = connect(true, &revoked).await.unwrap();
         client.write_u8(7).await.unwrap();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_client_with_a_revoked_certificate_is_refused() {
+    async fn revocation_rejects_only_clients_with_certificate() {
         let revoked = CancellationToken::new();
         revoked.cancel();
         assert!(connect(true, &revoked).await.is_none());

@@ -1,10 +1,11 @@
-//! The state of one stream of the incremental xDS protocol: what an Envoy has, and what it needs next.
+//! State machine for one incremental xDS stream. Tracks which resources Envoy has and which to send next.
 //!
-//! Owns: the order in which resources are sent. Clusters come before the listeners and routes that use them, and go after
-//! these have gone, so that no request finds its cluster missing. What Envoy refuses is kept from it until it changes or
-//! [`DeltaSession::retry_refused`] is called; Envoy goes on with the last version that it has accepted.
-//! Never: reads a stream or a clock.
-//! Source: Envoy docs, "xDS REST and gRPC protocol", "Incremental xDS", "Eventual consistency considerations".
+//! Clusters are sent before the listeners and routes that use them, and are removed after those, so that a request
+//! never refers to a missing cluster. A resource that Envoy rejects is not resent until it changes or
+//! [`DeltaSession::retry_refused`] is called. In the meantime, Envoy keeps the last version that it accepted.
+//!
+//! Performs no I/O and does not read the clock. See "xDS REST and gRPC protocol", "Incremental xDS" and "Eventual
+//! consistency considerations" in the Envoy documentation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +17,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::convert::{EnvoyResources, ResourceMap};
 
-/// Subscribes to all resources of a type.
+/// Resource name that subscribes to all resources of a type.
 const WILDCARD: &str = "*";
-/// Stands for a version that this session does not know.
+/// Placeholder used when the version that Envoy holds is unknown.
 const UNKNOWN_VERSION: &str = "";
-/// Length of a version: enough of a hash to tell two configurations of one resource apart.
+/// Number of hash bytes in a version, enough to distinguish two configurations of the same resource.
 const VERSION_BYTES: usize = 12;
-/// Number of [`DeltaSession::tick`]s after the last change of the clusters. Until then, listeners and routes wait for the
-/// endpoints of new clusters; afterwards, unused clusters are removed. Requests that are on their way finish before.
+/// Number of [`DeltaSession::tick`] calls after the last cluster change at which the session counts as settled. Until
+/// then, listeners and routes wait for the endpoints of new clusters. Unused clusters are removed only afterwards,
+/// which gives in-flight requests time to finish.
 const SETTLED_TICKS: u8 = 2;
 
-/// A type of resources, in the order in which they are sent.
+/// An xDS resource type. Variants are listed in the order in which they are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ResourceKind {
     Cluster,
@@ -47,7 +49,7 @@ impl ResourceKind {
         }
     }
 
-    /// The name in metrics and messages.
+    /// Returns the name used in metrics and messages.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "clusters",
@@ -62,33 +64,34 @@ impl ResourceKind {
     }
 }
 
-/// One stream with an Envoy.
+/// State of one delta xDS stream to an Envoy.
 #[derive(Debug, Default)]
 pub(crate) struct DeltaSession {
     clusters: KindState,
     endpoints: KindState,
     listeners: KindState,
     routes: KindState,
-    /// Until it is known what Envoy is to have, Envoy keeps what it has.
+    /// True once the desired resources are known. Until then, nothing is sent and Envoy keeps its current
+    /// configuration.
     has_resources: bool,
     responses: u64,
-    /// Since the last change of the clusters or the first subscription to a type.
+    /// Number of ticks since the last cluster change or the first subscription to a type.
     ticks: u8,
 }
 
-/// The resources of one type.
+/// Synchronization state for the resources of one type.
 #[derive(Debug, Default)]
 struct KindState {
-    /// What Envoy is to have, with versions.
+    /// Desired resources and their versions, by name.
     wanted: BTreeMap<String, (String, Any)>,
-    /// `None`: Envoy has not subscribed to this type yet.
+    /// Envoy's subscription. `None` if Envoy has not subscribed to this type yet.
     subscription: Option<NameSubscription>,
-    /// Versions that Envoy has.
+    /// Resource versions that Envoy currently has, by name.
     held: BTreeMap<String, String>,
     pending: Option<PendingResponse>,
-    /// Versions that Envoy has refused.
+    /// Resource versions that Envoy has rejected, by name.
     refused: BTreeMap<String, String>,
-    /// Envoy's reason for the last refusal; `None`: the last response was accepted.
+    /// Envoy's error message for the last rejected response. `None` if the last response was accepted.
     error: Option<String>,
 }
 
@@ -98,16 +101,16 @@ enum NameSubscription {
     Names(BTreeSet<String>),
 }
 
-/// A response that Envoy has not answered yet.
+/// A response that Envoy has not acknowledged or rejected yet.
 #[derive(Debug)]
 struct PendingResponse {
     nonce: String,
-    /// `None`: the resource is removed.
+    /// Version of each resource in the response. `None` marks a removed resource.
     versions: BTreeMap<String, Option<String>>,
 }
 
 impl DeltaSession {
-    /// Replaces what Envoy is to have.
+    /// Replaces the desired resources.
     pub(crate) fn set_resources(&mut self, resources: &EnvoyResources) {
         self.has_resources = true;
         if self.clusters.set_wanted(&resources.clusters) {
@@ -118,8 +121,8 @@ impl DeltaSession {
         self.routes.set_wanted(&resources.routes);
     }
 
-    /// Processes a request: a subscription, an acknowledgement, or both. Returns the type and Envoy's message if it has
-    /// refused a response.
+    /// Processes a request, which may contain a subscription, an acknowledgement, or both. Returns the resource type
+    /// and Envoy's error message if Envoy rejected a response.
     pub(crate) fn receive(
         &mut self,
         request: &DeltaDiscoveryRequest,
@@ -132,14 +135,16 @@ impl DeltaSession {
         answered?.err().map(|message| (kind, message))
     }
 
-    /// The next response; `None`: Envoy has everything, or has to answer first.
+    /// Returns the next response to send, or `None` if Envoy is up to date or must acknowledge an earlier response
+    /// first.
     pub(crate) fn next_response(&mut self) -> Option<(ResourceKind, DeltaDiscoveryResponse)> {
         if !self.has_resources {
             return None;
         }
         for kind in ResourceKind::ALL {
             let state = self.kind(kind);
-            // Envoy acknowledges clusters only when it has their endpoints, so these must not wait for that.
+            // Envoy acknowledges clusters only after receiving their endpoints, so endpoints must not wait for that
+            // acknowledgement.
             if kind == ResourceKind::Cluster && state.pending.is_some() {
                 continue;
             }
@@ -149,7 +154,7 @@ impl DeltaSession {
             }
             let mut changes = state.additions();
             if kind == ResourceKind::Listener {
-                // In the same response: the new listener may have the port of the old one.
+                // Remove old listeners in the same response, because a new listener may reuse an old listener's port.
                 changes.extend(state.removals());
             }
             if !changes.is_empty() {
@@ -169,25 +174,25 @@ impl DeltaSession {
         })
     }
 
-    /// To be called at intervals of a few seconds.
+    /// Advances the session's timer. Must be called every few seconds.
     pub(crate) const fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
     }
 
-    /// Lets refused resources be sent again: the cause may be gone, such as another program at a port.
+    /// Allows rejected resources to be sent again, because the cause, such as a port conflict, may have been resolved.
     pub(crate) fn retry_refused(&mut self) {
         for kind in ResourceKind::ALL {
             self.kind_mut(kind).refused.clear();
         }
     }
 
-    /// Types whose last response was refused, with Envoy's messages.
+    /// Returns the resource types for which Envoy rejected the last response, with its error messages.
     pub(crate) fn refusals(&self) -> impl Iterator<Item = (ResourceKind, &str)> {
         let all = ResourceKind::ALL.into_iter();
         all.filter_map(|kind| Some((kind, self.kind(kind).error.as_deref()?)))
     }
 
-    /// Whether Envoy has accepted clusters for which it has not requested endpoints yet.
+    /// Returns `true` if Envoy has accepted a cluster but has not yet requested its endpoints.
     fn lacks_endpoints(&self) -> bool {
         let mut names = self.endpoints.wanted.keys();
         names.any(|name| !self.endpoints.is_subscribed(name) && self.clusters.is_current(name))
@@ -201,7 +206,7 @@ impl DeltaSession {
         self.responses += 1;
         let nonce = self.responses.to_string();
         if kind == ResourceKind::Cluster {
-            // Envoy waits for the endpoints of a changed cluster, even if they are the same as before.
+            // Resend the endpoints of a changed cluster, because Envoy waits for them even if they are unchanged.
             versions.keys().for_each(|name| self.endpoints.forget(name));
         }
         let state = self.kind_mut(kind);
@@ -247,7 +252,7 @@ impl DeltaSession {
 }
 
 impl KindState {
-    /// Returns whether anything has changed.
+    /// Replaces the desired resources. Returns `true` if anything changed.
     fn set_wanted(&mut self, resources: &ResourceMap) -> bool {
         let mut before = std::mem::take(&mut self.wanted);
         let mut is_changed = false;
@@ -261,7 +266,7 @@ impl KindState {
         is_changed || !before.is_empty()
     }
 
-    /// Lets a resource be sent again.
+    /// Forgets that Envoy has the resource `name`, so that it is sent again.
     fn forget(&mut self, name: &str) {
         self.held.remove(name);
         if let Some(pending) = &mut self.pending {
@@ -269,7 +274,8 @@ impl KindState {
         }
     }
 
-    /// The outcome of the pending response, if the request answers it. The error is Envoy's message.
+    /// Processes an ACK or NACK of the pending response. Returns `None` if `request` does not refer to that response,
+    /// and Envoy's message as the error for a NACK.
     fn answer(&mut self, request: &DeltaDiscoveryRequest) -> Option<Result<(), String>> {
         let pending = self
             .pending
@@ -286,7 +292,8 @@ impl KindState {
             self.error = None;
             return Some(Ok(()));
         };
-        // Envoy may have accepted some of the resources. It does not tell which.
+        // Envoy may have accepted some of the resources but does not report which, so mark all their versions as
+        // unknown.
         for (name, version) in pending.versions {
             self.held.insert(name.clone(), UNKNOWN_VERSION.to_owned());
             self.refused.insert(name, version.unwrap_or_default());
@@ -295,7 +302,7 @@ impl KindState {
         Some(Err(error.message.clone()))
     }
 
-    /// Returns whether this is the first subscription to the type.
+    /// Updates the subscription from `request`. Returns `true` if this is the first subscription to the type.
     fn subscribe(&mut self, kind: ResourceKind, request: &DeltaDiscoveryRequest) -> bool {
         let names = &request.resource_names_subscribe;
         let Some(subscription) = &mut self.subscription else {
@@ -306,14 +313,14 @@ impl KindState {
             } else {
                 NameSubscription::Names(names.iter().cloned().collect())
             });
-            // An Envoy that was connected before still has these.
+            // A reconnecting Envoy reports the resource versions that it already has.
             let held = request.initial_resource_versions.iter();
             self.held = held
                 .map(|(name, version)| (name.clone(), version.clone()))
                 .collect();
             return true;
         };
-        // A resource that is subscribed to again has to be sent again.
+        // A resource must be resent when Envoy subscribes to it again.
         for name in names {
             self.held.remove(name);
         }
@@ -335,13 +342,13 @@ impl KindState {
         }
     }
 
-    /// Whether Envoy has the wanted version.
+    /// Returns `true` if Envoy has the desired version of the resource `name`.
     fn is_current(&self, name: &str) -> bool {
         let wanted = self.wanted.get(name).map(|(version, _)| version);
         wanted.is_some() && wanted == self.held.get(name)
     }
 
-    /// New and changed resources, without those that Envoy has refused.
+    /// Returns the new and changed resources, excluding versions that Envoy has rejected.
     fn additions(&self) -> BTreeMap<String, Option<String>> {
         let wanted = self.wanted.iter();
         let missing = wanted.filter(|(name, (version, _))| {
@@ -361,7 +368,7 @@ impl KindState {
         gone.map(|name| (name.clone(), None)).collect()
     }
 
-    /// Whether Envoy has all resources that it has subscribed to, in their newest versions.
+    /// Returns `true` if Envoy has the latest version of every resource that it subscribed to.
     fn is_settled(&self) -> bool {
         let mut wanted = self.wanted.keys();
         let has_all = wanted.all(|name| !self.is_subscribed(name) || self.is_current(name));
@@ -380,7 +387,7 @@ mod tests {
     use super::ResourceKind::{Cluster, Endpoints, Listener, Route};
     use super::*;
 
-    /// Resources whose content is a text, from `name=content` with spaces between them.
+    /// Builds resources with string contents from space-separated `name=content` pairs.
     fn map(text: &str) -> ResourceMap {
         let pairs = text
             .split_whitespace()
@@ -394,7 +401,7 @@ mod tests {
             .collect()
     }
 
-    /// Each service has a cluster, endpoints, a listener and a route.
+    /// Builds a cluster, endpoints, a listener and a route for each service.
     fn resources(services: &str) -> EnvoyResources {
         EnvoyResources {
             clusters: map(services),
@@ -413,7 +420,7 @@ mod tests {
         }
     }
 
-    /// What the next response contains, such as `clusters a b -c`.
+    /// Returns a summary of the next response, such as `clusters a b -c`, and the request that acknowledges it.
     fn next(session: &mut DeltaSession) -> Option<(String, DeltaDiscoveryRequest)> {
         let (kind, response) = session.next_response()?;
         let added = response.resources.iter().map(|one| one.name.clone());
@@ -431,7 +438,7 @@ mod tests {
         Some((parts.join(" "), answer))
     }
 
-    /// Accepts responses until there is none.
+    /// Acknowledges responses until no more are produced, and returns their summaries.
     fn accept_all(session: &mut DeltaSession) -> Vec<String> {
         let mut sent = Vec::new();
         while let Some((text, answer)) = next(session) {
@@ -441,14 +448,14 @@ mod tests {
         sent
     }
 
-    /// Lets so much time pass that unused clusters are removed.
+    /// Advances time far enough for unused clusters to be removed.
     fn wait(session: &mut DeltaSession) {
         for _ in 0..SETTLED_TICKS {
             session.tick();
         }
     }
 
-    /// A session whose Envoy has the services.
+    /// Builds a session in which Envoy has acknowledged all resources for `services`.
     fn settled(services: &str) -> DeltaSession {
         let mut session = DeltaSession::default();
         let wanted = resources(services);
@@ -467,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_envoy_gets_clusters_first() {
+    fn new_envoy_receives_clusters_first() {
         let mut session = DeltaSession::default();
         session.set_resources(&resources("a=1"));
         assert!(next(&mut session).is_none(), "nothing is subscribed to");
@@ -488,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_goes_after_what_used_it() {
+    fn cluster_is_removed_after_dependent_listeners_and_routes() {
         let mut session = settled("a=1 b=1");
         session.set_resources(&resources("a=1 c=1"));
         assert_eq!(accept_all(&mut session), ["clusters c"]);
@@ -510,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_follow_their_changed_cluster_before_it_is_acknowledged() {
+    fn endpoints_are_resent_before_changed_cluster_is_acknowledged() {
         let mut session = settled("a=1 b=1");
         let mut changed = resources("a=1 b=1");
         changed.clusters = map("a=1 b=2");
@@ -524,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envoy_keeps_what_it_has_until_its_plan_is_known() {
+    fn existing_resources_are_kept_until_plan_is_known() {
         let mut session = DeltaSession::default();
         for kind in [Cluster, Listener] {
             session.receive(&DeltaDiscoveryRequest {
@@ -539,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_version_is_not_sent_again_and_its_cluster_stays() {
+    fn rejected_listener_is_not_resent_and_old_cluster_is_kept() {
         let mut session = settled("a=1 b=1");
         let mut changed = resources("a=1");
         changed.listeners = map("a=2");
@@ -567,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envoy_that_returns_gets_only_what_has_changed() {
+    fn reconnecting_envoy_receives_only_changed_resources() {
         let wanted = resources("a=1 b=2");
         let mut session = DeltaSession::default();
         session.set_resources(&wanted);
@@ -588,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn listeners_do_not_wait_forever() {
+    fn listeners_are_sent_after_timeout_if_endpoints_are_not_requested() {
         let mut session = DeltaSession::default();
         session.set_resources(&resources("a=1"));
         session.receive(&subscribe(Cluster, &[]));

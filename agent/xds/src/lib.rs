@@ -1,8 +1,8 @@
-//! The control plane of external Envoys: an Envoy can run as the sidecar of a service of this node instead of weft's proxy.
+//! Control plane for external Envoys, which can replace weft's proxy as the sidecar of a service on this node.
 //!
-//! Owns: the conversion of a proxy's plan to Envoy's resources ([`convert`]), the incremental xDS protocol, and the gRPC
-//! ports ([`XdsServer`]). weft's proxy gets its plan at these ports, too, when it runs as a sidecar task.
-//! Never: compiles a plan. Both proxies use the same one, which [`weft_mesh`] compiles.
+//! Converts proxy plans to Envoy resources ([`convert`]), implements the incremental xDS protocol, and serves the gRPC
+//! ports ([`XdsServer`]). weft's proxy also receives its plan through these ports when it runs as a sidecar task. The
+//! plans themselves are compiled by [`weft_mesh`] and are the same for both proxies.
 
 pub mod ca_file;
 mod connection;

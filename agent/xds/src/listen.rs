@@ -1,7 +1,7 @@
-//! Listeners of the gRPC ports.
+//! Listeners for the gRPC ports.
 //!
-//! Owns: [`XdsServer`]: accepting connections, their TLS, and the limit on their number.
-//! Never: reads a request; [`super::service`] does.
+//! [`XdsServer`] accepts connections, terminates TLS and enforces the connection limit. Requests are handled in
+//! [`super::service`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,12 +31,13 @@ use super::metrics::XdsMetrics;
 use super::service::{EnvoyControlPlane, XdsDependencies};
 use super::sidecars::REPORT_BYTES_MAX;
 
-/// Open connections on all ports. Further ones are closed.
+/// Maximum number of open connections across all ports. Additional connections are closed.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Connections that wait for their first request.
+/// Maximum number of accepted connections queued for the gRPC server.
 const CONNECTIONS_WAITING_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of pings on an idle connection, and the timeout of their responses. A lost Envoy must not keep its proxy.
+/// Interval and timeout of keepalive pings on idle connections. Ensures that an unreachable Envoy loses the claim on
+/// its proxy.
 const PING_AFTER: Duration = Duration::from_secs(20);
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -47,16 +48,16 @@ pub type GrpcTlsSource = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 /// A callback that receives the client address and the error of each failed TLS handshake.
 pub type HandshakeObserver = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
-/// Where to listen.
+/// An address on which the gRPC server listens.
 #[derive(Clone)]
 pub enum GrpcAddress {
     Tcp(SocketAddr),
     Tls(SocketAddr, GrpcTlsSource),
-    /// Path and file mode.
+    /// A Unix socket path and its optional file mode.
     Unix(PathBuf, Option<u32>),
 }
 
-/// Why the server could not be started.
+/// Error returned when the xDS server cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on {address} for Envoy: {cause}; choose another port with ports.grpc or ports.grpc_tls, or -1 for none"
@@ -69,13 +70,13 @@ pub struct XdsStartError {
 /// The server that configures the Envoys of this node.
 pub struct XdsServer {
     listeners: Vec<GrpcListener>,
-    /// Connections that another listener has accepted.
+    /// Connections accepted by another listener.
     accepted_elsewhere: Option<AcceptedStreams>,
     on_failed_handshake: HandshakeObserver,
     metrics: XdsMetrics,
 }
 
-/// Streams after their TLS handshake, each with the certificate that its client has presented.
+/// Streams that have completed the TLS handshake, each with its client certificate, if any.
 type AcceptedStreams =
     Pin<Box<dyn Stream<Item = (Box<dyn ByteStream>, Option<CertificateDer<'static>>)> + Send>>;
 
@@ -88,7 +89,7 @@ impl XdsServer {
     /// Listens on all addresses.
     ///
     /// # Errors
-    /// [`XdsStartError`]: an address is in use or not available.
+    /// Returns [`XdsStartError`] if an address is in use or unavailable.
     pub async fn bind(
         addresses: &[GrpcAddress],
         on_failed_handshake: HandshakeObserver,
@@ -109,8 +110,8 @@ impl XdsServer {
         })
     }
 
-    /// Also serves connections that another listener has accepted, after their TLS handshake. Each comes with the certificate
-    /// that its client has presented.
+    /// Additionally serves connections that another listener has accepted. Each connection must have completed its TLS
+    /// handshake, and is paired with its client certificate, if any.
     pub fn accept_from<S>(
         &mut self,
         connections: mpsc::Receiver<(S, Option<CertificateDer<'static>>)>,
@@ -122,12 +123,12 @@ impl XdsServer {
         self.accepted_elsewhere = Some(Box::pin(boxed));
     }
 
-    /// Registers the metrics. Call it once.
+    /// Registers the metrics. Must be called only once.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.metrics.register(registry);
     }
 
-    /// Serves until `stop`.
+    /// Serves connections until `stop` is cancelled.
     pub fn run(
         self,
         deps: XdsDependencies,
@@ -231,7 +232,7 @@ impl GrpcAcceptor {
             }
             GrpcListener::Tcp(listener, tls) => {
                 let (stream, peer) = listener.accept().await?;
-                // If it fails, the connection is already closed, and the next read reports that.
+                // `set_nodelay` fails only if the connection is already closed, which the next read reports.
                 let _ = stream.set_nodelay(true);
                 let Some(permit) = admission.permit() else {
                     return Ok(());
@@ -269,7 +270,7 @@ impl GrpcAdmission {
     async fn admit_all(self, mut connections: AcceptedStreams) {
         while let Some((stream, certificate)) = connections.next().await {
             if let Some(permit) = self.permit() {
-                // The check of a certificate may wait for another datacenter.
+                // Spawn a task, because the certificate check may wait for another datacenter.
                 let admission = self.clone();
                 tokio::spawn(async move { admission.admit(stream, certificate, permit).await });
             }

@@ -1,4 +1,4 @@
-//! Metrics of the external Envoys.
+//! Metrics for external Envoys.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 use super::delta::ResourceKind;
 
-/// Handles of the metrics. Clones share the same counters.
+/// Handles to the xDS metrics. Clones share the same counters.
 #[derive(Clone, Default)]
 pub(crate) struct XdsMetrics {
     connected: Gauge,
@@ -22,7 +22,7 @@ struct ResourceKindLabel {
     kind: &'static str,
 }
 
-/// Counts a connection until it is dropped.
+/// Guard that counts a connection in a gauge until it is dropped.
 pub(crate) struct CountedConnection(Gauge);
 
 impl XdsMetrics {

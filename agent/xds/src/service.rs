@@ -1,9 +1,11 @@
-//! The gRPC service from which an Envoy receives its configuration.
+//! The gRPC service from which Envoy receives its configuration.
 //!
-//! Owns: which Envoy may have which proxy, and the life of a stream. While an Envoy is connected, it has the claim on its
-//! proxy, and this agent does not run that proxy itself.
-//! Never: converts a plan (`convert`), or orders resources (`delta`).
-//! Source: Envoy docs, "xDS REST and gRPC protocol"; Consul docs, "Envoy proxy configuration".
+//! Authorizes each Envoy for its proxy and manages the stream's lifecycle. While an Envoy is connected, it holds the
+//! claim on its proxy, and the agent does not run that proxy itself. Plans are converted in `convert`, and resources
+//! are ordered in `delta`.
+//!
+//! See "xDS REST and gRPC protocol" in the Envoy documentation and "Envoy proxy configuration" in the Consul
+//! documentation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,21 +39,22 @@ use super::convert::envoy_resources;
 use super::delta::{DeltaSession, ResourceKind};
 use super::metrics::XdsMetrics;
 
-/// Metadata of the stream with the ACL token, as in Consul.
+/// gRPC metadata key that carries the ACL token, as in Consul.
 const TOKEN: &str = "x-consul-token";
-/// Time in which Envoy has to send its first request.
+/// Timeout for Envoy's first request on a new stream.
 pub(super) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which the permission is checked again, and the session makes progress without a message.
+/// Interval at which the token is re-authorized and the session's timers advance.
 pub(super) const TICK: Duration = Duration::from_secs(5);
-/// Number of ticks after which refused resources are sent again.
+/// Number of ticks after which rejected resources are sent again.
 const RETRY_TICKS: u32 = 6;
-/// Responses that wait to be sent. Envoy acknowledges each before the next of its type.
+/// Maximum number of queued responses. Envoy acknowledges each response before the next response of the same type is
+/// sent.
 const RESPONSES_WAITING_MAX: usize = 8;
 
 /// Service kinds of the gateways that an Envoy can run.
 const ENVOY_GATEWAYS: [&str; 3] = ["ingress-gateway", "terminating-gateway", "mesh-gateway"];
 
-/// What the service needs from the agent.
+/// Agent components that the xDS service depends on.
 #[derive(Clone)]
 pub struct XdsDependencies {
     pub mesh: NodeMesh,
@@ -68,7 +71,7 @@ pub(crate) struct EnvoyControlPlane {
     pub(crate) stop: CancellationToken,
 }
 
-/// A stream's requests from Envoy and responses to it.
+/// The request and response halves of a delta xDS stream.
 struct DeltaStream {
     requests: Streaming<DeltaDiscoveryRequest>,
     responses: mpsc::Sender<Result<DeltaDiscoveryResponse, Status>>,
@@ -101,7 +104,7 @@ impl AggregatedDiscoveryService for EnvoyControlPlane {
         let service = self.clone();
         tokio::spawn(async move {
             if let Err(status) = service.serve(stream, token).await {
-                // Envoy may have closed the stream already.
+                // Ignore send errors, because Envoy may already have closed the stream.
                 let _ = responses.send(Err(status)).await;
             }
         });
@@ -110,7 +113,7 @@ impl AggregatedDiscoveryService for EnvoyControlPlane {
 }
 
 impl EnvoyControlPlane {
-    /// Serves one stream until it ends. The error is for Envoy, which logs it and connects again.
+    /// Serves one stream until it closes. An error is sent to Envoy, which logs it and reconnects.
     async fn serve(&self, mut stream: DeltaStream, token: String) -> Result<(), Status> {
         let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, stream.requests.message());
         let first = first.await.map_err(|_| {
@@ -181,7 +184,7 @@ impl EnvoyControlPlane {
                         session.delta.retry_refused();
                     }
                     match self.authorize(session.id, token).await {
-                        // Without a server, the last decision stays in force.
+                        // If the servers are unavailable, the previous authorization decision remains in effect.
                         Err(refused) if refused.code() != Code::Unavailable => return Err(refused),
                         Ok(rights) if rights.fingerprint() != session.rights.fingerprint() => {
                             session.rights = rights;
@@ -195,7 +198,8 @@ impl EnvoyControlPlane {
         }
     }
 
-    /// Requires write access to the service of the proxy, as obtaining the service's private key does.
+    /// Checks that the token has write permission on the proxy's service, which is the permission required to obtain
+    /// the service's private key.
     pub(super) async fn authorize(
         &self,
         id: &str,
@@ -234,26 +238,26 @@ impl EnvoyControlPlane {
 
 /// A connected Envoy.
 struct EnvoySession<'a> {
-    /// Id of the proxy's registration.
+    /// Service ID of the proxy.
     id: &'a str,
     connection: EnvoyConnection,
     plans: watch::Receiver<Arc<ExternalPlans>>,
     delta: DeltaSession,
     metrics: &'a XdsMetrics,
-    /// What the stream's token may do.
+    /// Permissions of the stream's token.
     rights: Arc<dyn Authorizer>,
     /// The plan that Envoy has, or is receiving.
     plan: Option<ExternalPlan>,
-    /// Whether Envoy has a configuration from an earlier connection.
+    /// True if Envoy has a configuration from an earlier connection.
     had_configuration: bool,
-    /// Parts of the plan that Envoy does not carry out.
+    /// Parts of the plan that Envoy does not support.
     unsupported: BTreeSet<ProxyProblem>,
 }
 
 impl EnvoySession<'_> {
     fn receive(&mut self, request: &DeltaDiscoveryRequest) {
         if let Some((kind, _)) = self.delta.receive(request) {
-            // The reconciler logs the message when it changes.
+            // Only count the rejection here. The reconciler logs Envoy's error message when it changes.
             self.metrics.count_rejection(kind);
         }
     }
@@ -264,10 +268,11 @@ impl EnvoySession<'_> {
         Some(response)
     }
 
-    /// Takes over a new plan. Fails if there is none any more.
+    /// Applies the latest plan, if it has changed. Fails if the proxy no longer has a plan.
     fn update_plan(&mut self) -> Result<(), Status> {
         let plan = current_plan(&mut self.plans, self.id)?;
-        // An agent that has just started may know less than the one before, from which Envoy has its configuration.
+        // Skip an unconfirmed plan, because a newly started agent may have older data than the agent that configured
+        // this Envoy.
         let may_be_older = self.had_configuration && self.plan.is_none() && !plan.is_confirmed;
         if may_be_older || self.plan.as_ref() == Some(&plan) {
             return Ok(());
@@ -282,7 +287,7 @@ impl EnvoySession<'_> {
         Ok(())
     }
 
-    /// Shows what Envoy has refused, and what it cannot do.
+    /// Reports the resources that Envoy rejected and the settings that it does not support.
     fn report(&self) {
         let rejected = self.delta.refusals().map(|(kind, message)| ProxyProblem {
             reason: ENVOY_REJECTED,
@@ -294,7 +299,7 @@ impl EnvoySession<'_> {
     }
 }
 
-/// The ACL token of a stream; empty: none.
+/// Returns the stream's ACL token, or an empty string if there is no token.
 pub(super) fn token_of<T>(request: &Request<T>) -> Result<String, Status> {
     let token = request
         .metadata()
@@ -322,7 +327,7 @@ pub(super) fn current_plan(
     })
 }
 
-/// What a token may have of a plan, and a problem for each part that is missing.
+/// Returns the part of a plan that the token may access, and a problem for each omitted part.
 pub(super) fn visible_part(
     plan: &ExternalPlan,
     rights: &dyn Authorizer,
@@ -348,7 +353,7 @@ pub(super) fn stopping() -> Status {
     Status::unavailable("the agent is stopping")
 }
 
-/// The key of the proxy's id. As in Consul, its namespace is in the metadata.
+/// Returns the proxy's namespace-qualified ID. As in Consul, the namespace is read from the node metadata.
 fn proxy_id(node: &Node) -> String {
     let namespace = node
         .metadata
@@ -360,7 +365,7 @@ fn proxy_id(node: &Node) -> String {
     }
 }
 
-/// Program and version, such as `Envoy 1.40.0`.
+/// Returns the program name and version, such as `Envoy 1.40.0`.
 fn description(node: &Node) -> String {
     let version = match &node.user_agent_version_type {
         Some(UserAgentVersionType::UserAgentBuildVersion(build)) => build.version,

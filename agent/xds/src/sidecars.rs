@@ -1,7 +1,7 @@
 //! The gRPC service from which weft's proxy receives its plan when it runs as a sidecar task (ADR 53).
 //!
-//! Owns: the life of a stream, and when a plan is sent. Permissions and the claim are those of an Envoy.
-//! Never: looks into a report; [`SidecarConnection`] does.
+//! Manages the stream's lifecycle and decides when to send a plan. Authorization and the claim on the proxy work the
+//! same way as for Envoy. Reports are passed to [`SidecarConnection`] for processing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use super::service::{
 
 /// Maximum size of a message from a sidecar task.
 pub(super) const REPORT_BYTES_MAX: usize = 16 << 20;
-/// Updates that wait to be sent.
+/// Maximum number of queued updates.
 const UPDATES_WAITING_MAX: usize = 4;
-/// Maximum length of the version and the id of a process.
+/// Maximum length of the version and run ID in a hello message.
 const HELLO_TEXT_MAX: usize = 64;
 
 type UpdateSender = mpsc::Sender<Result<v1::SidecarUpdate, Status>>;
@@ -48,7 +48,7 @@ impl Sidecars for EnvoyControlPlane {
                 .serve_task(request.into_inner(), &updates, &token)
                 .await
             {
-                // The task may have closed the stream already.
+                // Ignore send errors, because the task may already have closed the stream.
                 let _ = updates.send(Err(status)).await;
             }
         });
@@ -57,7 +57,7 @@ impl Sidecars for EnvoyControlPlane {
 }
 
 impl EnvoyControlPlane {
-    /// Serves one stream until it ends. The error is for the task, which logs it and connects again.
+    /// Serves one stream until it closes. An error is sent to the task, which logs it and reconnects.
     async fn serve_task(
         &self,
         mut messages: Streaming<v1::SidecarMessage>,
@@ -76,7 +76,8 @@ impl EnvoyControlPlane {
         let id = hello.proxy_id.clone();
         let had_plan = hello.has_plan;
         let rights = self.authorize(&id, token).await.inspect_err(|refused| {
-            // A task outlives its registration by the job's shutdown delay.
+            // Do not warn about a deregistered task, because a task outlives its registration by the job's shutdown
+            // delay.
             if !(had_plan && refused.code() == Code::NotFound) {
                 tracing::warn!(proxy.id = %id, reason = "sidecar.refused", detail = refused.message(), "a sidecar task was refused");
             }
@@ -141,7 +142,7 @@ impl EnvoyControlPlane {
                 }
                 Some(probe) = session.connection.probes.recv() => update = Some(session.begin_probe(probe)),
                 _ = ticks.tick() => match self.authorize(session.id, token).await {
-                    // Without a server, the last decision stays in force.
+                    // If the servers are unavailable, the previous authorization decision remains in effect.
                     Err(refused) if refused.code() != Code::Unavailable => return Err(refused),
                     Ok(rights) if rights.fingerprint() != session.rights.fingerprint() => {
                         (session.rights, session.sent, session.had_plan) = (rights, None, false);
@@ -157,36 +158,37 @@ impl EnvoyControlPlane {
 
 /// A connected sidecar task.
 struct SidecarSession<'a> {
-    /// Id of the proxy's registration.
+    /// Service ID of the proxy.
     id: &'a str,
     connection: SidecarConnection,
-    /// What the stream's token may do.
+    /// Permissions of the stream's token.
     rights: Arc<dyn Authorizer>,
-    /// Whether the task has a plan from an earlier connection.
+    /// True if the task has a plan from an earlier connection.
     had_plan: bool,
     sent: Option<SentPlan>,
-    /// Receivers of the results of running probes, by id.
+    /// Result channels of in-flight probes, by probe ID.
     probes: BTreeMap<String, oneshot::Sender<v1::ProbeResult>>,
-    /// The last number given to a plan or a probe.
+    /// The last sequence number assigned to a plan or a probe.
     last_number: u64,
 }
 
 struct SentPlan {
     number: u64,
     plan: ExternalPlan,
-    /// What the token may not have of it.
+    /// Problems that describe the parts of the plan omitted because the token lacks permission.
     hidden: Vec<ProxyProblem>,
-    /// `None`: the task has not applied it yet.
+    /// Faults that the task reported when it applied the plan. `None` if it has not applied the plan yet.
     faults: Option<Vec<SnapshotFault>>,
 }
 
 impl SidecarSession<'_> {
-    /// `None`: the task has this plan, or is better off without it.
+    /// Builds the update for `plan`. Returns `None` if the task already has this plan, or if the plan may be stale or
+    /// still lacks certificates.
     fn update(&mut self, plan: ExternalPlan) -> Option<v1::SidecarUpdate> {
         let is_early = match &self.sent {
             Some(sent) if sent.plan == plan => return None,
             Some(_) => false,
-            // An agent that has just started may know less than the one before.
+            // A newly started agent may have older data than the agent that sent the task's current plan.
             None => (self.had_plan && !plan.is_confirmed) || !has_certificates(&plan.snapshot),
         };
         if is_early {
@@ -218,7 +220,7 @@ impl SidecarSession<'_> {
         }
     }
 
-    /// Returns whether the task has just applied a plan without a fault.
+    /// Processes a message from the task. Returns `true` if the task has just applied a plan without faults.
     fn receive(&mut self, message: v1::SidecarMessage) -> Result<bool, Status> {
         if let Some(mut result) = message.probe
             && let Some(receiver) = self.probes.remove(&result.id)
@@ -226,7 +228,7 @@ impl SidecarSession<'_> {
             result
                 .attempts
                 .retain(|attempt| attempt.instance == self.id);
-            // The caller may have given up.
+            // Ignore send errors, because the requester may have stopped waiting.
             let _ = receiver.send(result);
         }
         let mut report = decode(&message.report)?;
@@ -246,7 +248,8 @@ impl SidecarSession<'_> {
     }
 }
 
-/// Without them, a proxy can only report that they are missing. A mesh gateway needs no leaf.
+/// Returns `true` if the snapshot contains the certificates that the proxy needs to serve traffic. A mesh gateway needs
+/// no leaf certificate.
 fn has_certificates(snapshot: &ProxySnapshot) -> bool {
     let mut plans = snapshot.services.iter();
     snapshot.trust.is_some()

@@ -1,6 +1,6 @@
-//! Access logs, which Envoy writes itself. weft's formats use Envoy's names for their fields.
+//! Converts access log settings for Envoy, which writes the logs itself. weft's log formats use Envoy's field names.
 //!
-//! Source: Envoy docs, "Access logging".
+//! See "Access logging" in the Envoy documentation.
 
 use envoy_types::pb::envoy::config::accesslog::v3::access_log_filter::FilterSpecifier;
 use envoy_types::pb::envoy::config::accesslog::v3::{

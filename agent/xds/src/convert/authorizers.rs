@@ -1,6 +1,6 @@
-//! Authorization services as settings of Envoy's filters `ext_authz`.
+//! Converts external authorization services to Envoy `ext_authz` filter configuration.
 //!
-//! Source: Envoy docs, "External authorization".
+//! See "External authorization" in the Envoy documentation.
 
 use envoy_types::pb::envoy::config::core::v3::grpc_service::{EnvoyGrpc, TargetSpecifier};
 use envoy_types::pb::envoy::config::core::v3::http_uri::HttpUpstreamType;
@@ -25,7 +25,8 @@ use super::short_forms::{regex_matcher, text_matcher, time};
 use super::{EnvoyResources, cluster, other_listeners};
 
 impl EnvoyResources {
-    /// The settings of a filter for each of `plans`; `None`: one cannot be asked, so that all requests must be refused.
+    /// Builds one filter configuration for each of `plans`. Returns `None` if Envoy cannot call one of the services, in
+    /// which case all requests must be denied.
     pub(super) fn authorizers(
         &mut self,
         service: &ServicePlan,
@@ -56,7 +57,7 @@ impl EnvoyResources {
                     .filter(|one| other_listeners::is_own(one) && one.http.is_some());
                 let upstream =
                     own.find(|one| one.service().eq_ignore_ascii_case(&target.service.name))?;
-                // The last route is that of all other requests.
+                // The last route is the default route.
                 let branch = upstream
                     .routes
                     .last()
@@ -81,7 +82,8 @@ impl EnvoyResources {
             }),
             allowed_headers: over_http.and_then(|http| names(&http.request.allowed_headers)),
             transport_api_version: ApiVersion::V3.into(),
-            // A login that the service adds has to meet the routes that refuse it. Behind a gateway, the next proxy does that.
+            // Re-run routing so that a connection-based login header added by the authorization service is still
+            // rejected. For a gateway, the next proxy performs that check.
             clear_route_cache: service.inbound.is_some(),
             status_on_error: Some(HttpStatus {
                 code: plan.error_status().into(),
@@ -97,7 +99,7 @@ impl EnvoyResources {
 }
 
 fn grpc_service(plan: &GrpcAuthorizer, cluster: &str) -> GrpcService {
-    // By default it is the cluster's name, which need not be a valid host.
+    // Envoy defaults the authority to the cluster name, which may not be a valid host name.
     let authority = if plan.authority.is_empty() {
         "localhost"
     } else {

@@ -1,6 +1,6 @@
-//! Sets of calling services as patterns of the names in their certificates.
+//! Represents sets of calling services as regular expressions over the SPIFFE IDs in their certificates.
 //!
-//! Never: knows an intention.
+//! This module is independent of intentions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,18 @@ use weft_proxy::plan::MeshTrust;
 
 use super::short_forms::regex_matcher;
 
-/// Services of one cluster, in any of its datacenters. The case of their names does not matter.
+/// A set of services in any datacenter of one cluster. Names are matched case-insensitively.
 #[derive(Clone, Debug)]
 pub(super) struct CallerSet(StringMatcher);
 
 impl CallerSet {
-    /// The services whose ids have a path that matches a pattern of [`RemainingCallers`].
+    /// Matches the services in `domain` with a SPIFFE ID path that matches `path`, a pattern from [`RemainingCallers`].
     pub(super) fn matching(domain: &TrustDomain, path: &str) -> Self {
         let domain = regex::escape(domain.as_str());
         Self(regex_matcher(format!("(?i)spiffe://{domain}/{path}")))
     }
 
-    /// The mesh gateways of a datacenter.
+    /// Matches the mesh gateways of a datacenter.
     pub(super) fn routing_gateway((datacenter, domain): (&str, &str)) -> Self {
         Self(regex_matcher(format!(
             "(?i){}",
@@ -34,22 +34,23 @@ impl CallerSet {
         )))
     }
 
-    /// Matches the URI name in a certificate.
+    /// Returns a matcher for the URI SAN of a certificate.
     pub(super) fn into_matcher(self) -> StringMatcher {
         self.0
     }
 }
 
-/// The services of one cluster about which nothing is decided yet. Envoy's rules have no order, so each has to leave out
-/// the callers of those with a higher precedence.
+/// The services of one cluster that no rule has matched yet. Envoy's RBAC rules are unordered, so each rule must
+/// exclude the callers of all higher-precedence rules.
 #[derive(Default)]
 pub(super) struct RemainingCallers {
-    /// Names that are decided, by namespace, in lower case. Both may be wildcards.
+    /// Lowercase service names that a rule has already matched, by namespace. Both namespaces and names may be
+    /// wildcards.
     decided: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl RemainingCallers {
-    /// All services but those with revoked certificates.
+    /// Returns the set of all services, except services with revoked certificates.
     pub(super) fn not_revoked(trust: &MeshTrust) -> Self {
         let mut callers = Self::default();
         for key in trust
@@ -62,7 +63,8 @@ impl RemainingCallers {
         callers
     }
 
-    /// Removes the services that a key stands for. Returns patterns for the paths in the ids of those that were left.
+    /// Removes the services that match `key` from the set. Returns SPIFFE ID path patterns for the services that were
+    /// removed.
     pub(super) fn take(&mut self, key: &str) -> Vec<String> {
         let key = key.to_ascii_lowercase();
         let service = ServiceName::parse(&key);
@@ -87,7 +89,7 @@ impl RemainingCallers {
         paths
     }
 
-    /// Patterns for all services that are left.
+    /// Returns SPIFFE ID path patterns for all remaining services.
     pub(super) fn rest(mut self) -> Vec<String> {
         self.take(EVERY_SERVICE)
     }
@@ -104,17 +106,20 @@ impl RemainingCallers {
     }
 }
 
-/// The path of an id has no more slashes than this pattern, so neither part can match one.
+/// Builds a SPIFFE ID path pattern. A valid path has no more slashes than this pattern, so neither `namespaces` nor
+/// `names` can match a slash.
 fn path_pattern(namespaces: &str, names: &str) -> String {
     format!("ns/{namespaces}/dc/[^/]+/svc/{names}")
 }
 
-/// A pattern for all names but these, which are in lower case. Agents and gateways have no name.
+/// Returns a pattern that matches every name except the lowercase `names`. The empty name is also excluded, because
+/// agents and gateways have no service name.
 pub(super) fn all_but(names: &BTreeSet<String>) -> String {
     text_but(&names.iter().map(String::as_str).chain([""]).collect())
 }
 
-/// A pattern for all texts but these. Envoy's patterns have no negation.
+/// Returns a pattern that matches every string except `texts`. Needed because Envoy's regular expressions do not
+/// support negation.
 fn text_but(texts: &BTreeSet<&str>) -> String {
     let mut rests: BTreeMap<char, BTreeSet<&str>> = BTreeMap::new();
     for text in texts {
@@ -143,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_can_exclude_texts() {
+    fn negated_pattern_matches_all_but_excluded_strings() {
         let excluded = ["web", "we", "api-2", ""];
         let pattern = text_but(&excluded.into());
         let pattern = regex::Regex::new(&format!("^(?:{pattern})$")).unwrap();

@@ -1,8 +1,9 @@
-//! Intentions as conditions of Envoy's RBAC filters: which callers may connect, and which of their requests are allowed.
+//! Converts intentions to Envoy RBAC rules that determine which callers may connect and which requests are allowed.
 //!
-//! Owns: the order of intentions, in which only the first match counts, as one expression. What Envoy cannot check is
-//! denied, never allowed.
-//! Source: Consul docs, "Service intentions"; Envoy docs, "Role based access control".
+//! Intentions have first-match semantics, which are encoded as a single unordered expression. Any condition that Envoy
+//! cannot check results in a denial.
+//!
+//! See "Service intentions" in the Consul documentation and "Role based access control" in the Envoy documentation.
 
 use std::collections::BTreeSet;
 
@@ -31,14 +32,14 @@ use super::route_match::{method_matcher, presence_matcher, value_matcher, wanted
 use super::short_forms::{regex_matcher, text_matcher};
 use super::tls::TlsMaterial;
 
-/// Conditions that all have to hold; empty: they always do.
+/// A list of conditions that must all hold. An empty list is always true.
 type Conjunction = Vec<Principal>;
 
-/// Parent directories between encoded slashes. Applications that decode them see another path than the one that was
-/// checked. Envoy has resolved all others.
+/// Matches `..` path segments next to percent-encoded slashes. An application that decodes such slashes would see a
+/// different path from the path that was authorized. Envoy already resolves all other `..` segments.
 const HIDDEN_PARENT: &str = r"(?:.*(?:/|%2[fF]|%5[cC]))?\.\.(?:(?:/|%2[fF]|%5[cC]).*)?";
 
-/// Callers that the intentions of a service allow, with conditions on their requests. All others are denied.
+/// The callers that a service's intentions allow, with conditions on their requests. All other callers are denied.
 #[derive(Default)]
 pub(super) struct CallerAccess(Vec<(CallerSet, Conjunction)>);
 
@@ -74,7 +75,8 @@ impl CallerAccess {
         access
     }
 
-    /// Adds the services of peers for which a mesh gateway routes requests. It names them in a header.
+    /// Adds rules for peer services that call through a mesh gateway. The gateway identifies the original caller in a
+    /// header.
     fn add_routed_callers(
         &mut self,
         plan: &InboundPlan,
@@ -87,7 +89,7 @@ impl CallerAccess {
         let named = peers
             .iter()
             .map(|peer| (peer.as_str(), regex::escape(peer)));
-        // No peer has a space in its name, so no intention is about this one.
+        // A single space represents all other peers. It matches no intention, because peer names cannot contain spaces.
         for (peer, pattern) in named.chain([(
             " ",
             all_but(&peers)
@@ -104,8 +106,9 @@ impl CallerAccess {
         }
     }
 
-    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one. `remaining`: those that are not denied in any case.
-    /// `callers`: how to recognize the services whose ids match a pattern.
+    /// Adds the allowed callers of one cluster. `peer` is the cluster's name, or empty for the local cluster.
+    /// `remaining` contains the services that are not denied unconditionally. `callers` builds the conditions that
+    /// identify the services matching a path pattern.
     fn add_cluster(
         &mut self,
         plan: &InboundPlan,
@@ -138,7 +141,8 @@ impl CallerAccess {
         }
     }
 
-    /// Names of which a certificate must have one to be allowed anything.
+    /// Returns the SAN matchers of all allowed callers. A certificate must match at least one of these to be granted
+    /// any access.
     pub(super) fn names(&self) -> Vec<StringMatcher> {
         let callers = self.0.iter();
         callers
@@ -158,7 +162,8 @@ impl CallerAccess {
             principals: principals.collect(),
             ..Policy::default()
         };
-        // A policy needs principals. Without a policy, nothing is allowed.
+        // A policy requires at least one principal, so omit it if there are no principals. Without a policy, everything
+        // is denied.
         let policies = (!policy.principals.is_empty()).then(|| ("intentions".to_owned(), policy));
         Rbac {
             policies: policies.into_iter().collect(),
@@ -167,7 +172,7 @@ impl CallerAccess {
     }
 }
 
-/// Rules that allow nothing.
+/// Returns RBAC rules that deny everything.
 pub(super) fn no_access() -> Rbac {
     Rbac {
         action: rbac::Action::Allow.into(),
@@ -185,7 +190,7 @@ fn report_audit_mode(audits_all: bool, entries: IntentionEntries<'_>, out: &mut 
     }
 }
 
-/// What a rule allows its callers. Each item is a set of requests; without an item, nothing is allowed.
+/// Returns the requests that `rule` allows, as a list of alternative condition sets. An empty list allows nothing.
 fn allowed_requests(
     rule: &IntentionRule<'_>,
     plan: &InboundPlan,
@@ -211,19 +216,20 @@ fn allowed_requests(
             }
             permitted_requests(permissions, plan, allows_by_default)
         }
-        // Permissions for requests do not allow connections.
+        // L7 permissions do not allow plain TCP connections.
         IntentionAction::Requests(_) | IntentionAction::Deny => Vec::new(),
     }
 }
 
-/// The first permission that matches a request decides, or the default policy.
+/// Converts ordered permissions to sets of allowed requests. The first matching permission decides, and the default
+/// policy applies if no permission matches.
 fn permitted_requests(
     permissions: &[IntentionPermission],
     plan: &InboundPlan,
     allows_by_default: bool,
 ) -> Vec<Conjunction> {
     let mut allowed = Vec::new();
-    // Requests that earlier permissions deny.
+    // These conditions exclude the requests that earlier permissions deny.
     let mut others: Conjunction = Vec::new();
     let paths = plan.http.unwrap_or_default().paths;
     if paths.escaped_slashes == EscapedSlashes::Keep && !paths.as_sent {
@@ -253,11 +259,11 @@ fn permitted_requests(
     allowed
 }
 
-/// What follows if a permission matches a request.
+/// The effect of a permission on a matching request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MatchPurpose {
     Allow,
-    /// Envoy denies the request, because it does not verify the token.
+    /// The permission requires a JWT. Envoy denies the request, because it is not configured to verify tokens.
     AllowWithToken,
     Deny,
 }
@@ -286,8 +292,9 @@ fn request_conditions(http: &HttpPermission, purpose: MatchPurpose) -> Conjuncti
     conditions
 }
 
-/// A condition on a header that may occur several times; Envoy joins the values with commas. An allowing condition must
-/// hold for every value that an application may read, and a denying one for any of them.
+/// Builds a condition on a header that may be repeated, in which case Envoy joins the values with commas. An allow
+/// condition must hold for every value that an application might read, while a deny condition matches if any value
+/// matches.
 fn checked_header(header: &HeaderMatch, purpose: MatchPurpose) -> Principal {
     let present = header_condition(presence_matcher(&header.name));
     if header.present {
@@ -307,14 +314,15 @@ fn checked_header(header: &HeaderMatch, purpose: MatchPurpose) -> Principal {
         (MatchPurpose::Allow, true) => all_of(vec![present, not(any_value)]),
         (MatchPurpose::AllowWithToken | MatchPurpose::Deny, false) => any_value,
         (MatchPurpose::AllowWithToken, true) => all_of(vec![present, not(every_value)]),
-        // Only a denying condition matches if the header is missing.
+        // A missing header satisfies an inverted condition only in a deny rule.
         (MatchPurpose::Deny, true) => not(every_value),
     }
 }
 
-/// Matches a list of values if one of them is wanted. It also matches some others.
+/// Returns a pattern that matches a comma-joined header if any of its values satisfies `header`. The pattern may also
+/// produce false positives.
 fn any_value_pattern(header: &HeaderMatch) -> String {
-    // Values that were joined have no space after the comma.
+    // Make whitespace after commas optional, because Envoy joins repeated headers without a space.
     let text = |text: &str| regex::escape(&text.replace(", ", ",")).replace(',', r",\s*");
     let (wanted, is_open_before, is_open_after) = if !header.exact.is_empty() {
         (text(&header.exact), false, false)

@@ -1,8 +1,9 @@
-//! Clusters and their endpoints: the application of a service, and the branches of its upstreams.
+//! Builds Envoy clusters and endpoints for a service's local application and for the branches of its upstreams.
 //!
-//! Owns: names of clusters, load balancing, failover, outlier detection and limits. Never: chooses a cluster for a
-//! request; routes do.
-//! Source: Envoy docs, "Cluster", "Priority levels", "Transport socket matches".
+//! Covers cluster naming, load balancing, failover, outlier detection and limits. Routes select the cluster for each
+//! request.
+//!
+//! See "Cluster", "Priority levels" and "Transport socket matches" in the Envoy documentation.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -47,22 +48,23 @@ use weft_proxy::plan::{BranchPlan, InboundPlan, TargetPlan, UpstreamPlan};
 use super::short_forms::{address, boolean, number, same_stream, socket_address, time};
 use super::tls::TlsMaterial;
 
-/// Name of the cluster with the application of the service.
+/// Name of the cluster for the service's local application.
 pub(super) const APPLICATION: &str = "local_app";
-/// Envoy uses the next priority level as soon as one has less than 1 / 1.4 of its endpoints. With this factor (in
-/// percent), it does only when the level has none.
+/// Overprovisioning factor, in percent, that makes Envoy fail over only when a priority level has no healthy endpoints.
+/// With the default factor, failover starts when fewer than 1 / 1.4 of the endpoints are healthy.
 const ONLY_IF_EMPTY: u32 = 100_000;
 /// Key of the metadata by which Envoy selects the TLS settings of an endpoint.
 const SOCKET_MATCH: &str = "envoy.transport_socket_match";
-/// Share of the open requests that may be retries, and the retries that always may, as in weft's proxy.
+/// Percentage of active requests that may be retries, and the number of concurrent retries that is always allowed.
+/// Matches weft's proxy.
 const RETRY_BUDGET: (f64, u32) = (20.0, 3);
-/// Envoy refuses a connect timeout of zero.
+/// Default connect timeout, used because Envoy rejects a timeout of zero.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Limit of connections where the plan has none, as in weft's proxy. Envoy's own is 1,024.
+/// Connection limit used if the plan sets no limit. Matches weft's proxy, whereas Envoy's default is 1,024.
 const CONNECTIONS_MAX: u32 = 16_384;
 
-/// The application behind the public listener.
+/// Builds the cluster for the application behind the public listener.
 pub(super) fn application_cluster(plan: &InboundPlan) -> Cluster {
     let endpoint = lb_endpoint(address(&plan.application), 1, None);
     Cluster {
@@ -73,7 +75,7 @@ pub(super) fn application_cluster(plan: &InboundPlan) -> Cluster {
     }
 }
 
-/// The instances of a service outside the mesh.
+/// Builds the cluster for the instances of a service outside the mesh.
 pub(super) fn external_cluster(
     name: &str,
     plan: &InboundPlan,
@@ -108,7 +110,7 @@ pub(super) fn external_cluster(
     }
 }
 
-/// A port of this machine.
+/// Builds the cluster for a port on the local host.
 pub(super) fn port_cluster(address: SocketAddr, uses_http2: bool) -> Cluster {
     let name = format!(
         "local~{}~{}",
@@ -124,7 +126,7 @@ pub(super) fn port_cluster(address: SocketAddr, uses_http2: bool) -> Cluster {
     }
 }
 
-/// Leads each connection to the address that the application has called.
+/// Builds the cluster that forwards each connection to its original destination address.
 pub(super) fn original_destination() -> Cluster {
     Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(
@@ -136,7 +138,8 @@ pub(super) fn original_destination() -> Cluster {
     }
 }
 
-/// Endpoints that get bytes as they arrive. They are sent separately, because they change often.
+/// Builds a cluster that forwards raw bytes to `endpoints`. The endpoints are sent separately through EDS, because they
+/// change often.
 pub(super) fn plain_cluster(
     name: &str,
     endpoints: &EndpointSet,
@@ -184,8 +187,8 @@ fn assignment(name: &str, lb_endpoints: Vec<LbEndpoint>) -> ClusterLoadAssignmen
     }
 }
 
-/// Names of the clusters of an upstream, by index of the branch. They follow from the targets: a cluster must never
-/// become another service while older routes refer to it.
+/// Returns the cluster names of an upstream, indexed by branch. Names are derived from the targets, so that a name
+/// never refers to a different service while older routes still use it.
 pub(super) fn cluster_names(upstream: &UpstreamPlan) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for branch in &upstream.branches {
@@ -211,13 +214,15 @@ pub(super) fn cluster_names(upstream: &UpstreamPlan) -> Vec<String> {
     names
 }
 
-/// `db`, or `v2.db` for a subset; in a namespace `shop/db` and `shop/v2.db`.
+/// Returns a target's label, such as `db`, or `v2.db` for a subset. In a namespace, these become `shop/db` and
+/// `shop/v2.db`.
 fn target_label(target: &TargetPlan) -> Cow<'_, str> {
     MeshServerName::parse(&target.server_name)
         .map_or(Cow::Borrowed(&target.service), MeshServerName::key)
 }
 
-/// A branch of an upstream. Its endpoints arrive separately, because they change often.
+/// Builds the cluster for one branch of an upstream. The endpoints are sent separately through EDS, because they change
+/// often.
 pub(super) fn branch_cluster(
     name: &str,
     upstream: &UpstreamPlan,
@@ -228,7 +233,7 @@ pub(super) fn branch_cluster(
     let policy = first.map(|target| target.policy).unwrap_or_default();
     let (lb_policy, lb_config) = balancing(policy, branch.slow_start);
     let sockets = distinct_targets(branch);
-    // Endpoints without a match use the first target's settings, so that no connection is ever without TLS.
+    // Endpoints without a transport socket match use the first target's settings, so every connection uses TLS.
     let other_sockets = sockets.iter().skip(1);
     Cluster {
         name: name.to_owned(),
@@ -258,7 +263,7 @@ pub(super) fn branch_cluster(
     }
 }
 
-/// The endpoints of a branch, with a priority level for each target.
+/// Builds the endpoints of a branch, with one priority level per target.
 pub(super) fn endpoints(
     name: &str,
     branch: &BranchPlan,
@@ -272,11 +277,12 @@ pub(super) fn endpoints(
             filter_metadata: HashMap::from([(SOCKET_MATCH.to_owned(), socket_label(target))]),
             ..Metadata::default()
         });
-        // A named port can be called only through a tunnel of weft's proxies; a usual connection leads to the default port.
+        // A named port is reachable only through a tunnel between weft's proxies. A regular connection would reach the
+        // default port instead.
         let is_callable =
             target.port.is_none() && !target.expected.iter().any(|id| revoked.contains(id));
         let endpoints = target.endpoints.iter();
-        // A mesh gateway stands there once for each instance behind it.
+        // Deduplicate addresses, because a mesh gateway is listed once for each instance behind it.
         let mut addresses = HashSet::new();
         let endpoints = endpoints.filter(|endpoint| {
             is_callable && endpoint.weight > 0 && addresses.insert(endpoint.address)
@@ -316,7 +322,7 @@ fn lb_endpoint(address: Option<Address>, weight: u32, metadata: Option<Metadata>
     }
 }
 
-/// The targets that differ in their TLS settings.
+/// Returns one target for each distinct TLS configuration in the branch.
 fn distinct_targets(branch: &BranchPlan) -> Vec<&TargetPlan> {
     let mut distinct: Vec<&TargetPlan> = Vec::new();
     for target in &branch.targets {
@@ -361,7 +367,8 @@ fn balancing(policy: BalancingPolicy, slow_start: Duration) -> (LbPolicy, Option
 }
 
 fn outlier_detection(plan: &OutlierDetection) -> EnvoyOutlierDetection {
-    // Zero disables a check in plans. In Envoy, only the probability does.
+    // In a plan, a threshold of zero disables the check. In Envoy, a check can only be disabled by setting its
+    // enforcement percentage to zero.
     let enforced = |failures: u32, percent: u32| match failures {
         0 => number(0),
         _ => number(percent.min(100)),
@@ -407,7 +414,7 @@ fn limits(max_connections: u32, max_pending: u32) -> Option<CircuitBreakers> {
     })
 }
 
-/// Envoy uses HTTP/1.1 unless a cluster has this option.
+/// Returns the protocol options that enable HTTP/2 if required. Without them, Envoy uses HTTP/1.1.
 fn protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
     if !http.is_some_and(|http| http.uses_http2) {
         return HashMap::new();
@@ -416,8 +423,8 @@ fn protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
     protocol_options(config, None)
 }
 
-/// Like [`protocol`], for a server that may close idle connections soon. Envoy would keep them for an hour, and does not
-/// read `Keep-Alive` headers.
+/// Like [`protocol`], but also sets an idle timeout, because the application may close idle connections early. By
+/// default, Envoy keeps idle connections for an hour and ignores `Keep-Alive` headers.
 fn application_protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
     let Some(http1) = http.filter(|http| !http.uses_http2) else {
         return protocol(http);
@@ -456,7 +463,7 @@ fn protocol_options(
     HashMap::from([(name.to_owned(), pack_any(options))])
 }
 
-/// The limit of a branch if it has one, else that of its upstream.
+/// Returns the branch's limit if it is non-zero, and the upstream's limit otherwise.
 const fn own_limit(own: u32, general: u32) -> u32 {
     if own == 0 { general } else { own }
 }

@@ -1,7 +1,8 @@
-//! Routes that refuse requests with NTLM, Negotiate or Kerberos, which log in a connection (ADR 62).
+//! Routes that reject requests using connection-based authentication: NTLM, Negotiate or Kerberos (ADR 62).
 //!
-//! Envoy's `connection_pool_per_downstream_connection` would keep a login to one client, but not to one instance, and would
-//! cost every client of the service a connection with a TLS handshake of its own.
+//! Envoy's `connection_pool_per_downstream_connection` is not sufficient. It would restrict an authenticated connection
+//! to one client, but would not pin that client to one instance. It would also require a separate connection and TLS
+//! handshake for every client of the service.
 
 use envoy_types::pb::envoy::config::route::v3::route::Action;
 use envoy_types::pb::envoy::config::route::v3::{DirectResponseAction, Route};
@@ -18,13 +19,15 @@ use super::route::set_header;
 use super::route_match::{route_match, value_matcher};
 use super::short_forms::{inline, regex_matcher};
 
-/// The routes that have to precede all others of a virtual host.
+/// Returns the routes that reject connection-based authentication. They must precede all other routes of a virtual
+/// host.
 pub(super) fn refusing_routes() -> [Route; CREDENTIAL_HEADERS.len()] {
     // Envoy joins the values of a header with commas. Unlike a dot, `\C` also matches bytes that are not UTF-8.
     let schemes = LOGIN_SCHEMES.join("|");
     let login = format!(r"(?:\C*,)?[ \t]*(?i:{schemes})(?:[ \t,]\C*)?");
     let text = refusal_detail("Envoy shares connections between clients") + "\n";
-    // An authorization service would get the login on a shared connection, too.
+    // Disable `ext_authz` on these routes, because the authorization service would also receive the credentials over a
+    // shared connection.
     let unauthorized = ExtAuthzPerRoute {
         r#override: Some(Override::Disabled(true)),
     };

@@ -1,6 +1,7 @@
-//! Envoy as an ingress, terminating or mesh gateway.
+//! Configures Envoy as an ingress, terminating or mesh gateway.
 //!
-//! Source: Envoy docs, "Listener filter chain match", "TLS inspector"; Consul docs, "Gateways".
+//! See "Listener filter chain match" and "TLS inspector" in the Envoy documentation, and "Gateways" in the Consul
+//! documentation.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ use super::tls::{self, TlsMaterial};
 use super::{EnvoyResources, cluster, route};
 
 impl EnvoyResources {
-    /// Adds the ports of an ingress gateway, each of which has one listener.
+    /// Adds one listener for each port of an ingress gateway.
     pub(super) fn add_ingress_gateway(&mut self, plan: &ServicePlan, tls: &TlsMaterial<'_>) {
         for port in &plan.gateway_ports {
             let Some(served) = port.listeners.first() else {
@@ -77,7 +78,7 @@ impl EnvoyResources {
                     .find(|one| one.name == host.upstream)?,
             ))
         });
-        // All routes of an ingress gateway have the same ones.
+        // All routes of an ingress gateway have the same authorizers, so use the first route.
         let first = upstreams
             .clone()
             .find_map(|(_, upstream)| upstream.routes.first());
@@ -97,7 +98,7 @@ impl EnvoyResources {
         self.add_routes(RouteConfiguration {
             virtual_hosts: hosts.collect(),
             ignore_port_in_host_matching: true,
-            // Envoy would keep the addresses that the client claims.
+            // Overwrite the header, because Envoy would otherwise keep addresses supplied by the client.
             request_headers_to_add: vec![route::set_header(
                 "x-forwarded-for",
                 "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%".to_owned(),
@@ -127,7 +128,7 @@ impl EnvoyResources {
         }))
     }
 
-    /// What serves the callers of a service outside the mesh, or of one of its subsets.
+    /// Builds the terminating gateway's filter chain for an external service or one of its subsets.
     pub(super) fn linked_service(
         &mut self,
         plan: &ServicePlan,
@@ -157,7 +158,7 @@ impl EnvoyResources {
         )
     }
 
-    /// Adds the listeners of a terminating gateway, if `snapshot` is that of one.
+    /// Adds the terminating gateway listeners if `snapshot` describes a terminating gateway.
     pub(super) fn add_terminating_gateway(
         &mut self,
         snapshot: &ProxySnapshot,
@@ -172,7 +173,8 @@ impl EnvoyResources {
         }
     }
 
-    /// `tls`: `None` unless the gateway routes the requests of peers.
+    /// Adds the listeners and clusters of a mesh gateway. `tls` is set only if the gateway routes HTTP requests from
+    /// peers.
     pub(super) fn add_mesh_gateway(
         &mut self,
         plan: &ServicePlan,
@@ -182,7 +184,7 @@ impl EnvoyResources {
         let mut chains = Vec::new();
         for route in &gateway.routes {
             let name = route.server_name.to_string();
-            // A wildcard includes the names of instances.
+            // A wildcard server name already covers the per-instance names.
             let mut names = Vec::from_iter((!name.starts_with('*')).then(|| any_instance(&name)));
             match &route.routed {
                 None => names.push(name.clone()),
@@ -195,7 +197,8 @@ impl EnvoyResources {
                 names,
                 self.unopened(plan, &name, &route.endpoints),
             ));
-            // The server names for peers have no subset, so their callers select each instance.
+            // Server names for peers do not include a subset, so add a name for each instance, which lets peer callers
+            // select instances themselves.
             let labelled = route
                 .endpoints
                 .iter()
@@ -265,7 +268,7 @@ impl EnvoyResources {
     }
 
     fn add_by_server_name(&mut self, name: &str, ports: &[SocketAddr], chains: Vec<FilterChain>) {
-        // Envoy refuses a listener without filter chains.
+        // Envoy rejects a listener without filter chains.
         for port in ports.iter().filter(|_| !chains.is_empty()) {
             self.add_listener(Listener {
                 listener_filters: vec![listener_filter(
@@ -283,7 +286,7 @@ impl EnvoyResources {
     }
 }
 
-/// The names with which weft's proxies ask for a certain instance.
+/// Returns a wildcard for the server names that weft's proxies use to select a specific instance.
 fn any_instance(server_name: &str) -> String {
     format!("*.instance.{server_name}")
 }

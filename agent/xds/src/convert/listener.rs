@@ -1,8 +1,9 @@
-//! Listeners: the public one for callers in the mesh, and one for each upstream of the application.
+//! Builds Envoy listeners: the public listener for mesh callers, and one listener per upstream.
 //!
-//! Never: contains routes, which change more often than listeners; a changed listener closes its connections after a
-//! while.
-//! Source: Envoy docs, "Listener", "HTTP connection manager".
+//! Routes are not embedded in listeners, because routes change more often and updating a listener drains its
+//! connections.
+//!
+//! See "Listener" and "HTTP connection manager" in the Envoy documentation.
 
 use std::time::Duration;
 
@@ -42,17 +43,18 @@ use super::route_filters::CORS_FILTER;
 use super::short_forms::{address, boolean, number, same_stream, time};
 use super::tls::TlsMaterial;
 
-/// Name of the filter that enforces intentions, which routes configure.
+/// Name of the RBAC filter that enforces intentions. Its rules are set in the route configuration.
 pub(super) const ACCESS_FILTER: &str = "envoy.filters.http.rbac";
-/// Name of the filters that ask authorization services about requests.
+/// Name of the filters that send requests to external authorization services for approval.
 pub(super) const AUTHORIZER_FILTER: &str = "envoy.filters.http.ext_authz";
-/// Prefix of the public listener's name, as in Consul, and the name of its routes.
+/// Prefix of the public listener's name, as in Consul. Also the name of its route configuration.
 pub(super) const PUBLIC: &str = "public_listener";
-/// Endpoints that are tried for a TCP connection.
+/// Maximum number of connection attempts for a proxied TCP connection.
 const CONNECT_ATTEMPTS: u32 = 3;
 
-/// What serves callers in the mesh. `access`: the callers of a service without HTTP; otherwise the routes decide about each
-/// request. `authorizers`: settings of Envoy's filter for each authorization service.
+/// Builds the filter chain for inbound mesh traffic. `access` contains the allowed callers of a TCP service, whereas
+/// HTTP services authorize each request in their routes. `authorizers` contains one `ext_authz` configuration per
+/// authorization service.
 pub(super) fn inbound_chain(
     service: &ServicePlan,
     plan: &InboundPlan,
@@ -61,7 +63,8 @@ pub(super) fn inbound_chain(
     authorizers: Vec<Any>,
     tls: &TlsMaterial<'_>,
 ) -> FilterChain {
-    // The filter for connections decides when the caller sends something. Some applications send first.
+    // Also restrict callers in the TLS handshake. The network RBAC filter runs only once the caller sends data, but
+    // some applications send first.
     let callers = access.as_ref().map(CallerAccess::names);
     let filters = match (plan.http, access) {
         (Some(http), _) => {
@@ -78,7 +81,8 @@ pub(super) fn inbound_chain(
                     vec![router()],
                 ]
                 .concat(),
-                // Envoy would forward the caller's `:scheme`. Some servers refuse a scheme that differs from the connection's.
+                // By default, Envoy forwards the caller's `:scheme`. Some servers reject a scheme that does not match
+                // the connection.
                 scheme_header_transformation: Some(SchemeHeaderTransformation {
                     match_upstream: true,
                     transformation: None,
@@ -97,7 +101,7 @@ pub(super) fn inbound_chain(
         }
         (None, access) => {
             let access = NetworkRbac {
-                // Without rules, the filter would let everything pass.
+                // Always set rules, because the filter allows everything if they are absent.
                 rules: Some(access.unwrap_or_default().rules()),
                 stat_prefix: "intentions".to_owned(),
                 ..NetworkRbac::default()
@@ -123,7 +127,8 @@ pub(super) fn inbound_chain(
     }
 }
 
-/// Name of the routes of an upstream. A service can have the name of the public listener.
+/// Returns the route configuration name for an upstream. Adds a suffix if the service has the same name as the public
+/// listener.
 pub(super) fn route_name(upstream: &UpstreamPlan) -> String {
     match &*upstream.name {
         PUBLIC => format!("{PUBLIC}~"),
@@ -131,7 +136,7 @@ pub(super) fn route_name(upstream: &UpstreamPlan) -> String {
     }
 }
 
-/// What serves the connections to an upstream. `cluster`: for services without HTTP.
+/// Builds the filter chain for connections to an upstream. `cluster` is used only for non-HTTP services.
 pub(super) fn upstream_chain(
     service: &ServicePlan,
     upstream: &UpstreamPlan,
@@ -153,7 +158,7 @@ pub(super) fn chain_of(filter: Filter) -> FilterChain {
     }
 }
 
-/// Lets routes have CORS policies.
+/// Returns the filter that applies per-route CORS policies.
 pub(super) fn cors_filter() -> HttpFilter {
     request_filter(CORS_FILTER, pack_any(Cors::default()))
 }
@@ -165,7 +170,7 @@ pub(super) fn authorizer_filters(settings: Vec<Any>) -> Vec<HttpFilter> {
         .collect()
 }
 
-/// A filter that looks at a connection before its filter chain is selected.
+/// Builds a listener filter, which inspects a connection before its filter chain is selected.
 pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
     ListenerFilter {
         name: name.to_owned(),
@@ -186,14 +191,14 @@ pub(super) fn listener(
         address: address(bind),
         traffic_direction: direction.into(),
         filter_chains: chains,
-        // Otherwise Envoy and a proxy of the agent could listen at one port, and the kernel would distribute the
-        // connections over both.
+        // Disable `SO_REUSEPORT`. Otherwise Envoy and the agent's proxy could listen on the same port, and the kernel
+        // would distribute connections between them.
         enable_reuse_port: is_tcp.then(|| boolean(false)).flatten(),
         ..Listener::default()
     }
 }
 
-/// `name`: of the routes, and in Envoy's statistics.
+/// Builds an HTTP connection manager. `name` is used as the route configuration name and the statistics prefix.
 pub(super) fn connection_manager(
     service: &ServicePlan,
     name: &str,
@@ -228,7 +233,8 @@ pub(super) fn connection_manager(
             ..Http2ProtocolOptions::default()
         }),
         access_log: access_logs(service),
-        // As in Consul: the tracer of the bootstrap configuration continues traces, and begins none.
+        // As in Consul, the tracer from the bootstrap configuration continues existing traces but never starts a new
+        // trace.
         tracing: Some(Tracing {
             random_sampling: Some(Percent { value: 0.0 }),
             ..Tracing::default()
@@ -246,7 +252,7 @@ pub(super) fn connection_manager(
     }
 }
 
-/// Denies every request, unless the route has rules.
+/// Returns an RBAC filter that denies every request unless the route overrides its rules.
 fn access_filter() -> HttpFilter {
     let rules = HttpRbac {
         rules: Some(no_access()),

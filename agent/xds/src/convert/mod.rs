@@ -1,8 +1,7 @@
-//! Converts the plan of a proxy to the resources of an Envoy that replaces it. Pure functions.
+//! Converts a proxy plan to Envoy resources ([`EnvoyResources`]), so that Envoy can replace weft's proxy.
 //!
-//! Owns: [`EnvoyResources`], and the rule for what Envoy cannot do: a setting is left out with a warning, and a policy that
-//! restricts access denies it.
-//! Never: reads the catalog. Weft's own proxy runs with the same plan.
+//! Settings that Envoy does not support are omitted with a warning, and unsupported access policies fail closed. The
+//! conversion is pure and does not read the catalog: it uses the same plan as weft's proxy.
 
 mod access_log;
 mod authorizers;
@@ -43,19 +42,19 @@ use self::tls::TlsMaterial;
 /// Resources by name.
 pub type ResourceMap = BTreeMap<String, Any>;
 
-/// The whole configuration of an Envoy.
+/// The complete configuration of one Envoy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EnvoyResources {
     pub clusters: ResourceMap,
-    /// Endpoints of the clusters with the same names.
+    /// Endpoint assignments, keyed by cluster name.
     pub endpoints: ResourceMap,
     pub listeners: ResourceMap,
     pub routes: ResourceMap,
-    /// Parts of the plan that Envoy does not carry out.
+    /// Parts of the plan that Envoy does not support.
     pub problems: BTreeSet<ProxyProblem>,
 }
 
-/// The resources for the plans of one proxy; `None`: it has no certificate yet.
+/// Converts the plans of one proxy to Envoy resources. Returns `None` if the proxy has no certificate yet.
 #[must_use]
 pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
     let trust = snapshot.trust.as_deref()?;
@@ -71,7 +70,8 @@ pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
             (None, Some(tls)) => {
                 linked.extend(out.add_service(plan, &tls, snapshot.egress.as_deref()))
             }
-            // A terminating gateway serves its other services meanwhile.
+            // Skip a linked service that has no certificate yet, so that the terminating gateway can serve its other
+            // services.
             (None, None) if is_linked(plan) => {}
             (None, None) => return None,
         }
@@ -83,7 +83,8 @@ pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
     Some(out)
 }
 
-/// Whether the plan is that of a service behind a terminating gateway, whose id is the gateway's, a slash and its name.
+/// Returns `true` if `plan` is for a service behind a terminating gateway. Such plans have an ID of the form
+/// `GATEWAY_ID/SERVICE`.
 fn is_linked(plan: &ServicePlan) -> bool {
     let namespace = ServiceName::parse(&plan.name).namespace();
     ServiceName::from_key(namespace, &plan.id)
@@ -92,7 +93,8 @@ fn is_linked(plan: &ServicePlan) -> bool {
 }
 
 impl EnvoyResources {
-    /// Adds a sidecar or an ingress gateway. For a service of a terminating gateway, returns its part of the listeners.
+    /// Adds the resources of a sidecar or an ingress gateway. For a service behind a terminating gateway, returns the
+    /// filter chain to add to the gateway's listeners.
     fn add_service(
         &mut self,
         plan: &ServicePlan,
@@ -125,7 +127,8 @@ impl EnvoyResources {
         None
     }
 
-    /// What serves the callers of a service. `names`: that of its routes, and of the cluster with its application.
+    /// Builds the filter chain for a service's inbound traffic. `names` contains the route configuration name and the
+    /// application's cluster name.
     fn inbound_chain(
         &mut self,
         service: &ServicePlan,
@@ -134,7 +137,7 @@ impl EnvoyResources {
         tls: &TlsMaterial<'_>,
     ) -> FilterChain {
         let authorizers = self.authorizers(service, &plan.authorizers, plan.http.is_some());
-        // Without its authorization services, all calls are denied.
+        // Deny all calls if an authorization service cannot be configured.
         let access = match authorizers {
             Some(_) => CallerAccess::new(plan, tls, self),
             None => CallerAccess::default(),
@@ -175,7 +178,7 @@ impl EnvoyResources {
         )
     }
 
-    /// Adds the clusters of an upstream, and returns their names by index of the branch.
+    /// Adds the clusters of an upstream, and returns their names indexed by branch.
     fn add_clusters(&mut self, upstream: &UpstreamPlan, tls: &TlsMaterial<'_>) -> Vec<String> {
         let names = cluster::cluster_names(upstream);
         for (name, branch) in names.iter().zip(&upstream.branches) {
@@ -198,7 +201,7 @@ impl EnvoyResources {
         names
     }
 
-    /// Adds the clusters and routes of an upstream, and returns what serves its connections.
+    /// Adds the clusters and routes of an upstream, and returns the filter chain for its connections.
     fn upstream_chain(
         &mut self,
         service: &ServicePlan,
@@ -244,7 +247,7 @@ impl EnvoyResources {
         self.report("envoy.setting", text, ProblemSeverity::Warning);
     }
 
-    /// Reports callers that need a token, which Envoy does not verify.
+    /// Reports that callers are denied because their intention requires a JWT, which Envoy is not configured to verify.
     fn deny_token(&mut self, source: &str) {
         let text = format!(
             "the intention for callers {source} requires a JSON Web Token, which weft does not set up in Envoy: their requests are denied"

@@ -1,6 +1,6 @@
-//! The listeners of a sidecar besides the public one: upstreams, transparent mode and exposed paths.
+//! Builds a sidecar's listeners for upstreams, transparent mode and exposed paths.
 //!
-//! Source: Envoy docs, "Original destination"; Consul docs, "Transparent proxy".
+//! See "Original destination" in the Envoy documentation and "Transparent proxy" in the Consul documentation.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -25,9 +25,9 @@ use super::short_forms::number;
 use super::tls::TlsMaterial;
 use super::{EnvoyResources, cluster, route};
 
-/// Idle connections without an upstream are closed after this time.
+/// Idle timeout for connections that do not belong to an upstream.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
-/// Time for the response to a request for an exposed path.
+/// Request timeout for exposed paths.
 const EXPOSED_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl EnvoyResources {
@@ -41,7 +41,7 @@ impl EnvoyResources {
         for upstream in &plan.upstreams {
             match &upstream.bind {
                 _ if is_own(upstream) => drop(self.add_clusters(upstream, tls)),
-                // Without a port, the address is the virtual one of the service.
+                // A bind address with port 0 is the service's virtual address.
                 TcpOrUnixAddress::Tcp(at) if at.port() == 0 => {
                     let range = CidrRange {
                         address_prefix: at.ip().to_string(),
@@ -74,7 +74,8 @@ impl EnvoyResources {
             );
         }
         let mut others = cluster::original_destination();
-        // While the policy is not known, nothing passes. A cluster without endpoints refuses all connections.
+        // Also block other destinations while the egress policy is unknown. A cluster without endpoints rejects all
+        // connections.
         if egress.is_none_or(|egress| egress.denies_others) {
             others = cluster::static_cluster("no-destination", Vec::new());
         }
@@ -130,7 +131,7 @@ impl EnvoyResources {
         }
     }
 
-    /// Adds the cluster for a port of this machine, and returns its name.
+    /// Adds the cluster for a port on the local host, and returns its name.
     pub(super) fn add_port_cluster(&mut self, address: SocketAddr, uses_http2: bool) -> String {
         let cluster = cluster::port_cluster(address, uses_http2);
         let name = cluster.name.clone();
@@ -139,7 +140,7 @@ impl EnvoyResources {
     }
 }
 
-/// Whether no application calls the upstream, but the proxy itself or the clients of a gateway.
+/// Returns `true` if the upstream is used by the proxy itself or by gateway clients, rather than by an application.
 pub(super) fn is_own(upstream: &UpstreamPlan) -> bool {
     matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 && at.ip().is_unspecified())
 }

@@ -1,7 +1,8 @@
-//! Routes: which requests of an application go to which clusters, and how often and how long.
+//! Builds Envoy routes, which map requests to clusters and set their retries and timeouts.
 //!
-//! Owns: the routes of upstreams, and those of the public listener with the rate limits. Never: authorizes a request.
-//! Source: Envoy docs, "Route configuration".
+//! Covers upstream routes and the public listener's routes, including rate limits. Authorization is handled separately.
+//!
+//! See "Route configuration" in the Envoy documentation.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -43,17 +44,18 @@ use super::route_filters;
 use super::route_match::{any_path, route_match};
 use super::short_forms::{boolean, number, share, time};
 
-/// Name of the filter for rate limits, which routes configure.
+/// Name of the rate limit filter, which is configured per route.
 pub(super) const RATE_LIMIT_FILTER: &str = "envoy.filters.http.local_ratelimit";
-/// Requests that no application has received are sent to another endpoint, as weft's proxy does in any case.
+/// Retry conditions for requests that never reached an application. These are always retried on another endpoint, as in
+/// weft's proxy.
 const UNPROCESSED: [&str; 2] = ["connect-failure", "refused-stream"];
-/// Retries for them if the route has none.
+/// Number of retries for unprocessed requests if the route configures no retries.
 const UNPROCESSED_RETRIES: u32 = 2;
-/// How often another endpoint is selected if a retry would use the same one.
+/// Maximum number of attempts to select a different endpoint for a retry.
 const OTHER_ENDPOINT_ATTEMPTS: i64 = 3;
-/// Envoy refuses shorter intervals between refills of a token bucket.
+/// Maximum refill rate of a token bucket. Envoy rejects shorter refill intervals.
 const REFILLS_PER_SECOND_MAX: u32 = 20;
-/// Header variables that weft's proxy and Envoy have in common, without `REQ(…)`.
+/// Header variables supported by both weft's proxy and Envoy, in addition to `REQ(…)`.
 const VARIABLES: [&str; 9] = [
     "DOWNSTREAM_REMOTE_ADDRESS",
     "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
@@ -66,7 +68,8 @@ const VARIABLES: [&str; 9] = [
     "UPSTREAM_REQUEST_ATTEMPT_COUNT",
 ];
 
-/// Routes for all hosts. `settings`: settings of a filter that apply to all of them.
+/// Builds a route configuration that matches all hosts. `settings` is the per-filter configuration that applies to all
+/// routes.
 pub(super) fn route_configuration(
     name: &str,
     routes: Vec<Route>,
@@ -82,13 +85,13 @@ pub(super) fn route_configuration(
     RouteConfiguration {
         name: name.to_owned(),
         virtual_hosts: vec![host],
-        // A route may arrive just before its cluster is ready.
+        // Disable cluster validation, because a route may arrive just before its cluster is ready.
         validate_clusters: boolean(false),
         ..RouteConfiguration::default()
     }
 }
 
-/// Routes to the application, one for each rate limit.
+/// Builds the routes to the application: one per rate limit, followed by a default route.
 pub(super) fn inbound_routes(plan: &InboundPlan, cluster: &str) -> Vec<Route> {
     let timeout = plan.http.map(|http| http.timeout).unwrap_or_default();
     let route = |test: &HttpMatch, limit: Option<&RateLimitPlan>| {
@@ -122,7 +125,7 @@ pub(super) fn route_to(test: &HttpMatch, cluster: &str, timeout: Duration) -> Ro
     }
 }
 
-/// Replaces a header by a value that may have any of Envoy's variables.
+/// Builds an option that overwrites a header. `value` may contain any Envoy variable.
 pub(super) fn set_header(name: &str, value: String) -> HeaderValueOption {
     HeaderValueOption {
         header: Some(HeaderValue {
@@ -152,7 +155,7 @@ pub(super) fn rate_limit(plan: &RateLimitPlan) -> (String, Any) {
     (RATE_LIMIT_FILTER.to_owned(), pack_any(limit))
 }
 
-/// Routes of an upstream. `clusters`: their names by index of the branch.
+/// Builds the routes of an upstream. `clusters` contains the cluster names, indexed by branch.
 pub(super) fn upstream_routes(upstream: &UpstreamPlan, clusters: &[String]) -> Vec<Route> {
     let routes = upstream.routes.iter();
     let routes = routes.map(|plan| upstream_route(plan, upstream, clusters));
@@ -165,7 +168,7 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
     let mut test = route_match(&plan.test);
     let rewrite = Some(&plan.prefix_rewrite).filter(|path| is_path(path));
     if rewrite.is_some() && plan.test.path_exact.is_empty() && plan.test.path_prefix.is_empty() {
-        // The whole path is replaced, not only the slash at its beginning.
+        // Match the whole path, so that the rewrite replaces all of it rather than only the leading slash.
         let is_any = plan.test.path_regex.is_empty();
         test.path_specifier = is_any.then(any_path).or(test.path_specifier);
     }
@@ -184,7 +187,7 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
             )),
             None => answer(404),
         },
-        // The instances are not known yet.
+        // Respond with 503 because the upstream's instances are not known yet.
         (None, None) => answer(503),
         (None, Some(destination)) => Action::Route(RouteAction {
             cluster_specifier: Some(destination),
@@ -200,7 +203,7 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
             ..RouteAction::default()
         }),
     };
-    // Other routes have them in their clusters.
+    // Set response headers here only for direct responses. Forwarding routes set them on their weighted clusters.
     let own_response = plan.splits.first().filter(|_| plan.response.is_some());
     Route {
         r#match: Some(test),
@@ -213,7 +216,7 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
     }
 }
 
-/// The clusters of a route; `None`: it has none.
+/// Returns the cluster or weighted clusters that a route forwards to, or `None` if there are no clusters.
 fn destination(plan: &RoutePlan, clusters: &[String]) -> Option<ClusterSpecifier> {
     let sum: u64 = plan
         .splits
@@ -222,7 +225,7 @@ fn destination(plan: &RoutePlan, clusters: &[String]) -> Option<ClusterSpecifier
         .sum();
     let shares = plan.splits.iter().filter(|split| split.weight > 0);
     let shares: Vec<&SplitPlan> = match sum {
-        // Without any weight, the last split has all requests.
+        // If all weights are zero, the last split receives all requests.
         0 => plan.splits.last().into_iter().collect(),
         _ => shares.collect(),
     };
@@ -289,7 +292,8 @@ fn retry_policy(plan: &RouteRetryPolicy, try_timeout: Duration) -> RetryPolicy {
     }
 }
 
-/// Envoy has one hash for the choice of the split and of the endpoint.
+/// Returns a route's hash policies. Envoy uses a single hash to select both the split and the endpoint, so the split's
+/// hash takes precedence.
 fn hash_policies(plan: &RoutePlan, upstream: &UpstreamPlan) -> Vec<HashPolicy> {
     let branch = plan.splits.first().map_or(0, |split| split.branch);
     let of_endpoint = upstream.branches.get(branch).map(|branch| &branch.hash);
@@ -315,7 +319,7 @@ fn hash_policy(policy: &RequestHashPolicy) -> HashPolicy {
         }
         HashedPart::Cookie { name, made } => PolicySpecifier::Cookie(Cookie {
             name: name.clone(),
-            // Envoy creates a cookie only if it has a lifetime; zero stands for a session cookie.
+            // Envoy generates a cookie only if `ttl` is set. A TTL of zero produces a session cookie.
             ttl: made.as_ref().and_then(|made| time(made.ttl)),
             path: made
                 .as_ref()
@@ -347,8 +351,8 @@ fn added_headers(changes: &HeaderChanges) -> Vec<HeaderValueOption> {
     set.chain(added).collect()
 }
 
-/// The value of a header with only the variables that both proxies know. Envoy refuses a whole configuration for a `%`
-/// that begins no variable.
+/// Escapes a header value, keeping only the variables that both weft's proxy and Envoy support. Envoy rejects the
+/// entire configuration if a `%` does not start a valid variable.
 pub(super) fn header_format(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     let mut rest = value;

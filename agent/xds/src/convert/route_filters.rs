@@ -1,6 +1,6 @@
-//! Redirects, rewrites and CORS of a route.
+//! Converts a route's redirects, rewrites and CORS policy.
 //!
-//! Source: Envoy docs, "Route configuration", "CORS filter".
+//! See "Route configuration" and "CORS filter" in the Envoy documentation.
 
 use envoy_types::pb::envoy::config::route::v3::RedirectAction;
 use envoy_types::pb::envoy::config::route::v3::redirect_action::{
@@ -15,10 +15,10 @@ use weft_proxy::filter::redirect::RedirectAddress;
 
 use super::short_forms::{boolean, regex_matcher, regex_of};
 
-/// Name of the filter for CORS, which routes configure.
+/// Name of the CORS filter, which is configured per route.
 pub(super) const CORS_FILTER: &str = "envoy.filters.http.cors";
 
-/// `prefix`: replaces the matched one; empty: it stays.
+/// Builds a redirect action. A non-empty `prefix` replaces the matched path prefix.
 pub(super) fn redirect(status: u16, address: RedirectAddress<'_>, prefix: &str) -> RedirectAction {
     let code = match status {
         301 => RedirectResponseCode::MovedPermanently,
@@ -42,7 +42,7 @@ pub(super) fn redirect(status: u16, address: RedirectAddress<'_>, prefix: &str) 
     }
 }
 
-/// Replaces the whole path; `None` for an empty one.
+/// Builds a rewrite that replaces the whole path. Returns `None` if `path` is empty.
 pub(super) fn whole_path(path: &str) -> Option<RegexMatchAndSubstitute> {
     (!path.is_empty()).then(|| RegexMatchAndSubstitute {
         pattern: Some(regex_of("^.*$".to_owned())),

@@ -1,7 +1,7 @@
-//! Conditions of routes on requests.
+//! Converts route match conditions.
 //!
-//! Never: decides about access. There a header that occurs twice must not hide a value (`callers`).
-//! Source: Envoy docs, "Route matching".
+//! These matchers are not sufficient for access control, where a repeated header must not be able to hide a value. See
+//! `callers` for that, and "Route matching" in the Envoy documentation.
 
 use envoy_types::pb::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use envoy_types::pb::envoy::config::route::v3::query_parameter_matcher::QueryParameterMatchSpecifier;
@@ -36,19 +36,19 @@ pub(super) fn route_match(test: &HttpMatch) -> RouteMatch {
     }
 }
 
-/// Matches every path as a whole, so that a rewrite replaces all of it.
+/// Returns a matcher that matches the entire path, so that a rewrite replaces the whole path.
 pub(super) fn any_path() -> PathSpecifier {
     PathSpecifier::SafeRegex(regex_of(".*".to_owned()))
 }
 
-/// Matches requests with one of the methods.
+/// Matches requests that use any of `methods`.
 pub(super) fn method_matcher(methods: &[String]) -> HeaderMatcher {
     let methods: Vec<String> = methods.iter().map(|method| regex::escape(method)).collect();
     let pattern = regex_matcher(format!("(?i)(?:{})", methods.join("|")));
     value_matcher(":method", pattern)
 }
 
-/// Matches requests whose header has such a value. Without the header, nothing matches.
+/// Matches requests in which header `name` matches `value`. Requests without the header do not match.
 pub(super) fn value_matcher(name: &str, value: StringMatcher) -> HeaderMatcher {
     HeaderMatcher {
         name: name.to_owned(),
@@ -57,7 +57,7 @@ pub(super) fn value_matcher(name: &str, value: StringMatcher) -> HeaderMatcher {
     }
 }
 
-/// Matches requests with the header, whatever its value is.
+/// Matches requests that contain the header, with any value.
 pub(super) fn presence_matcher(name: &str) -> HeaderMatcher {
     HeaderMatcher {
         name: name.to_owned(),
@@ -66,7 +66,7 @@ pub(super) fn presence_matcher(name: &str) -> HeaderMatcher {
     }
 }
 
-/// The value that a condition demands; `Invert` is not applied.
+/// Returns the value matcher of a header condition, ignoring `Invert`.
 pub(super) fn wanted_value(header: &HeaderMatch) -> StringMatcher {
     let pattern = if !header.exact.is_empty() {
         MatchPattern::Exact(header.exact.clone())

@@ -1,6 +1,6 @@
-//! Short forms for Envoy's protobuf types, which wrap numbers, times and addresses.
+//! Constructors for Envoy's protobuf wrapper types, such as numbers, durations and addresses.
 //!
-//! Never: knows a plan.
+//! These helpers are independent of proxy plans.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) const fn boolean(value: bool) -> Option<BoolValue> {
     Some(BoolValue { value })
 }
 
-/// Zero means no limit, in plans as in Envoy.
+/// Converts a duration. Zero means no limit, both in plans and in Envoy.
 pub(super) fn time(time: Duration) -> Option<protobuf::Duration> {
     Some(protobuf::Duration {
         seconds: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
@@ -33,7 +33,7 @@ pub(super) fn time(time: Duration) -> Option<protobuf::Duration> {
     })
 }
 
-/// A share in hundredths of a percent.
+/// Builds a runtime fraction from hundredths of a percent.
 pub(super) fn share(hundredths: u32) -> core::RuntimeFractionalPercent {
     core::RuntimeFractionalPercent {
         default_value: Some(FractionalPercent {
@@ -68,7 +68,7 @@ pub(super) fn socket_address(address: SocketAddr) -> Option<core::Address> {
     })
 }
 
-/// Text within the configuration itself.
+/// Builds a data source that embeds `text` in the configuration.
 pub(super) fn inline(text: &str) -> Option<core::DataSource> {
     Some(core::DataSource {
         specifier: Some(Specifier::InlineString(text.to_owned())),
@@ -76,7 +76,7 @@ pub(super) fn inline(text: &str) -> Option<core::DataSource> {
     })
 }
 
-/// The stream on which Envoy receives all other resources.
+/// Returns the config source for the ADS stream on which Envoy receives all other resources.
 pub(super) fn same_stream() -> Option<core::ConfigSource> {
     Some(core::ConfigSource {
         resource_api_version: core::ApiVersion::V3.into(),
@@ -99,7 +99,7 @@ pub(super) fn text_matcher(pattern: MatchPattern, ignore_case: bool) -> StringMa
     }
 }
 
-/// Matches the whole text.
+/// Builds a matcher for a regular expression that must match the entire string.
 pub(super) fn regex_matcher(regex: String) -> StringMatcher {
     text_matcher(MatchPattern::SafeRegex(regex_of(regex)), false)
 }

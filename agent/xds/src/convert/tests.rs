@@ -1,4 +1,4 @@
-//! Plans are converted completely, and intentions allow in Envoy what they allow in weft's own proxy.
+//! Tests that plans are converted completely, and that intentions have the same effect in Envoy as in weft's proxy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -188,7 +188,7 @@ fn names(map: &super::ResourceMap) -> Vec<&str> {
 }
 
 #[test]
-fn a_plan_becomes_resources_of_all_kinds() {
+fn plan_is_converted_to_all_resource_types() {
     let http = Some(HttpSettings::default());
     let versions = vec![
         branch(vec![target("db", "v1", 1)]),
@@ -242,7 +242,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
 }
 
 #[test]
-fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
+fn unsupported_settings_are_reported_and_fail_closed() {
     let entry = json!({"Kind": "service-intentions", "Name": "web", "JWT": {"Providers": [{"Name": "corp"}]},
         "Sources": [{"Name": "api", "Action": "allow"}]});
     let mut target = target("db", "", 1);
@@ -258,7 +258,8 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
     };
     let made = envoy_resources(&plan, &revoked).unwrap();
     let reasons: Vec<&str> = made.problems.iter().map(|problem| problem.reason).collect();
-    // Tokens of two kinds of callers, and the revoked certificate; the named port.
+    // Expect two denials for callers that need a JWT, one for the revoked certificate, and one unsupported setting for
+    // the named port.
     assert_eq!(
         reasons,
         [
@@ -280,7 +281,7 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
 }
 
 #[test]
-fn only_known_variables_are_left_in_headers() {
+fn unknown_header_variables_are_escaped() {
     for (value, expected) in [
         ("plain", "plain"),
         ("%REQ(x-user?x-name):10%", "%REQ(x-user?x-name):10%"),
@@ -294,7 +295,7 @@ fn only_known_variables_are_left_in_headers() {
     }
 }
 
-/// Clusters to which a route configuration refers.
+/// Returns the names of the clusters that a route configuration refers to.
 fn used_clusters(routes: &RouteConfiguration) -> BTreeSet<String> {
     let routes = routes.virtual_hosts.iter().flat_map(|host| &host.routes);
     let clusters = routes.flat_map(|route| {
@@ -316,7 +317,7 @@ const SERVICES: [&str; 5] = ["db", "cache", "local_app", "public_listener", "api
 
 proptest! {
     #[test]
-    fn every_upstream_has_all_its_resources(
+    fn all_referenced_upstream_resources_are_generated(
         upstreams in prop::collection::vec(
             (any::<bool>(), prop::collection::vec(prop::collection::vec((0..5_usize, 0..3_usize), 0..3), 0..4)),
             0..5,
@@ -414,7 +415,7 @@ fn text_matches(matcher: &StringMatcher, text: &str) -> bool {
     }
 }
 
-/// Conditions of permissions.
+/// Sample HTTP match conditions for intention permissions.
 const CONDITIONS: [&str; 12] = [
     r#"{"PathPrefix":"/"}"#,
     r#"{"PathExact":"/a"}"#,
@@ -438,7 +439,7 @@ const CALLERS: [&str; 7] = [
     "shop/api",
     "shop2/web",
 ];
-/// This cluster, a peer to which the service is exported, and another one.
+/// Calling clusters: the local cluster, a peer to which the service is exported, and a peer to which it is not.
 const PEERS: [&str; 3] = ["", "east", "south"];
 const PATHS: [&str; 5] = ["/", "/a", "/a/x", "/b/x", "/c"];
 const METHODS: [&str; 3] = ["GET", "POST", "PUT"];
@@ -446,9 +447,9 @@ const VALUES: [&str; 5] = ["a.b", "a", "B", "axb", "c"];
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
-    /// Envoy never allows what weft's proxy denies. Without repeated headers, both decide the same.
+    /// Envoy never allows a request that weft's proxy denies. If no header is repeated, their decisions are identical.
     #[test]
-    fn envoy_decides_as_weft_does(
+    fn envoy_rbac_decisions_match_weft_proxy(
         sources in prop::collection::btree_map(
             (prop::sample::select(vec!["web", "api", "*", "shop/web", "shop/*", "*/*"]), prop::sample::select(&PEERS[..])),
             (any::<bool>(), prop::collection::vec((any::<bool>(), prop::bool::weighted(0.1), 0..CONDITIONS.len()), 0..4)),
@@ -511,7 +512,7 @@ proptest! {
 }
 
 #[test]
-fn envoy_gets_no_upstream_that_leads_to_a_service_that_its_token_may_not_read() {
+fn upstream_is_omitted_when_token_cannot_read_target_service() {
     use weft_catalog::acl::{AclDefaults, TokenAuthorizer};
     use weft_proto::v1;
 
@@ -566,10 +567,11 @@ fn envoy_gets_no_upstream_that_leads_to_a_service_that_its_token_may_not_read() 
 }
 
 #[test]
-fn envoy_closes_idle_connections_before_the_application_does() {
+fn application_idle_timeout_follows_keep_alive_setting() {
     use envoy_types::pb::envoy::extensions::upstreams::http::v3::HttpProtocolOptions;
 
-    // The setting in seconds; Envoy's idle timeout and its limit of requests for each connection.
+    // Each case contains the configured timeout in seconds, followed by Envoy's expected idle timeout and maximum
+    // requests per connection.
     for (configured, expected) in [
         (None, (Some(1), None)),
         (Some(60), (Some(60), None)),

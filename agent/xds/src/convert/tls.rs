@@ -1,6 +1,6 @@
-//! Mutual TLS between sidecars, with the certificates in the configuration itself.
+//! Builds the mutual TLS configuration for sidecars, with certificates embedded inline.
 //!
-//! Owns: which identities a peer may have. Never: authorizes a caller; the intentions do.
+//! Defines which identities the remote side may present. Authorization is left to intentions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl<'a> TlsMaterial<'a> {
         Self { leaf, trust, peers }
     }
 
-    /// The clusters whose services may call: this one, which has no name, and the peers to which the service is exported.
+    /// Returns the clusters that may call the service: the local cluster (with an empty name) and the peers to which
+    /// the service is exported.
     pub(super) fn calling_clusters(&self, plan: &InboundPlan) -> Vec<(&'a str, &'a MeshTrust)> {
         let peers = self
             .peers
@@ -51,7 +52,7 @@ impl<'a> TlsMaterial<'a> {
             .filter(|peer| plan.peers.contains(&peer.name));
         let mut clusters = vec![("", self.trust)];
         for peer in peers {
-            // Envoy tells clusters apart by nothing but their trust domains.
+            // Envoy distinguishes clusters only by trust domain, so skip peers with a duplicate domain.
             if clusters
                 .iter()
                 .all(|(_, other)| other.domain != peer.trust.domain)
@@ -62,8 +63,8 @@ impl<'a> TlsMaterial<'a> {
         clusters
     }
 
-    /// Identities of which some certificates were revoked. Envoy cannot tell these from newer ones, so it has to refuse
-    /// all of them until the revoked ones have expired.
+    /// Returns the identities that have revoked certificates. Envoy cannot distinguish revoked certificates from newer
+    /// certificates, so it must reject these identities until the revoked certificates expire.
     pub(super) fn revoked(&self) -> BTreeSet<&'a SpiffeId> {
         let all = self
             .peers
@@ -75,7 +76,7 @@ impl<'a> TlsMaterial<'a> {
             .collect()
     }
 
-    /// The datacenter and the trust domain of the service.
+    /// Returns the service's datacenter and trust domain.
     pub(super) fn place(&self) -> (&str, &str) {
         let datacenter = match &self.leaf.spiffe {
             SpiffeId::Service { datacenter, .. } => datacenter,
@@ -84,7 +85,8 @@ impl<'a> TlsMaterial<'a> {
         (datacenter, self.trust.domain.as_str())
     }
 
-    /// TLS for the services of one peer; `None`: its roots are not known.
+    /// Builds the TLS configuration that accepts the services of one peer. Returns `None` if the peer's roots are
+    /// unknown.
     pub(super) fn for_peer(&self, name: &str) -> Option<TransportSocket> {
         let trust = &self.peers.iter().find(|peer| *peer.name == *name)?.trust;
         let paths = RemainingCallers::not_revoked(trust).rest().into_iter();
@@ -92,7 +94,8 @@ impl<'a> TlsMaterial<'a> {
         self.mutual(by_roots(trust), name_matchers(names.collect()))
     }
 
-    /// TLS for callers, which need a certificate with one of these names; `None`: any certificate of the mesh.
+    /// Builds the inbound TLS configuration. Client certificates must match one of `callers`. If `callers` is `None`,
+    /// any mesh certificate is accepted.
     pub(super) fn inbound(
         &self,
         plan: &InboundPlan,
@@ -114,7 +117,7 @@ impl<'a> TlsMaterial<'a> {
         tls_socket(pack_any(DownstreamTlsContext {
             common_tls_context: Some(self.common(validation, names)),
             require_client_certificate: boolean(true),
-            // A resumed session would not be verified against newer roots.
+            // Disable session resumption, because a resumed session would not be verified against newer roots.
             disable_stateful_session_resumption: true,
             session_ticket_keys_type: Some(
                 SessionTicketKeysType::DisableStatelessSessionResumption(true),
@@ -123,10 +126,11 @@ impl<'a> TlsMaterial<'a> {
         }))
     }
 
-    /// TLS for calls to a target: its endpoints must prove that they are the called service.
+    /// Builds the outbound TLS configuration for a target, which verifies that each endpoint presents the target
+    /// service's identity.
     pub(super) fn outbound(&self, target: &TargetPlan) -> Option<TransportSocket> {
         let trust = self.trust_of(target);
-        // Without the peer's roots, no name is accepted.
+        // If the peer's roots are unknown, accept no identity.
         let expected = target.expected.iter().filter(|_| trust.is_some());
         let expected = expected.map(|id| exact_name(id.to_string())).collect();
         tls_socket(pack_any(UpstreamTlsContext {
@@ -171,7 +175,7 @@ impl<'a> TlsMaterial<'a> {
     }
 }
 
-/// TLS for the clients of a gateway.
+/// Builds the TLS configuration for a gateway's external clients.
 pub(super) fn public(plan: &GatewayTlsPlan, offers_http: bool) -> Option<TransportSocket> {
     let version = |is_13| {
         if is_13 {
@@ -184,7 +188,7 @@ pub(super) fn public(plan: &GatewayTlsPlan, offers_http: bool) -> Option<Transpo
         tls_params: Some(TlsParameters {
             tls_minimum_protocol_version: version(!plan.accepts_tls12).into(),
             tls_maximum_protocol_version: version(plan.accepts_tls13).into(),
-            // BoringSSL knows the suites by their standard names too, which Consul shortens for ChaCha20.
+            // BoringSSL accepts the standard cipher suite names, so expand Consul's shortened ChaCha20 names.
             cipher_suites: plan
                 .cipher_suites
                 .iter()
@@ -213,7 +217,7 @@ pub(super) fn public(plan: &GatewayTlsPlan, offers_http: bool) -> Option<Transpo
     }))
 }
 
-/// TLS from a terminating gateway to the instances of a service.
+/// Builds the TLS configuration for connections from a terminating gateway to a service's instances.
 pub(super) fn external(
     plan: &ExternalTlsPlan,
     service: &ExternalServicePlan,
@@ -274,8 +278,8 @@ fn by_roots(trust: &MeshTrust) -> CertificateValidationContext {
     }
 }
 
-/// Each cluster's roots vouch only for names of its own trust domain. With one list of roots, a peer could issue a
-/// certificate for any service of this cluster.
+/// Builds a validator that trusts each cluster's roots only for that cluster's trust domain. With a single combined
+/// list of roots, a peer could issue a certificate for any service in this cluster.
 fn by_trust_domain(clusters: &[(&str, &MeshTrust)]) -> CertificateValidationContext {
     let domains = clusters.iter().map(|(_, trust)| TrustDomain {
         name: trust.domain.to_string(),
@@ -295,10 +299,10 @@ fn by_trust_domain(clusters: &[(&str, &MeshTrust)]) -> CertificateValidationCont
     }
 }
 
-/// Conditions on the names in a certificate, of which one must match.
+/// Builds URI SAN matchers. A certificate must match at least one of `names`.
 fn name_matchers(mut names: Vec<StringMatcher>) -> Vec<SubjectAltNameMatcher> {
     if names.is_empty() {
-        // Without a condition, Envoy would accept every service of the mesh.
+        // Add a matcher that never matches, because an empty list would make Envoy accept every service in the mesh.
         names.push(exact_name("spiffe://none.invalid".to_owned()));
     }
     let matchers = names.into_iter().map(|name| SubjectAltNameMatcher {
