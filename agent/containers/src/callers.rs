@@ -20,7 +20,7 @@ pub(crate) enum NameHolder {
     /// The name is registered in `default` by a service that belongs to no project.
     Machine,
     OtherProject(String),
-    Nobody,
+    Unclaimed,
 }
 
 /// Looks up the owner of `PROJECT/NAME` in the catalog.
@@ -36,7 +36,7 @@ pub(crate) async fn name_holder(
         return Ok(NameHolder::Own(Placement::Default));
     }
     Ok(match projects.pop_last() {
-        None => NameHolder::Nobody,
+        None => NameHolder::Unclaimed,
         Some(project) if project.is_empty() => NameHolder::Machine,
         Some(project) => NameHolder::OtherProject(project),
     })
@@ -81,7 +81,7 @@ impl CallerResolver<'_> {
             return Ok(([in_default].into(), None));
         }
         let is_claimed = self.host.claims.iter().any(|claim| claim.service == own);
-        let leads_on = is_bare && !(is_claimed && self.mirrors_projects);
+        let falls_back_to_default = is_bare && !(is_claimed && self.mirrors_projects);
         let holder = self.holder(service).await?;
         let mut keys = BTreeSet::new();
         // Unless projects are mirrored to namespaces, a project's namespace exists only if a service was placed in it.
@@ -91,8 +91,8 @@ impl CallerResolver<'_> {
         let mut warning = None;
         match holder {
             NameHolder::Own(Placement::Default) => _ = keys.insert(in_default),
-            NameHolder::Machine if leads_on => _ = keys.insert(in_default),
-            NameHolder::Nobody if keys.is_empty() => _ = keys.insert(in_default),
+            NameHolder::Machine if falls_back_to_default => _ = keys.insert(in_default),
+            NameHolder::Unclaimed if keys.is_empty() => _ = keys.insert(in_default),
             NameHolder::OtherProject(other) if is_bare && !is_claimed => {
                 warning = Some(format!(
                     "weft.allow: this project has no {text}; to allow the service of the project {other}, write default/{text}"
@@ -127,7 +127,7 @@ impl CallerResolver<'_> {
             return Ok(holder.clone());
         }
         let holder = match (name_holder(self.api, service).await, self.before.get(&key)) {
-            (Ok(NameHolder::Nobody) | Err(_), Some(before)) => before.clone(),
+            (Ok(NameHolder::Unclaimed) | Err(_), Some(before)) => before.clone(),
             (holder, _) => holder?,
         };
         // Prefer this host's placements, which may not have reached the catalog yet.

@@ -73,7 +73,7 @@ pub(crate) struct RunningContainer {
     /// Environment variables that start with `SERVICE_`.
     pub(crate) variables: BTreeMap<String, String>,
     /// Reason why the container is unhealthy. `None` if it is healthy or has no `HEALTHCHECK`.
-    pub(crate) illness: Option<String>,
+    pub(crate) unhealthy_reason: Option<String>,
     /// True if the container's `HEALTHCHECK` has neither passed nor failed yet.
     pub(crate) is_starting: bool,
     /// True if the container has been sent its stop signal.
@@ -103,7 +103,7 @@ impl RunningContainer {
     /// Returns the container's check status and output. A starting container in the mesh is given a warning status, so
     /// that it receives calls only if no passing instance exists.
     pub(crate) fn health(&self, is_in_mesh: bool) -> (CheckStatus, String) {
-        match &self.illness {
+        match &self.unhealthy_reason {
             _ if self.is_stopping => (
                 CheckStatus::Critical,
                 "the container is stopping".to_owned(),

@@ -214,7 +214,7 @@ impl DeclarationWriter {
             }
             _ => name_holder(&*self.api, service).await.map_err(unknown)?,
         };
-        if let NameHolder::Own(Placement::Default) | NameHolder::Machine | NameHolder::Nobody =
+        if let NameHolder::Own(Placement::Default) | NameHolder::Machine | NameHolder::Unclaimed =
             holder
         {
             self.placements.set(service, Placement::Default);

@@ -322,7 +322,7 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
         variables: variables
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
-        illness: illness(&state)
+        unhealthy_reason: unhealthy_reason(&state)
             .map(|why| secrets::masked(&why, config.env.as_deref().unwrap_or_default())),
         is_starting: state
             .health
@@ -352,7 +352,7 @@ fn exposed_ports(all: &PortMap, protocol: &str) -> ExposedPorts {
     ports.collect()
 }
 
-fn illness(state: &ContainerState) -> Option<String> {
+fn unhealthy_reason(state: &ContainerState) -> Option<String> {
     if state.paused == Some(true) {
         return Some("the container is paused".to_owned());
     }

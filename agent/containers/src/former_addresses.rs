@@ -27,14 +27,14 @@ impl AddressOwners {
         let states = || running.iter().map(|(state, _)| state);
         let known = std::mem::take(&mut self.0).into_iter();
         let former = known.filter(|(address, owner)| {
-            let has_changed_hands = owner
+            let has_new_owner = owner
                 .project
                 .as_deref()
                 .zip(placements.owner(&owner.service))
                 .is_some_and(|(was, is)| was != is);
             // Drop addresses in subnets without running containers, because such a subnet may be reassigned to another
             // project.
-            !has_changed_hands
+            !has_new_owner
                 && states().any(|state| state.is_neighbour(*address))
                 && !states().any(|state| state.addresses.contains(address))
         });

@@ -27,7 +27,7 @@ use crate::{registrator, shared_network};
 #[derive(Debug, Default)]
 pub(crate) struct PlannedContainer {
     pub(crate) instances: Vec<ServiceDefinition>,
-    pub(crate) asks_for_mesh: bool,
+    pub(crate) requests_mesh: bool,
     /// The network namespace in which the container's rules are installed. It may belong to another container.
     pub(crate) namespace: Option<PathBuf>,
     /// Capture rules to install. If `None`, a container that requests the mesh has its traffic blocked.
@@ -135,7 +135,7 @@ impl InstancePlanner {
         let mut former = self.addresses.update(&owners, &results.placements);
         let in_mesh = running
             .clone()
-            .filter(|(one, _)| labels::asks_for_mesh(&one.container.labels));
+            .filter(|(one, _)| labels::requests_mesh(&one.container.labels));
         let mesh_addresses: Vec<_> = in_mesh
             .flat_map(|(_, state)| state.addresses.clone())
             .collect();
@@ -158,10 +158,10 @@ impl InstancePlanner {
                 refusal: Some(why),
                 ..PlannedContainer::default()
             });
-            planned.asks_for_mesh = labels::asks_for_mesh(&one.container.labels);
+            planned.requests_mesh = labels::requests_mesh(&one.container.labels);
             planned.namespace.clone_from(&state.namespace);
             if let Some(owner) = shared_network::owner_of(one.container, containers)
-                .filter(|_| planned.asks_for_mesh)
+                .filter(|_| planned.requests_mesh)
             {
                 planned.namespace = owner
                     .running
@@ -419,7 +419,7 @@ fn check_network(service: &LabelledService, state: &RunningContainer) -> Result<
 fn wanted_services(container: &Container) -> Result<Vec<LabelledService>, String> {
     // In the mesh, a container that shares another container's network is part of that container's service. One-off
     // containers are registered only in the mesh, where they need an identity.
-    let has_none = if labels::asks_for_mesh(&container.labels) {
+    let has_none = if labels::requests_mesh(&container.labels) {
         matches!(container.network_mode, NetworkMode::Container(_))
     } else {
         container.is_one_off()

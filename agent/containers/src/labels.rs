@@ -17,7 +17,7 @@ use crate::placement::namespace_of;
 const PREFIX: &str = "weft.";
 const META: &str = "weft.meta.";
 const MESH: &str = "weft.mesh";
-const OF_ALL: [&str; 8] = [
+const COMMON_LABELS: [&str; 8] = [
     "weft.service",
     "weft.port",
     "weft.tags",
@@ -27,7 +27,7 @@ const OF_ALL: [&str; 8] = [
     "weft.check.interval",
     MESH,
 ];
-const OF_MESH: [&str; 7] = [
+const MESH_LABELS: [&str; 7] = [
     "weft.allow",
     "weft.audit",
     "weft.public",
@@ -85,25 +85,28 @@ pub(crate) struct DeclaredEntries {
 }
 
 /// Returns `true` if the labels enable the mesh, or appear to be intended to enable it.
-pub(crate) fn asks_for_mesh(labels: &Labels) -> bool {
+pub(crate) fn requests_mesh(labels: &Labels) -> bool {
     match labels.get(MESH) {
         Some(value) => value != "false",
         None => labels
             .keys()
-            .filter_map(|name| meant(name))
-            .any(|name| name == MESH || OF_MESH.contains(&name)),
+            .filter_map(|name| closest_label(name))
+            .any(|name| name == MESH || MESH_LABELS.contains(&name)),
     }
 }
 
 /// Returns the known label that `name` matches, tolerating small misspellings.
-fn meant(name: &str) -> Option<&'static str> {
+fn closest_label(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     // Tolerate fewer edits without the `weft.` prefix, because third-party labels such as `web.port` are similar to
     // weft's labels.
     let edits_max = if name.starts_with(PREFIX) { 2 } else { 1 };
     nearest_name(
         &name,
-        OF_ALL.iter().chain(&OF_MESH).map(|known| (known, *known)),
+        COMMON_LABELS
+            .iter()
+            .chain(&MESH_LABELS)
+            .map(|known| (known, *known)),
         edits_max,
     )
     .filter(|_| !name.starts_with(META))
@@ -113,13 +116,13 @@ fn meant(name: &str) -> Option<&'static str> {
 pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> {
     let ours: Vec<_> = labels
         .keys()
-        .filter(|name| name.starts_with(PREFIX) || meant(name).is_some())
+        .filter(|name| name.starts_with(PREFIX) || closest_label(name).is_some())
         .collect();
     if let Some(name) = ours
         .iter()
-        .find(|name| !name.starts_with(META) && meant(name) != Some(name))
+        .find(|name| !name.starts_with(META) && closest_label(name) != Some(name))
     {
-        return Err(match meant(name) {
+        return Err(match closest_label(name) {
             Some(known) => format!("there is no label {name}; did you mean {known}?"),
             None => format!("there is no label {name}"),
         });
@@ -135,7 +138,7 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
     if ours.is_empty() || (ours == [MESH] && !is_in_mesh) {
         return Ok(None);
     }
-    if let Some(name) = OF_MESH
+    if let Some(name) = MESH_LABELS
         .iter()
         .find(|name| !is_in_mesh && labels.contains_key(**name))
     {
@@ -380,7 +383,7 @@ mod tests {
             let labels = written(words);
             let found = parse(&labels).unwrap_err();
             assert!(found.contains(error), "{words}: {found}");
-            assert_eq!(asks_for_mesh(&labels), is_closed, "{words}");
+            assert_eq!(requests_mesh(&labels), is_closed, "{words}");
         }
     }
 
@@ -422,7 +425,7 @@ mod tests {
             "com.docker.compose.service=db",
         ] {
             assert_eq!(
-                (parse(&written(words)), asks_for_mesh(&written(words))),
+                (parse(&written(words)), requests_mesh(&written(words))),
                 (Ok(None), false),
                 "{words}"
             );

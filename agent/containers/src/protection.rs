@@ -18,7 +18,7 @@ use weft_capture::{
 };
 
 use crate::container::{BridgeNetwork, Container, DEFAULT_NETWORK};
-use crate::labels::asks_for_mesh;
+use crate::labels::requests_mesh;
 
 /// Interval between renewals of the gate. Much shorter than the gate's lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(8);
@@ -230,7 +230,7 @@ impl ContainerProtection {
         let mut in_mesh = BTreeSet::new();
         let mut admitted = Vec::new();
         for container in containers {
-            let asks = asks_for_mesh(&container.labels);
+            let asks = requests_mesh(&container.labels);
             in_mesh.extend(container.networks.iter().filter(|_| asks));
             let namespace = container
                 .running

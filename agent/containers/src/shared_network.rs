@@ -4,7 +4,7 @@
 //! owner's service.
 
 use crate::container::{Container, NetworkMode};
-use crate::labels::{self, LabelledService, asks_for_mesh, list};
+use crate::labels::{self, LabelledService, list, requests_mesh};
 
 const ALLOW: &str = "weft.allow";
 /// List-valued labels that are merged from a guest into the network owner's labels.
@@ -73,7 +73,7 @@ pub(crate) fn merged(all: &[Container]) -> Vec<Container> {
 /// Returns a warning if the mesh labels of a guest container cannot be fully applied.
 pub(crate) fn problem(guest: &Container, owner: &Container) -> Option<String> {
     let name = &owner.name;
-    if !asks_for_mesh(&owner.labels) {
+    if !requests_mesh(&owner.labels) {
         return Some(format!(
             "it uses the network of {name}, which is not in the mesh: add weft.mesh=true there"
         ));

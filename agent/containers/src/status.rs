@@ -70,7 +70,7 @@ impl ComposeContainerStatus {
                 .first()
                 .map(|one| one.service.name.clone())
                 .unwrap_or_default(),
-            in_mesh: planned.asks_for_mesh,
+            in_mesh: planned.requests_mesh,
             labels,
             published_ports: published(&state.ports, false)
                 .chain(published(&state.udp_ports, false))

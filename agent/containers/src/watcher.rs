@@ -25,7 +25,7 @@ use crate::container::{BridgeNetwork, Container, RunningContainer};
 use crate::declarations::{DeclarationResults, DeclarationWriter, HostDeclarations};
 use crate::engine::{ContainerEngine, ContainerSource, EngineEvent};
 use crate::instances::{InstancePlanner, PlannedContainer};
-use crate::labels::asks_for_mesh;
+use crate::labels::requests_mesh;
 use crate::protection::{
     AllowedSenders, ContainerProtection, ProtectionState, RuleWriter, STARTING_MAX,
 };
@@ -288,7 +288,7 @@ impl ContainerWatcher {
             .send_if_modified(|was| was.replace(declared.clone()) != Some(declared));
         self.register(&mut planned).await;
         let now = self.config.clock.monotonic();
-        let in_mesh = planned.iter().filter(|(.., one)| one.asks_for_mesh);
+        let in_mesh = planned.iter().filter(|(.., one)| one.requests_mesh);
         let wanted = in_mesh
             .map(|(container, _, one)| (*container, one.capture.clone()))
             .collect();
@@ -308,7 +308,7 @@ impl ContainerWatcher {
         }
         let needs_helper = containers
             .iter()
-            .any(|container| asks_for_mesh(&container.labels));
+            .any(|container| requests_mesh(&container.labels));
         let gate_error = self.protection.gate_error.as_ref();
         if gate_error.is_some_and(|error| error.kind() == std::io::ErrorKind::NotConnected) {
             (self.config.start_helper)();
@@ -453,10 +453,10 @@ impl ContainerWatcher {
         planned: &PlannedContainer,
         now: Duration,
     ) {
-        let mut health = state.health(planned.asks_for_mesh);
+        let mut health = state.health(planned.requests_mesh);
         let mut confirmed_at = self.read_at.unwrap_or_default();
         // With `live-restore`, the container keeps running without the engine, so keep it available to callers.
-        if self.engine_error.is_some() && health.0 != CheckStatus::Critical && planned.asks_for_mesh
+        if self.engine_error.is_some() && health.0 != CheckStatus::Critical && planned.requests_mesh
         {
             health = (
                 CheckStatus::Warning,
@@ -558,7 +558,7 @@ impl ContainerWatcher {
                 problems.push(why.clone());
                 "unprotected"
             }
-            None if planned.asks_for_mesh => "unprotected",
+            None if planned.requests_mesh => "unprotected",
             None if planned.refusal.is_some() => "refused",
             None if planned.instances.is_empty() => return None,
             None => "registered",
@@ -620,7 +620,7 @@ async fn read_container(
     }
     if let Some(state) = running
         .as_mut()
-        .filter(|_| is_stale && asks_for_mesh(&container.labels))
+        .filter(|_| is_stale && requests_mesh(&container.labels))
     {
         state.resolver = match (
             was.filter(|was| was.namespace == state.namespace && was.resolver.is_some()),
@@ -635,12 +635,12 @@ async fn read_container(
     container
 }
 
-/// Deregisters every container instance for which `is_gone` returns `true`, given the instance ID.
-pub async fn remove_registrations(local: &LocalState, is_gone: impl Fn(&str) -> bool) {
+/// Deregisters every container instance for which `should_remove` returns `true`, given the instance ID.
+pub async fn remove_registrations(local: &LocalState, should_remove: impl Fn(&str) -> bool) {
     for (id, _) in local
         .services()
         .into_iter()
-        .filter(|(id, one)| one.container.is_some() && !one.is_sidecar && is_gone(id))
+        .filter(|(id, one)| one.container.is_some() && !one.is_sidecar && should_remove(id))
     {
         if let Err(error) = local.deregister_service(&id).await {
             tracing::warn!(reason = "container.deregister", service.id = %id, %error, "cannot deregister the instance of a container");
