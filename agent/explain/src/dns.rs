@@ -70,8 +70,10 @@ pub fn explain_dns(facts: &DnsFacts<'_>) -> Explanation {
     let answer = steps.iter().find(|step| step.kind == ANSWER.id);
     let success = answer.map_or_else(String::new, |step| step.text.clone());
     let question = format!("DNS name {}", facts.name);
-    let unseen = format!("{success}, according to the catalog, but no agent has tried the name");
-    Explanation::conclude(question, steps, true, success).require_success(is_answered, || unseen)
+    let unconfirmed_summary =
+        format!("{success}, according to the catalog, but no agent has tried the name");
+    Explanation::conclude(question, steps, true, success)
+        .require_success(is_answered, || unconfirmed_summary)
 }
 
 fn named_steps(facts: &DnsFacts<'_>) -> Vec<ExplainStep> {
@@ -122,7 +124,7 @@ fn target_steps(facts: &DnsFacts<'_>, target: &QueriedName) -> Vec<ExplainStep> 
             ANSWER
                 .failed("the name has no records; it is only a suffix of other names")
                 .because("dns.no_such_type")
-                .mended_by(example()),
+                .with_remedy(example()),
         ],
         QueriedName::Foreign => vec![foreign_name(facts)],
         QueriedName::Invalid if is_followed_by_datacenter(facts) => {
@@ -131,7 +133,7 @@ fn target_steps(facts: &DnsFacts<'_>, target: &QueriedName) -> Vec<ExplainStep> 
         QueriedName::Invalid => vec![
             NAME.failed("the name is not a valid lookup")
                 .because("dns.not_a_name")
-                .mended_by(example()),
+                .with_remedy(example()),
         ],
     }
 }
@@ -178,7 +180,7 @@ fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
         .replace(&format!(".{datacenter}."), ".");
     NAME.failed(text)
         .because("dns.unknown_datacenter")
-        .mended_by(dig(&right))
+        .with_remedy(dig(&right))
 }
 
 /// Builds the steps for a name that is imported from a peer.
@@ -194,7 +196,7 @@ fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<Expla
         ));
         return vec![
             step.because("dns.unknown_service")
-                .mended_by(ShellCommand::new("weft peering doctor").flag("name", peer)),
+                .with_remedy(ShellCommand::new("weft peering doctor").flag("name", peer)),
         ];
     }
     // Suggested alternative names must also end in the peer's suffix.
@@ -247,7 +249,7 @@ fn reverse(facts: &DnsFacts<'_>, address: std::net::IpAddr) -> ExplainStep {
         return TARGET
             .failed(format!("no node or instance has the address {address}"))
             .because("dns.unknown_address")
-            .mended_by("weft catalog nodes");
+            .with_remedy("weft catalog nodes");
     }
     ANSWER.ok(format!("DNS returns the name of {}", names.join(", ")))
 }
@@ -297,7 +299,7 @@ fn foreign_name(facts: &DnsFacts<'_>) -> ExplainStep {
         Some((before, kind)) => dig(&format!("{before}{kind}{domain}")),
         None => "set recursors in the agent's configuration, to resolve other domains".to_owned(),
     };
-    step.because("dns.foreign_name").mended_by(remedy)
+    step.because("dns.foreign_name").with_remedy(remedy)
 }
 
 /// Builds the failed step for a name without a lookup type, such as `db.consul` instead of `db.service.consul`.
@@ -311,7 +313,7 @@ fn bare_name(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
         "the name lacks a label such as service or node after {name}"
     ))
     .because("dns.not_a_name")
-    .mended_by(dig(&format!("{name}.{kind}.{}", domain(facts))))
+    .with_remedy(dig(&format!("{name}.{kind}.{}", domain(facts))))
 }
 
 fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep {
@@ -328,7 +330,7 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
         )
     };
     let remedy = match similar.first() {
-        Some(meant) => dig(&name_of(facts, meant, kind)),
+        Some(suggestion) => dig(&name_of(facts, suggestion, kind)),
         None => ShellCommand::new("weft services register")
             .flag("name", name)
             .comment("on its machine, with -port")
@@ -337,7 +339,7 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
     TARGET
         .failed(text)
         .because("dns.unknown_service")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<ExplainStep> {
@@ -354,10 +356,10 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         port.is_empty() || ports.any(|own| own.name.eq_ignore_ascii_case(port))
     };
     let labels = |wanted: &str, known: Vec<&str>, place: &dyn Fn(&str) -> String| {
-        let meant = similar::names(wanted, known.iter().copied())
+        let suggestion = similar::names(wanted, known.iter().copied())
             .first()
             .copied();
-        let remedy = dig(&match meant.or(known.first().copied()) {
+        let remedy = dig(&match suggestion.or(known.first().copied()) {
             Some(label) => place(label),
             None => name_of(facts, name, "service"),
         });
@@ -376,7 +378,7 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         });
         let text = format!("no instance of {name} has the tag {tag}: there is {known}");
         let step = TARGET.failed(text).because("dns.no_such_tag");
-        return vec![step.mended_by(remedy)];
+        return vec![step.with_remedy(remedy)];
     }
     if !rows.iter().any(has_port) {
         let ports = rows.iter().flat_map(|row| &row.service.ports);
@@ -386,11 +388,11 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         });
         let text = format!("no instance of {name} has a port named {port}: there is {known}");
         let step = TARGET.failed(text).because("dns.no_such_port");
-        return vec![step.mended_by(remedy)];
+        return vec![step.with_remedy(remedy)];
     }
-    let meant = rows.iter().filter(|row| has_tag(row) && has_port(row));
-    let meant: Vec<&InstanceHealth<'_>> = meant.collect();
-    healthy(facts, name, &meant)
+    let suggestion = rows.iter().filter(|row| has_tag(row) && has_port(row));
+    let suggestion: Vec<&InstanceHealth<'_>> = suggestion.collect();
+    healthy(facts, name, &suggestion)
 }
 
 fn sorted<'t>(names: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
@@ -434,7 +436,7 @@ fn healthy(
         );
         let text = format!("no instance of {name} is healthy: {why}");
         let step = INSTANCES.failed(text).because("dns.nothing_healthy");
-        return vec![step.mended_by(remedy)];
+        return vec![step.with_remedy(remedy)];
     }
     let text = format!(
         "{} of {} healthy",
@@ -481,7 +483,7 @@ fn records(facts: &DnsFacts<'_>, addresses: &[&str]) -> ExplainStep {
     ANSWER
         .failed(format!("the name has no records of the type {wanted}"))
         .because("dns.no_such_type")
-        .mended_by(format!("{} {other}", dig(facts.name)))
+        .with_remedy(format!("{} {other}", dig(facts.name)))
 }
 
 fn node(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
@@ -495,13 +497,13 @@ fn node(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
     let names = names.filter(|name| (cluster.shows_node)(name));
     let similar = similar::names(name, names);
     let remedy = match similar.first() {
-        Some(meant) => dig(&format!("{meant}.node.{}", domain(facts))),
+        Some(suggestion) => dig(&format!("{suggestion}.node.{}", domain(facts))),
         None => "weft catalog nodes".to_owned(),
     };
     TARGET
         .failed(format!("no node is named {name}"))
         .because("dns.unknown_node")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
@@ -513,7 +515,7 @@ fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
             None => "curl -s http://127.0.0.1:8500/v1/query".to_owned(),
         };
         let step = TARGET.failed(text).because("dns.unknown_query");
-        return vec![step.mended_by(remedy)];
+        return vec![step.with_remedy(remedy)];
     };
     if prepared_query::is_template(query) {
         return vec![TARGET.unknown(format!(
@@ -567,7 +569,7 @@ fn not_in_mesh(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
             "{name} is not part of the mesh, because it has no sidecar"
         ))
         .because("dns.not_in_mesh")
-        .mended_by(dig(&name_of(facts, name, "service")))
+        .with_remedy(dig(&name_of(facts, name, "service")))
 }
 
 fn virtual_address(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
@@ -607,7 +609,7 @@ fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     };
     Some(
         step.because(reason)
-            .mended_by(on_node("weft check -only=dns", &node)),
+            .with_remedy(on_node("weft check -only=dns", &node)),
     )
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn compare(
                 result.error
             ))
             .because("dns.no_answer")
-            .mended_by(format!(
+            .with_remedy(format!(
                 "check ports.dns, client_addr and the firewall of {node}"
             )),
         (true, true) => PROBE.ok(format!("{seen}, with records")),
@@ -47,7 +47,7 @@ pub(crate) fn compare(
                     "{seen} with records that the catalog does not have: its copy is outdated"
                 ))
                 .because("dns.outdated")
-                .mended_by(on_node("weft check -only=views -only=servers", &node))
+                .with_remedy(on_node("weft check -only=views -only=servers", &node))
                 .partly(true)
                 .observed()
         }
@@ -77,7 +77,7 @@ fn missing_answer(
             return PROBE
                 .failed(text)
                 .because("dns.outdated")
-                .mended_by(on_node("weft check -only=views -only=servers", node));
+                .with_remedy(on_node("weft check -only=views -only=servers", node));
         }
         (false, false) => {
             "it has no DNS token (acl.tokens.dns), and the anonymous token may not read the records"
@@ -88,7 +88,7 @@ fn missing_answer(
     PROBE
         .failed(format!("{seen}, because {why}"))
         .because("dns.token")
-        .mended_by(on_node(token_command(subject), node))
+        .with_remedy(on_node(token_command(subject), node))
 }
 
 /// Returns the command that gives an agent a DNS token with read permission on `subject`.

@@ -104,7 +104,7 @@ impl ExplainStep {
         self
     }
 
-    pub(crate) fn mended_by(mut self, remedy: impl Into<String>) -> Self {
+    pub(crate) fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = remedy.into();
         self
     }
@@ -195,12 +195,12 @@ impl Explanation {
                 .any(|step| step.is_observed && step.verdict == StepVerdict::Failed)
     }
 
-    /// Downgrades the verdict to `Unknown` or `Fails` unless a success was observed. `unseen` provides the summary if
+    /// Downgrades the verdict to `Unknown` or `Fails` unless a success was observed. `unconfirmed_summary` provides the summary if
     /// there is neither a success nor a known cause.
     pub(crate) fn require_success(
         mut self,
         has_success: bool,
-        unseen: impl FnOnce() -> String,
+        unconfirmed_summary: impl FnOnce() -> String,
     ) -> Self {
         if has_success || self.verdict == ExplainVerdict::Fails {
             return self;
@@ -211,7 +211,7 @@ impl Explanation {
             ExplainVerdict::Unknown
         };
         if self.cause().is_none() {
-            self.summary = unseen();
+            self.summary = unconfirmed_summary();
         }
         self
     }

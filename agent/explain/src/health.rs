@@ -65,12 +65,12 @@ fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {
         )
     });
     let remedy = match similar.first() {
-        Some(meant) => ShellCommand::new("weft explain health").arg(meant),
+        Some(suggestion) => ShellCommand::new("weft explain health").arg(suggestion),
         None => ShellCommand::new("weft services register")
             .flag("name", name)
             .comment("on its machine, with -port"),
     };
-    step.because("call.unknown_service").mended_by(remedy)
+    step.because("call.unknown_service").with_remedy(remedy)
 }
 
 /// Returns the worst status among the instance's checks.
@@ -119,7 +119,7 @@ fn one_instance(cluster: &ClusterFacts<'_>, instance: &InstanceHealth<'_>) -> Ex
         Some(fault) => INSTANCE
             .failed(format!("{}. {text}", fault.text))
             .because(fault.reason)
-            .mended_by(fault.remedy),
+            .with_remedy(fault.remedy),
         None if status == "warning" => INSTANCE.warning(text).because("instance.warning"),
         None => INSTANCE.ok(text),
     }
@@ -184,7 +184,7 @@ fn in_mesh(cluster: &ClusterFacts<'_>, service: &ServicePresence<'_>) -> Explain
         Some(fault) => MESH
             .failed(format!("{text}. {}", fault.text))
             .because(fault.reason)
-            .mended_by(fault.remedy)
+            .with_remedy(fault.remedy)
             .partly(used > 0),
     }
 }

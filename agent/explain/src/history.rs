@@ -72,7 +72,7 @@ pub(crate) fn deregistered(
         if let Some(fault) = crate::node_fault::other_gossip_key(cluster, node) {
             return Some(
                 kind.failed(format!("{text}, and {}", fault.text))
-                    .mended_by(fault.remedy),
+                    .with_remedy(fault.remedy),
             );
         }
         let remedy = format!(
@@ -81,7 +81,7 @@ pub(crate) fn deregistered(
         );
         return Some(
             kind.failed(format!("{text}, and {node} has left the cluster"))
-                .mended_by(remedy),
+                .with_remedy(remedy),
         );
     }
     let mut before = changes_of(cluster, service).filter(|change| {
@@ -99,7 +99,7 @@ pub(crate) fn deregistered(
         ),
     };
     Some(
-        kind.failed(text).mended_by(
+        kind.failed(text).with_remedy(
             ShellCommand::new("weft changes")
                 .flag("name", service)
                 .comment(format_args!(
@@ -151,7 +151,7 @@ pub(crate) fn flapping(
         STABILITY.warning(text)
     };
     Some(
-        step.because("instance.flapping").mended_by(
+        step.because("instance.flapping").with_remedy(
             ShellCommand::new("weft changes -kind=check")
                 .flag("name", &service.name)
                 .comment(format_args!(

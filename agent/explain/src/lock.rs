@@ -58,7 +58,7 @@ fn servers(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let remedy =
         "start the missing servers; weft operator raft list-peers -stale lists the servers";
     let step = SERVERS.failed(text).because("raft.no_leader");
-    (!cluster.has_leader).then(|| step.mended_by(remedy))
+    (!cluster.has_leader).then(|| step.with_remedy(remedy))
 }
 
 /// All information collected about a lock.
@@ -150,8 +150,8 @@ impl<'a> LockCase<'a> {
         let destroy = ShellCommand::new("weft session destroy").arg(id);
         let step = LOCK.failed(text).because("lock.held");
         match self.node_status() {
-            Some("critical") => step.mended_by(destroy),
-            _ => step.mended_by(destroy.comment("only if the lock holder is no longer running")),
+            Some("critical") => step.with_remedy(destroy),
+            _ => step.with_remedy(destroy.comment("only if the lock holder is no longer running")),
         }
     }
 

@@ -16,7 +16,7 @@ pub(crate) const STEP_MILLIS: u64 = 15_000;
 /// Number of time steps in the last minute, excluding the current step.
 const STEPS: u64 = 4;
 /// Maximum time difference between the two proxies' records of the same failure, in milliseconds.
-const SAME_MILLIS: u64 = 2_000;
+const SAME_FAILURE_WINDOW_MILLIS: u64 = 2_000;
 /// Minimum number of failures required to attribute them to a single instance rather than to chance.
 const SAME_INSTANCE_MIN: usize = 3;
 /// Reason IDs that do not indicate a failure of the destination.
@@ -33,7 +33,7 @@ const HARMLESS: [&str; 7] = [
 /// Maximum time for which a success counts as evidence that a call works, in milliseconds.
 const FRESH_MILLIS: u64 = 15_000;
 /// Duration of failure-free, successful traffic after which earlier failures count as resolved, in milliseconds.
-const QUIET_MILLIS: u64 = 3_000;
+const RECOVERY_MILLIS: u64 = 3_000;
 /// Number of failures since the last success at which the call counts as failing completely.
 const STREAK_MIN: usize = 2;
 /// Number of typical request intervals after which the last success counts as stale.
@@ -81,9 +81,9 @@ pub(crate) struct ObservedTraffic<'a> {
     /// Length of the period that these counts cover, in seconds.
     pub(crate) seconds: u64,
     /// True if all requests succeeded in the most recent step with traffic.
-    pub(crate) is_well: bool,
+    pub(crate) all_succeed: bool,
     /// True if most requests succeeded in the most recent step with traffic.
-    pub(crate) is_mostly_well: bool,
+    pub(crate) most_succeed: bool,
     /// True if the successful requests predate a change that now denies the call.
     pub(crate) is_outdated: bool,
     /// The latest failure, unless later requests have succeeded.
@@ -104,7 +104,7 @@ pub(crate) struct ObservedTraffic<'a> {
     /// Probe attempts, one per endpoint and calling node.
     pub(crate) attempts: Vec<ObservedFailure<'a>>,
     /// True if a request has succeeded since the probe started.
-    pub(crate) succeeds_meanwhile: bool,
+    pub(crate) succeeded_since_probe: bool,
     /// True if the probe found that the service does not use HTTP.
     pub(crate) is_tcp: bool,
     /// True if the current or the previous time step has traffic.
@@ -133,9 +133,8 @@ impl<'a> ObservedTraffic<'a> {
             requests: sum(|(requests, _)| *requests),
             failures: sum(|(_, failures)| *failures),
             seconds: (STEPS * STEP_MILLIS + now % STEP_MILLIS) / 1_000,
-            is_well: newest.is_some_and(|(_, (_, failures))| *failures == 0),
-            is_mostly_well: newest
-                .is_some_and(|(_, (requests, failures))| *requests > failures * 2),
+            all_succeed: newest.is_some_and(|(_, (_, failures))| *failures == 0),
+            most_succeed: newest.is_some_and(|(_, (requests, failures))| *requests > failures * 2),
             is_outdated: false,
             failure,
 
@@ -156,7 +155,7 @@ impl<'a> ObservedTraffic<'a> {
             .counts(facts)
             .map(|(_, counts)| counts.last_success_millis)
             // Ignore future timestamps, which occur if a clock was set back.
-            .filter(|at| *at <= now + QUIET_MILLIS)
+            .filter(|at| *at <= now + RECOVERY_MILLIS)
             .max()
             .unwrap_or_default();
         if last_success > 0
@@ -200,21 +199,22 @@ impl<'a> ObservedTraffic<'a> {
             let is_cancelled = failure.request.reason == CLIENT_GONE
                 && streak < STREAK_MIN
                 && self.failures * CANCELLED_ONE_IN < self.requests;
-            is_cancelled || (!is_specific && failure.ended_millis() + QUIET_MILLIS < last_success)
+            is_cancelled
+                || (!is_specific && failure.ended_millis() + RECOVERY_MILLIS < last_success)
         };
         self.failure = latest(recent).filter(|failure| !is_over(failure));
         self.last_success = Some(last_success);
         self.success_age = now.saturating_sub(last_success);
         let is_fresh = self.is_success_fresh();
-        self.is_well = is_fresh && self.failure.is_none();
-        self.is_mostly_well = is_fresh && streak < STREAK_MIN;
+        self.all_succeed = is_fresh && self.failure.is_none();
+        self.most_succeed = is_fresh && streak < STREAK_MIN;
     }
 
     /// Returns `true` if the last success is recent relative to the usual request rate. Calls that fail before reaching
     /// the proxy are not recorded, so missing successes are the only sign of them.
     fn is_success_fresh(&self) -> bool {
         let interval = STEP_MILLIS / self.busiest_step.max(1);
-        self.success_age <= (MISSED_CALLS_MAX * interval).clamp(QUIET_MILLIS, FRESH_MILLIS)
+        self.success_age <= (MISSED_CALLS_MAX * interval).clamp(RECOVERY_MILLIS, FRESH_MILLIS)
     }
 
     /// Merges the probe results, which take precedence because they are newer than all other observations.
@@ -229,7 +229,7 @@ impl<'a> ObservedTraffic<'a> {
                     .iter()
                     .map(|request| ObservedFailure { node, request }),
             );
-            self.succeeds_meanwhile |= self
+            self.succeeded_since_probe |= self
                 .last_success
                 .is_some_and(|at| at >= result.began_millis);
             self.is_tcp |= !result.uses_http;
@@ -257,12 +257,11 @@ impl<'a> ObservedTraffic<'a> {
             .filter(|attempt| !attempt.request.reason.is_empty())
             .count();
         if self.is_tcp && self.is_probe_complete() {
-            self.is_well = self.failure.is_none();
-            self.is_mostly_well = self.failure.is_none() || self.is_mostly_well;
-        } else if faults > 0 && !self.succeeds_meanwhile {
-            self.is_well = false;
-            self.is_mostly_well =
-                faults < self.attempts.len() && (self.is_mostly_well || self.is_tcp);
+            self.all_succeed = self.failure.is_none();
+            self.most_succeed = self.failure.is_none() || self.most_succeed;
+        } else if faults > 0 && !self.succeeded_since_probe {
+            self.all_succeed = false;
+            self.most_succeed = faults < self.attempts.len() && (self.most_succeed || self.is_tcp);
         }
     }
 
@@ -277,12 +276,12 @@ impl<'a> ObservedTraffic<'a> {
 
     /// Returns `true` if at least some calls are currently succeeding.
     pub(crate) const fn has_success(&self) -> bool {
-        (self.is_well || self.is_mostly_well) && (self.is_recent || self.is_tcp)
+        (self.all_succeed || self.most_succeed) && (self.is_recent || self.is_tcp)
     }
 
     /// Returns `true` if requests are currently succeeding and no failure is outstanding.
     pub(crate) fn is_proven(&self) -> bool {
-        self.is_well && self.failure.is_none()
+        self.all_succeed && self.failure.is_none()
     }
 
     /// Returns `true` if no request has succeeded.
@@ -309,12 +308,12 @@ impl<'a> ObservedTraffic<'a> {
         self.failures = 0;
         self.failure = None;
         self.failing_proxy = None;
-        let is_reached = self.is_well || self.is_tcp && self.is_probe_complete();
+        let is_reached = self.all_succeed || self.is_tcp && self.is_probe_complete();
         let has_successes = self
             .last_success
             .map_or(is_reached, |at| self.is_success_fresh() && at > ended);
-        self.is_well = has_successes;
-        self.is_mostly_well = has_successes;
+        self.all_succeed = has_successes;
+        self.most_succeed = has_successes;
         self.has_outdated_failures = true;
     }
 
@@ -322,8 +321,8 @@ impl<'a> ObservedTraffic<'a> {
     pub(crate) fn forget_successes(&mut self) {
         self.is_outdated = self.requests > self.failures;
         self.requests = self.failures;
-        self.is_well = false;
-        self.is_mostly_well = false;
+        self.all_succeed = false;
+        self.most_succeed = false;
     }
 }
 
@@ -334,7 +333,7 @@ impl ObservedFailure<'_> {
     }
 
     /// Returns `true` if this record could result from the caller simply closing its connection early.
-    pub(crate) fn may_be_hang_up(&self) -> bool {
+    pub(crate) fn may_be_client_disconnect(&self) -> bool {
         match self.request.reason.as_str() {
             "proxy.reset" => self.request.progress != "sent",
             CLIENT_GONE => self.request.progress == "first_byte" && !self.is_past_deadline(),
@@ -395,7 +394,7 @@ impl CalledPair<'_> {
         facts: &ClusterFacts<'a>,
         recent: &[ObservedFailure<'a>],
     ) -> Option<ObservedFailure<'a>> {
-        let latest = latest(recent).filter(|failure| !failure.may_be_hang_up())?;
+        let latest = latest(recent).filter(|failure| !failure.may_be_client_disconnect())?;
         let alike = recent
             .iter()
             .filter(|failure| failure.request.reason == latest.request.reason);
@@ -431,12 +430,12 @@ impl CalledPair<'_> {
         });
         let failures = failures.filter(|failure| {
             let request = failure.request;
-            request.began_millis >= since && has_failed(request) && self.is_meant(request)
+            request.began_millis >= since && has_failed(request) && self.matches_request(request)
         });
         failures.collect()
     }
 
-    fn is_meant(&self, request: &v1::ObservedRequest) -> bool {
+    fn matches_request(&self, request: &v1::ObservedRequest) -> bool {
         let is_caller = request.source.is_empty() && !request.outbound
             || request.source.eq_ignore_ascii_case(self.caller);
         let has = |wanted: &str, found: &str| {
@@ -459,7 +458,8 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
     let latest = named.max_by_key(|failure| failure.ended_millis())?;
     let began = latest.request.began_millis;
     let is_same = |failure: &&ObservedFailure<'_>| {
-        !failure.request.outbound && failure.request.began_millis.abs_diff(began) <= SAME_MILLIS
+        !failure.request.outbound
+            && failure.request.began_millis.abs_diff(began) <= SAME_FAILURE_WINDOW_MILLIS
     };
     let is_of_tls = latest.request.reason.starts_with("tls.");
     let mut called = failures.iter().filter(is_same);

@@ -102,7 +102,7 @@ pub fn explain_outside(
             vec![DESTINATION.ok(text), policy(cluster, caller, target)]
         }
     };
-    let unseen = || {
+    let unconfirmed_summary = || {
         format!(
             "nothing in the mesh prevents {caller} from calling {target}, but that host was not tested"
         )
@@ -113,7 +113,7 @@ pub fn explain_outside(
         true,
         String::new(),
     )
-    .require_success(false, unseen)
+    .require_success(false, unconfirmed_summary)
 }
 
 fn destination(
@@ -133,7 +133,7 @@ fn destination(
             "{service} has {target} as Destination, but no terminating gateway is linked to it"
         ))
         .because("egress.no_gateway")
-        .mended_by(write_entry(&link.to_string()))
+        .with_remedy(write_entry(&link.to_string()))
 }
 
 /// Checks whether the mesh denies calls to hosts that have no `Destination`.
@@ -169,7 +169,7 @@ fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> E
     );
     step.because("egress.denied")
         .decided_by(mesh)
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Derives a name for a service that would represent the host.

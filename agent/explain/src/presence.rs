@@ -101,7 +101,7 @@ impl<'a> ServicePresence<'a> {
     }
 
     /// Returns the instances that have no proxy.
-    pub(crate) fn bare_instances(&self) -> impl Iterator<Item = &InstanceHealth<'a>> {
+    pub(crate) fn instances_without_proxy(&self) -> impl Iterator<Item = &InstanceHealth<'a>> {
         let other_nodes: BTreeSet<_> = self.unexamined.iter().map(|row| &row.node.name).collect();
         self.instances
             .iter()
@@ -222,6 +222,6 @@ mod tests {
         let db = ServicePresence::read(catalog.state().read(&trace), "db");
         assert_eq!((db.proxies.len(), db.proxy_count()), (PROXIES_MAX, 300));
         assert_eq!(db.proxies[0].node(), "n399");
-        assert_eq!(db.bare_instances().count(), 0);
+        assert_eq!(db.instances_without_proxy().count(), 0);
     }
 }

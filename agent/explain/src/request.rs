@@ -88,13 +88,13 @@ fn recorded<'a>(observations: &'a v1::ObserveReply, id: &str) -> Vec<ObservedFai
             request,
         })
     });
-    let is_meant = |one: &ObservedFailure<'_>| {
+    let has_id = |one: &ObservedFailure<'_>| {
         let request = one.request;
         !id.is_empty()
             && (request.request_id.eq_ignore_ascii_case(id)
                 || request.trace_id.eq_ignore_ascii_case(id))
     };
-    let mut requests: Vec<ObservedFailure<'a>> = requests.filter(is_meant).collect();
+    let mut requests: Vec<ObservedFailure<'a>> = requests.filter(has_id).collect();
     requests.sort_by_key(|one| (!one.request.outbound, one.request.began_millis));
     // The same request can appear in both the tapped requests and the failure list.
     requests.dedup_by_key(|one| (one.node, one.request.number));

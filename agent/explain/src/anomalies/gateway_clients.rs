@@ -21,7 +21,7 @@ const CONFIGURATION_REASONS: [&str; 4] = [
 /// Substring of a handshake failure's detail message that indicates an incomplete certificate chain.
 const NO_INTERMEDIATE: &str = "no intermediate";
 /// Reasons for gateway-generated responses that any client can trigger.
-const OWN_ANSWERS: [&str; 4] = [
+const GATEWAY_RESPONSE_REASONS: [&str; 4] = [
     "gateway.no_route",
     "gateway.misdirected",
     "http.head_too_large",
@@ -39,13 +39,13 @@ pub(super) fn of_gateway(facts: &TrafficFacts<'_>, gateway: &str) -> Option<Traf
     let mut served = CallHistory::sum(&calls);
     served.source = gateway;
     series::is_idle(&served.requests())
-        .then(|| handshakes(facts, &served).or_else(|| own_answers(facts, &served)))?
+        .then(|| handshakes(facts, &served).or_else(|| gateway_responses(facts, &served)))?
 }
 
 /// Detects an anomaly that affects the requests for one service, even if the gateway still serves other services.
 pub(super) fn of_call(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {
     handshakes(facts, call)
-        .or_else(|| own_answers(facts, call))
+        .or_else(|| gateway_responses(facts, call))
         .or_else(|| taken_over(facts, call))
 }
 
@@ -66,10 +66,10 @@ fn handshakes(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Traf
     let recent = clients.counts_since(HISTORY_STEPS as usize - 3);
     let (reason, _) = most_frequent(recent.flat_map(|counts| &counts.reasons))?;
     let failed = clients.with_reason(reason);
-    let nobody_is_served = served.destination.is_empty() && series::is_sustained(&failed);
+    let serves_no_clients = served.destination.is_empty() && series::is_sustained(&failed);
     let shift = series::shift(&served.requests(), &failed);
     let shift = shift.filter(|shift| {
-        facts.is_credible(served, *shift) || (nobody_is_served && shift.good_before > 1)
+        facts.is_credible(served, *shift) || (serves_no_clients && shift.good_before > 1)
     });
     // One connection carries many requests, so failed handshakes can be far fewer than the requests that are lost.
     let stop =
@@ -82,7 +82,7 @@ fn handshakes(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Traf
         .map_or("", |sample| &sample.detail);
     let is_misconfigured = CONFIGURATION_REASONS.contains(&reason.as_str())
         || (reason == "tls.refused_by_peer" && example.contains(NO_INTERMEDIATE));
-    if onset.is_none() && !(nobody_is_served && is_misconfigured) {
+    if onset.is_none() && !(serves_no_clients && is_misconfigured) {
         return None;
     }
     let percent = shift.map_or(100, |shift| shift.percent);
@@ -127,7 +127,7 @@ fn handshake_remedy(gateway: &str, reason: &str, example: &str) -> String {
     }
 }
 
-fn own_answers(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<TrafficAnomaly> {
+fn gateway_responses(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<TrafficAnomaly> {
     let gateway = served.source;
     let unrouted = facts
         .calls_of(gateway)
@@ -137,7 +137,7 @@ fn own_answers(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Tra
         series::shift(&served.requests(), &answers)
             .filter(|shift| facts.is_credible(served, *shift))
     };
-    let refusal = OWN_ANSWERS.iter().find_map(|reason| {
+    let refusal = GATEWAY_RESPONSE_REASONS.iter().find_map(|reason| {
         let shift = shift_to(unrouted.with_reason(reason))?;
         let answer = match facts.sample(unrouted, reason) {
             Some(sample) if sample.status > 0 => {

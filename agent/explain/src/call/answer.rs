@@ -67,9 +67,9 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
         Some(entry) => {
             let change = |entry: &mut Value| without_limits(&mut entry["UpstreamConfig"]);
             let remedy = change_entry(reader, entry.kind, caller, change);
-            step.decided_by(Some(entry)).mended_by(remedy)
+            step.decided_by(Some(entry)).with_remedy(remedy)
         }
-        None => step.mended_by(format!(
+        None => step.with_remedy(format!(
             "remove limits from the config of the upstream {upstream} of {caller}, and register \
              it again"
         )),
@@ -123,7 +123,7 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
         return APPLICATION
             .failed(text)
             .because("proxy.local_service_port")
-            .mended_by(format!("set the port of {name}, and register it again"));
+            .with_remedy(format!("set the port of {name}, and register it again"));
     }
     if case.traffic.is_proven() || case.traffic.is_probe_complete() {
         return APPLICATION.ok(format!("{name} accepts connections"));
@@ -171,7 +171,7 @@ pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> E
     APPLICATION
         .failed(text)
         .because("proxy.no_application")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Returns an address other than `registered` at which a passing health check reaches the application.
@@ -211,7 +211,7 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         return ANSWER
             .failed(text)
             .because("call.failures")
-            .mended_by(super::failure::watch_failures(case))
+            .with_remedy(super::failure::watch_failures(case))
             .observed()
             .partly(true);
     }
@@ -252,23 +252,23 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         }
         _ if traffic
             .failure
-            .is_some_and(|failure| failure.may_be_hang_up()) =>
+            .is_some_and(|failure| failure.may_be_client_disconnect()) =>
         {
             ANSWER.unknown(rate)
         }
-        failures if traffic.is_mostly_well => ANSWER
+        failures if traffic.most_succeed => ANSWER
             .warning(format!(
                 "{rate}. {failures} of {} calls failed in the last minute",
                 traffic.requests
             ))
             .because("call.failures")
-            .mended_by(super::failure::watch_failures(case)),
+            .with_remedy(super::failure::watch_failures(case)),
         failures => ANSWER
             .failed(format!(
                 "{failures} of {} calls from {caller} to {destination} failed in the last minute",
                 traffic.requests
             ))
             .because("call.failures")
-            .mended_by(super::failure::watch_failures(case)),
+            .with_remedy(super::failure::watch_failures(case)),
     }
 }

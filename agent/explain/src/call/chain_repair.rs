@@ -29,7 +29,7 @@ pub(super) struct DeadTarget<'a> {
 impl DeadTarget<'_> {
     /// Returns `true` if `service` and `subset` refer to this target. An empty `service` defaults to `own`, the name of
     /// the referring config entry.
-    fn is_meant(&self, own: &str, service: &str, subset: &str) -> bool {
+    fn is_referenced_by(&self, own: &str, service: &str, subset: &str) -> bool {
         let service = if service.is_empty() { own } else { service };
         service.eq_ignore_ascii_case(self.service)
             && (self.subset.is_empty() || self.subset == subset)
@@ -41,20 +41,22 @@ impl DeadTarget<'_> {
         match &entry.body {
             ConfigEntryBody::Splitter(splitter) => {
                 let mut splits = splitter.splits.iter();
-                splits.any(|split| self.is_meant(own, &split.service, &split.service_subset))
+                splits
+                    .any(|split| self.is_referenced_by(own, &split.service, &split.service_subset))
             }
             ConfigEntryBody::Router(router) => {
                 let routes = router.routes.iter();
                 let mut destinations = routes.filter_map(|route| route.destination.as_ref());
-                destinations.any(|to| self.is_meant(own, &to.service, &to.service_subset))
+                destinations.any(|to| self.is_referenced_by(own, &to.service, &to.service_subset))
             }
             ConfigEntryBody::Resolver(resolver) => {
                 let redirect = resolver.redirect.as_ref();
                 let is_default = !resolver.default_subset.is_empty()
-                    && self.is_meant(own, own, &resolver.default_subset);
+                    && self.is_referenced_by(own, own, &resolver.default_subset);
                 is_default
-                    || redirect
-                        .is_some_and(|to| self.is_meant(own, &to.service, &to.service_subset))
+                    || redirect.is_some_and(|to| {
+                        self.is_referenced_by(own, &to.service, &to.service_subset)
+                    })
             }
             _ => false,
         }
@@ -62,12 +64,12 @@ impl DeadTarget<'_> {
 }
 
 /// Returns the config entry that routes requests for `service` to the target, and a command that fixes the entry.
-/// `meant` is the service name that was probably intended.
+/// `suggestion` is the service name that was probably intended.
 pub(super) fn repair<'a>(
     reader: StateReader<'a>,
     service: &str,
     dead: &DeadTarget<'_>,
-    meant: Option<&str>,
+    suggestion: Option<&str>,
 ) -> (Option<&'a Arc<ParsedConfigEntry>>, String) {
     let own = CHAIN_KINDS
         .into_iter()
@@ -80,9 +82,9 @@ pub(super) fn repair<'a>(
     };
     let kind = entry.kind;
     let name = entry.name.as_str();
-    let command = match (meant, &entry.body) {
-        (Some(meant), _) => change_entry(reader, kind, name, |value| {
-            rename_service(value, dead.service, meant);
+    let command = match (suggestion, &entry.body) {
+        (Some(suggestion), _) => change_entry(reader, kind, name, |value| {
+            rename_service(value, dead.service, suggestion);
         }),
         (None, ConfigEntryBody::Splitter(splitter)) => match moved_weights(splitter, name, dead) {
             Some(weights) => change_entry(reader, kind, name, |value| {
@@ -96,7 +98,7 @@ pub(super) fn repair<'a>(
         (None, ConfigEntryBody::Router(router)) => {
             let is_live = router.routes.iter().map(|route| {
                 let to = route.destination.as_ref();
-                !to.is_some_and(|to| dead.is_meant(name, &to.service, &to.service_subset))
+                !to.is_some_and(|to| dead.is_referenced_by(name, &to.service, &to.service_subset))
             });
             let is_live: Vec<bool> = is_live.collect();
             change_entry(reader, kind, name, |value| {
@@ -142,7 +144,7 @@ fn moved_weights(
     dead: &DeadTarget<'_>,
 ) -> Option<Vec<Value>> {
     let weights = splitter.splits.iter().map(|split| {
-        let is_dead = dead.is_meant(name, &split.service, &split.service_subset);
+        let is_dead = dead.is_referenced_by(name, &split.service, &split.service_subset);
         (is_dead, split.weight.hundredths)
     });
     let mut weights: Vec<(bool, i64)> = weights.collect();

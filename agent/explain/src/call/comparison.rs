@@ -56,7 +56,7 @@ fn anomaly(case: &CallCase<'_>) -> Option<ExplainStep> {
     };
     Some(
         step.because("call.changed")
-            .mended_by(anomaly.remedy)
+            .with_remedy(anomaly.remedy)
             .partly(!anomaly.is_outage),
     )
 }
@@ -88,6 +88,6 @@ fn failed_handshake(case: &CallCase<'_>) -> Option<ExplainStep> {
         CLIENTS
             .warning(text)
             .because(&*latest.reason)
-            .mended_by(format!("weft explain {}", latest.reason)),
+            .with_remedy(format!("weft explain {}", latest.reason)),
     )
 }

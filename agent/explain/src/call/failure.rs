@@ -59,7 +59,7 @@ pub(super) fn failure_step(
         "proxy.no_upstream" | "proxy.no_port" => UPSTREAM
             .failed(detail_of(&failure))
             .because(reason)
-            .mended_by(format!("weft explain {reason}")),
+            .with_remedy(format!("weft explain {reason}")),
         "proxy.no_application" | "egress.tls" if case.destination.is_outside_mesh => {
             terminating::unreachable(case, &failure)
         }
@@ -87,7 +87,7 @@ pub(super) fn failure_step(
         "proxy.wrong_protocol" => recognized(case, &failure),
         "http.login_needs_tcp" => as_recorded(&failure)
             .decided_by(defaults_entry(case, &case.destination.name))
-            .mended_by(set_field(
+            .with_remedy(set_field(
                 case.facts.cluster.reader,
                 Kind::ServiceDefaults,
                 &case.destination.name,
@@ -101,7 +101,7 @@ pub(super) fn failure_step(
             ))
             .because(reason)
             .decided_by(defaults_entry(case, &case.destination.name))
-            .mended_by(set_field(
+            .with_remedy(set_field(
                 case.facts.cluster.reader,
                 Kind::ServiceDefaults,
                 &case.destination.name,
@@ -126,7 +126,7 @@ pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
     ANSWER
         .failed(detail_of(failure))
         .because(reason)
-        .mended_by(format!("weft explain {reason}"))
+        .with_remedy(format!("weft explain {reason}"))
 }
 
 /// Builds the step for a connection reset. The message names both sides, because proxies do not record which side reset
@@ -134,7 +134,7 @@ pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
 fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let caller = &case.caller.name;
     let name = &case.destination.name;
-    let step = if failure.may_be_hang_up() {
+    let step = if failure.may_be_client_disconnect() {
         ANSWER.warning(format!("{caller} or {name} reset a connection, which is normal if {caller} disconnects before it has read the whole response"))
     } else {
         ANSWER.failed(format!(
@@ -142,7 +142,7 @@ fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
         ))
     };
     step.because(&failure.request.reason)
-        .mended_by(format!("if {caller} reports errors, see the log of {name}"))
+        .with_remedy(format!("if {caller} reports errors, see the log of {name}"))
 }
 
 /// Returns the node of the proxy that received the call, or `None` if that node is not in this datacenter.
@@ -184,7 +184,7 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
                  recently, {cause}",
                 request_name(failure)
             ))
-            .mended_by(format!(
+            .with_remedy(format!(
                 "see the log of {name} for why it is slow, or raise the timeout in {}",
                 case.caller.name
             )),
@@ -194,7 +194,7 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
                  recently, {cause}",
                 request_name(failure)
             ))
-            .mended_by(format!(
+            .with_remedy(format!(
                 "see the log of {name} for why it is slow, or raise the deadline in {}",
                 case.caller.name
             )),
@@ -203,14 +203,14 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
                 "clients disconnect before the responses of {name} end, which is normal only for \
                  streams. Most recently, {cause}"
             ))
-            .mended_by(watch_failures(case)),
+            .with_remedy(watch_failures(case)),
         _ if !has_waited => ANSWER
             .failed(format!(
                 "{} disconnects after {} ms, without waiting for the response of {name}",
                 case.caller.name,
                 request.took_micros / 1_000
             ))
-            .mended_by(format!(
+            .with_remedy(format!(
                 "check the timeouts in {}, and whether it cancels requests",
                 case.caller.name
             )),
@@ -218,7 +218,7 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
             .failed(format!(
                 "calls to {name} fail, and the cause is not known: {cause}"
             ))
-            .mended_by(watch_failures(case)),
+            .with_remedy(watch_failures(case)),
     };
     step.because(&request.reason)
 }
@@ -269,7 +269,7 @@ fn bad_status(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep
         ANSWER
             .failed(format!("{text}, so the cause is in the application"))
             .because("call.failures")
-            .mended_by(watch_failures(case))
+            .with_remedy(watch_failures(case))
     })
 }
 
@@ -301,7 +301,7 @@ fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Ex
         ANSWER
             .failed(text)
             .because("call.failures")
-            .mended_by(on_node(&command, &node)),
+            .with_remedy(on_node(&command, &node)),
     )
 }
 
@@ -321,7 +321,7 @@ fn no_endpoint(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Exp
         INSTANCES
             .failed(text)
             .because("proxy.endpoints_unknown")
-            .mended_by(on_node("weft check -only=views -only=servers", &node))
+            .with_remedy(on_node("weft check -only=views -only=servers", &node))
     })
 }
 
@@ -334,7 +334,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
                 detail_of(failure)
             ))
             .because("proxy.no_application")
-            .mended_by(
+            .with_remedy(
                 "configure the application to listen at that port on the pod's address, not only \
                  on loopback, or correct the Service's targetPort",
             );
@@ -377,7 +377,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
                  refused: a firewall blocks them, or {name} does not accept them"
             ))
             .because("proxy.no_application")
-            .mended_by(format!("allow TCP to {address} in the firewall of {node}"));
+            .with_remedy(format!("allow TCP to {address} in the firewall of {node}"));
     }
     not_listening(case, &node, &address)
 }
@@ -408,7 +408,7 @@ fn foreign_address(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option
         CONNECTION
             .failed(text)
             .because(&*failure.request.reason)
-            .mended_by(remedy)
+            .with_remedy(remedy)
     })
 }
 
@@ -422,7 +422,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         return CONNECTION
             .failed(fault.text)
             .because(fault.reason)
-            .mended_by(fault.remedy);
+            .with_remedy(fault.remedy);
     }
     if let Some(step) = foreign_address(case, failure) {
         return step;
@@ -440,7 +440,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
             return PROXIES
                 .failed(fault.text)
                 .because(fault.reason)
-                .mended_by(fault.remedy);
+                .with_remedy(fault.remedy);
         }
         let node = called.map_or("the called node".into(), |one| cluster.node_name(&one.node));
         let text = format!(
@@ -457,7 +457,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
                 "the instance of {} on {node} has no port, so it only makes calls",
                 case.destination.name
             );
-            return PROXIES.failed(text).because(&*request.reason).mended_by(
+            return PROXIES.failed(text).because(&*request.reason).with_remedy(
                 "register its port; for a container, with expose or the label weft.port",
             );
         }
@@ -471,7 +471,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
             return CONNECTION
                 .failed(text)
                 .because(&*request.reason)
-                .mended_by(format!(
+                .with_remedy(format!(
                     "allow TCP from {from} to {} in the firewalls",
                     request.upstream
                 ));
@@ -479,7 +479,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         return PROXIES
             .failed(text)
             .because(&*request.reason)
-            .mended_by(on_node("systemctl restart weft-proxy", &node));
+            .with_remedy(on_node("systemctl restart weft-proxy", &node));
     }
     let (address, port) = match request.upstream.rsplit_once(':') {
         Some((_, port)) => (request.upstream.as_str(), port),
@@ -495,7 +495,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
             case.destination.name
         ))
         .because(&*request.reason)
-        .mended_by(format!(
+        .with_remedy(format!(
             "open port {port} for TCP from {from} to {address} in the firewalls"
         ))
 }
@@ -521,11 +521,11 @@ fn too_slow(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
             let remedy = change_entry(reader, kind, &case.upstream, |entry| {
                 replace_members(entry, "RequestTimeout", &longer);
             });
-            step.decided_by(entry).mended_by(remedy)
+            step.decided_by(entry).with_remedy(remedy)
         }
         None => step
             .decided_by(defaults_entry(case, destination))
-            .mended_by(set_field(
+            .with_remedy(set_field(
                 reader,
                 Kind::ServiceDefaults,
                 destination,
@@ -562,7 +562,7 @@ fn closed(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     APPLICATION
         .failed(text)
         .because(&*failure.request.reason)
-        .mended_by(format!(
+        .with_remedy(format!(
             "find the cause in the log of {name}: it may have crashed"
         ))
 }
@@ -584,7 +584,7 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
                 "{caller} has more concurrent calls to {destination} than {place} allow"
             ))
             .because(&*request.reason)
-            .mended_by(format!("raise {place} of {caller}, and register it again"));
+            .with_remedy(format!("raise {place} of {caller}, and register it again"));
     }
     let command = read_entry(Kind::ServiceDefaults, service);
     LIMITS
@@ -593,7 +593,7 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         ))
         .because(&*request.reason)
         .decided_by(entry)
-        .mended_by(format!("raise {limit}: {command}"))
+        .with_remedy(format!("raise {limit}: {command}"))
 }
 
 fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
@@ -652,5 +652,5 @@ fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Ex
             "the proxy on {node} closes connections, because a certificate {why}. {detail}"
         ))
         .because(reason)
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }

@@ -29,7 +29,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         None => CALLER
             .failed(format!("there is no peer {peer}"))
             .because("proxy.upstream_peer")
-            .mended_by("weft peering list"),
+            .with_remedy("weft peering list"),
     }];
     let is_exported = reader.exported_services().any(|exported| {
         weft_catalog::mesh::stands_for(&exported.name, destination)
@@ -44,7 +44,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         DESTINATION
             .failed(format!("{destination} is not exported to {peer}"))
             .because("proxy.not_exported")
-            .mended_by(
+            .with_remedy(
                 ShellCommand::new("weft services export")
                     .flag("name", destination)
                     .flag("consumer-peers", peer),
@@ -72,7 +72,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
             ))
             .because(decision.reason)
             .decided_by(entries[0])
-            .mended_by(change_entry(
+            .with_remedy(change_entry(
                 reader,
                 Kind::ServiceIntentions,
                 super::intention::intentions_owner(reader, destination),
@@ -104,7 +104,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
             .failed(failure_cause(failure.request))
             .because(reason.unwrap_or(COUNTED_FAILURES));
         Some(
-            step.mended_by(
+            step.with_remedy(
                 ShellCommand::new("weft tap")
                     .arg(destination)
                     .switch("failures"),
@@ -114,7 +114,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let question = format!("{} calls {destination}", facts.caller);
     let success = format!("{question} and gets responses {}", traffic.frequency());
     // Calls that fail before reaching this cluster are not recorded here.
-    let unseen = || {
+    let unconfirmed_summary = || {
         format!(
             "{}: no call has arrived recently; run weft explain in the cluster of {peer}",
             probe::UNCONFIRMED
@@ -123,6 +123,6 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let has_success = traffic.has_success();
     Some(
         Explanation::conclude(question.clone(), steps, true, success)
-            .require_success(has_success, unseen),
+            .require_success(has_success, unconfirmed_summary),
     )
 }

@@ -18,7 +18,7 @@ const CRITICAL: &str = "critical";
 
 /// Returns a failed step with the first critical problem of a calling gateway that is not listening, or `None` if there
 /// is no such gateway.
-pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
+pub(super) fn gateway_not_listening(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let mut gateways = case.caller.proxies.iter();
     gateways.find_map(|gateway| {
@@ -41,7 +41,7 @@ pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
             PROXIES
                 .failed(text)
                 .because(&*problem.reason)
-                .mended_by(on_node(
+                .with_remedy(on_node(
                     if problem.reason == PROCESS {
                         "systemctl restart weft-proxy"
                     } else {
@@ -65,7 +65,7 @@ pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
     // The proxy configuration contains only the final target of a redirect, so a redirected service would appear to
     // have no route.
     let is_redirected = case.called_services().len() > 1;
-    if !has_no_route || is_redirected || silent_gateway(case).is_some() {
+    if !has_no_route || is_redirected || gateway_not_listening(case).is_some() {
         return UPSTREAM.ok(format!("{id} is a gateway and needs no upstream"));
     }
     let remedy = format!(
@@ -74,7 +74,7 @@ pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
     UPSTREAM
         .failed(format!("the gateway {gateway} has no route to {name}"))
         .because("call.no_upstream")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Builds the step for a request that the gateway rejected without calling the service. Returns `None` for any other
@@ -114,7 +114,7 @@ pub(super) fn own_response(
         ),
         _ => format!("weft explain {reason}"),
     };
-    Some(kind.failed(text).because(reason).mended_by(remedy))
+    Some(kind.failed(text).because(reason).with_remedy(remedy))
 }
 
 /// Returns the `jwt-provider` used by the routes to the destination, if there is exactly one provider.

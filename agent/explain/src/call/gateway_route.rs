@@ -36,7 +36,7 @@ pub(super) struct GatewayRouting {
 /// the query specifies no host.
 pub(super) fn routing(facts: &CallFacts<'_>, routes: &GatewayRoutes) -> Option<GatewayRouting> {
     let search = RouteSearch::new(facts, routes);
-    let own = search.own_rules();
+    let own = search.destination_rules();
     if facts.path.is_empty() && !own.is_empty() {
         return Some(GatewayRouting {
             step: search.overview(&own),
@@ -65,8 +65,11 @@ pub(super) fn routing(facts: &CallFacts<'_>, routes: &GatewayRoutes) -> Option<G
         _ => 1,
     })?;
     if best.step.verdict == StepVerdict::Ok {
-        let rivals = own.iter().flat_map(|own| search.rival_hosts(own)).collect();
-        best.step = search.with_rivals(best.step.text, rivals);
+        let rivals = own
+            .iter()
+            .flat_map(|own| search.competing_hosts(own))
+            .collect();
+        best.step = search.with_competing_rules(best.step.text, rivals);
     }
     Some(best)
 }
@@ -80,7 +83,7 @@ struct RouteSearch<'a> {
 }
 
 /// A routing rule that forwards to the destination.
-struct OwnRule<'a> {
+struct DestinationRule<'a> {
     port: u16,
     host: &'a BoundHost,
     rule: &'a BoundRule,
@@ -89,7 +92,7 @@ struct OwnRule<'a> {
 }
 
 /// A rule that captures requests which would otherwise match a rule for the destination.
-struct RivalRule<'a> {
+struct CompetingRule<'a> {
     rule: &'a BoundRule,
     /// Human-readable match condition, such as `host shop.example`.
     condition: String,
@@ -116,7 +119,7 @@ impl<'a> RouteSearch<'a> {
         }
     }
 
-    fn is_own(&self, rule: &BoundRule) -> bool {
+    fn forwards_to_destination(&self, rule: &BoundRule) -> bool {
         let mut services = rule.services.iter().filter(|service| service.weight > 0);
         services.any(|service| {
             self.services
@@ -136,7 +139,7 @@ impl<'a> RouteSearch<'a> {
     }
 
     /// Returns the rules that forward to the destination, restricted to the queried host if one was given.
-    fn own_rules(&self) -> Vec<OwnRule<'a>> {
+    fn destination_rules(&self) -> Vec<DestinationRule<'a>> {
         let routes = self.routes;
         let hosts: Vec<(u16, &BoundHost)> = match self.facts.host() {
             Some(host) => self
@@ -154,7 +157,7 @@ impl<'a> RouteSearch<'a> {
             host.rules
                 .iter()
                 .enumerate()
-                .map(move |(at, rule)| OwnRule {
+                .map(move |(at, rule)| DestinationRule {
                     port,
                     host,
                     rule,
@@ -162,17 +165,19 @@ impl<'a> RouteSearch<'a> {
                 })
         });
         rules
-            .filter(|own| self.is_own(own.rule))
+            .filter(|own| self.forwards_to_destination(own.rule))
             .take(EXAMINED_MAX)
             .collect()
     }
 
     /// Builds the routing step for a query that specifies no path.
-    fn overview(&self, own: &[OwnRule<'a>]) -> ExplainStep {
+    fn overview(&self, own: &[DestinationRule<'a>]) -> ExplainStep {
         let destination = self.facts.destination;
-        let shadowing = |own: &OwnRule<'a>| {
+        let shadowing = |own: &DestinationRule<'a>| {
             let mut earlier = own.earlier.iter();
-            earlier.find(|rule| rule.matching == own.rule.matching && !self.is_own(rule))
+            earlier.find(|rule| {
+                rule.matching == own.rule.matching && !self.forwards_to_destination(rule)
+            })
         };
         let winners: Option<Vec<&BoundRule>> = own.iter().map(shadowing).collect();
         let sources = listed(own.iter().map(|own| self.source(own.rule).to_owned()));
@@ -185,18 +190,18 @@ impl<'a> RouteSearch<'a> {
             return self.with_route(ROUTE.failed(text).because(OTHER_ROUTE), winner);
         }
         let rivals = own.iter().flat_map(|own| {
-            self.rival_hosts(own)
+            self.competing_hosts(own)
                 .into_iter()
-                .chain(self.rival_rules(own))
+                .chain(self.competing_rules(own))
         });
-        self.with_rivals(
+        self.with_competing_rules(
             format!("requests go to {destination} through {sources}"),
             rivals.collect(),
         )
     }
 
     /// Returns the rules for more specific host names, which capture all requests for those hosts.
-    fn rival_hosts(&self, own: &OwnRule<'a>) -> Vec<RivalRule<'a>> {
+    fn competing_hosts(&self, own: &DestinationRule<'a>) -> Vec<CompetingRule<'a>> {
         if self.facts.host().is_some() {
             return Vec::new();
         }
@@ -209,10 +214,13 @@ impl<'a> RouteSearch<'a> {
             .flat_map(|listener| &listener.hosts)
             .filter(|host| {
                 accepts_host(&own.host.hostname, &host.hostname)
-                    && !host.rules.iter().any(|rule| self.is_own(rule))
+                    && !host
+                        .rules
+                        .iter()
+                        .any(|rule| self.forwards_to_destination(rule))
             });
         let rivals = hosts.filter_map(|host| {
-            Some(RivalRule {
+            Some(CompetingRule {
                 rule: host.rules.last()?,
                 condition: format!("host {}", host.hostname),
             })
@@ -222,7 +230,7 @@ impl<'a> RouteSearch<'a> {
 
     /// Returns higher-priority rules from other routes that match some of the same paths. Rules in the same route are
     /// skipped, because their order is intentional.
-    fn rival_rules(&self, own: &OwnRule<'a>) -> Vec<RivalRule<'a>> {
+    fn competing_rules(&self, own: &DestinationRule<'a>) -> Vec<CompetingRule<'a>> {
         let wanted = &own.rule.matching;
         let rules = own.earlier.iter().filter(|rule| {
             let other = &rule.matching;
@@ -231,18 +239,24 @@ impl<'a> RouteSearch<'a> {
                 "" => path == wanted.path_exact || path == wanted.path_regex,
                 prefix => prefix == "/" || path.starts_with(prefix),
             };
-            overlaps && !self.is_own(rule) && route_name(rule) != route_name(own.rule)
+            overlaps
+                && !self.forwards_to_destination(rule)
+                && route_name(rule) != route_name(own.rule)
         });
         rules
             .take(EXAMINED_MAX)
-            .map(|rule| RivalRule {
+            .map(|rule| CompetingRule {
                 rule,
                 condition: route_conditions(&rule.matching),
             })
             .collect()
     }
 
-    fn with_rivals(&self, text: String, mut rivals: Vec<RivalRule<'_>>) -> ExplainStep {
+    fn with_competing_rules(
+        &self,
+        text: String,
+        mut rivals: Vec<CompetingRule<'_>>,
+    ) -> ExplainStep {
         // The route that was changed last is the most likely cause.
         rivals.sort_by_cached_key(|rival| {
             let entry = route_name(rival.rule).and_then(|name| {
@@ -257,7 +271,7 @@ impl<'a> RouteSearch<'a> {
         let Some(first) = rivals.first() else {
             return ROUTE.ok(text);
         };
-        let described = rivals.iter().map(|RivalRule { rule, condition }| {
+        let described = rivals.iter().map(|CompetingRule { rule, condition }| {
             if self.is_shown(rule) {
                 format!(
                     "{} takes the requests for {condition}",
@@ -289,7 +303,7 @@ impl<'a> RouteSearch<'a> {
                     self.source(rule),
                     self.effect(rule)
                 );
-                if self.is_own(rule) {
+                if self.forwards_to_destination(rule) {
                     let name = route_name(rule).unwrap_or(gateway);
                     rewrite =
                         rewritten.map(|path| PathChange::new(facts, Kind::HttpRoute, name, &path));
@@ -322,7 +336,7 @@ impl<'a> RouteSearch<'a> {
                         );
                         self.with_route(ROUTE.failed(text), rule)
                     }
-                    None => ROUTE.failed(text).mended_by(format!(
+                    None => ROUTE.failed(text).with_remedy(format!(
                         "add the host {host} to a listener and a route of {gateway}"
                     )),
                 }
@@ -406,7 +420,7 @@ impl<'a> RouteSearch<'a> {
     /// or its namespace.
     fn is_shown(&self, rule: &BoundRule) -> bool {
         let shows = self.facts.cluster.shows_service;
-        self.is_own(rule)
+        self.forwards_to_destination(rule)
             || rule.services.iter().all(|service| shows(&service.name))
                 && route_name(rule)
                     .is_none_or(|name| ServiceName::parse(name).is_in_default() || shows(name))
@@ -445,7 +459,7 @@ impl<'a> RouteSearch<'a> {
             .reader
             .config_entry(Kind::HttpRoute, name)
             .rows;
-        step.decided_by(entry.map(|entry| &**entry)).mended_by(
+        step.decided_by(entry.map(|entry| &**entry)).with_remedy(
             read_entry(Kind::HttpRoute, name)
                 .comment("if this is not intended, change its Hostnames or Rules"),
         )

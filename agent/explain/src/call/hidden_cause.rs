@@ -51,10 +51,10 @@ pub(super) fn exhausted_proxy(case: &CallCase<'_>) -> Option<ExplainStep> {
     ));
     Some(
         step.because(&*request.reason)
-            .mended_by(on_node(resource.remedy, &node))
+            .with_remedy(on_node(resource.remedy, &node))
             .about("system")
             .observed()
-            .partly(case.traffic.is_mostly_well),
+            .partly(case.traffic.most_succeed),
     )
 }
 
@@ -86,7 +86,7 @@ pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<E
         ANSWER
             .failed(text)
             .because(COUNTED_FAILURES)
-            .mended_by(command),
+            .with_remedy(command),
     )
 }
 
@@ -123,5 +123,5 @@ pub(super) fn lost_responses(case: &CallCase<'_>, from: &str, place: &str) -> Op
         "{name} {place} answers quickly, but its responses do not arrive at {from}: the network \
          between them loses packets"
     ));
-    Some(step.mended_by(format!("check the MTU and the firewalls between {from} and {name} {place}; small packets still pass")))
+    Some(step.with_remedy(format!("check the MTU and the firewalls between {from} and {name} {place}; small packets still pass")))
 }

@@ -51,7 +51,7 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
             // No specific request was queried, so L7 and JWT rules can only be summarized.
             "intention.l7" if is_http(case) => some_requests(case, service, &decision),
             "intention.jwt" if is_http(case) => with_token(case, &decision),
-            _ => judged(case, service, &decision, (case.facts.method, path)),
+            _ => decision_step(case, service, &decision, (case.facts.method, path)),
         }
     });
     combined(steps.collect()).unwrap_or_else(|| INTENTION.skipped("there is no service to call"))
@@ -104,12 +104,12 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
         return None;
     }
     let proxies = case.destination.proxies.iter();
-    let mut ignorant = proxies.filter(|proxy| {
+    let mut without_intentions = proxies.filter(|proxy| {
         let observed = cluster.proxy(proxy.node(), proxy.id());
         observed.is_some_and(|observed| observed.reports() && !observed.has_intentions)
     });
-    let proxy = ignorant.next()?;
-    let is_partial = ignorant.count() + 1 < case.destination.proxies.len();
+    let proxy = without_intentions.next()?;
+    let is_partial = without_intentions.count() + 1 < case.destination.proxies.len();
     let node = cluster.node_name(proxy.node());
     let text = format!(
         "{} on {node} denies all callers, because its agent has not received the intentions",
@@ -118,7 +118,7 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
     let step = INTENTION
         .failed(text)
         .because("intention.unknown")
-        .mended_by(on_node("weft check -only=servers -only=views", &node));
+        .with_remedy(on_node("weft check -only=servers -only=views", &node));
     Some(step.partly(is_partial))
 }
 
@@ -142,7 +142,7 @@ fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecisio
         ))
         .because("intention.l7")
         .decided_by(deciding(case, decision))
-        .mended_by(allow(
+        .with_remedy(allow(
             &case.caller.name,
             owner,
             is_exact(case, owner, decision),
@@ -202,7 +202,7 @@ fn is_audited(case: &CallCase<'_>, decision: &IntentionDecision) -> bool {
 
 /// Builds the step for an intention decision. `method` and `path` identify the queried request, and are empty if the
 /// query covers all requests.
-fn judged(
+fn decision_step(
     case: &CallCase<'_>,
     service: &str,
     decision: &IntentionDecision,
@@ -297,7 +297,7 @@ fn judged(
     };
     step.because(decision.reason)
         .decided_by(deciding(case, decision))
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Returns `true` if a denial specifically targets the caller or the request. A wildcard denial is treated as a
@@ -483,12 +483,12 @@ pub(super) fn observed_denial(
         let step = step
             .because(&request.reason)
             .decided_by(deciding(case, &decision))
-            .mended_by(format!("weft explain {}", request.reason));
+            .with_remedy(format!("weft explain {}", request.reason));
         return needs_token.then_some(step);
     }
     if !decision.allowed {
         let sent_request = (request.method.as_str(), request.path.as_str());
-        return Some(judged(case, service, &decision, sent_request));
+        return Some(decision_step(case, service, &decision, sent_request));
     }
     let called = super::failure::called_node(case, failure);
     let node = cluster.node_name(called.unwrap_or(failure.node));
@@ -497,13 +497,13 @@ pub(super) fn observed_denial(
     if is_probe && called.is_some_and(|called| cluster.report(called).is_none()) {
         let text = format!(
             "the intentions allow the call, but the proxy of {service} on {node} still denies it: {}",
-            super::proxies::CUT_OFF
+            super::proxies::AGENT_DISCONNECTED
         );
         return Some(
             INTENTION
                 .failed(text)
                 .because("call.no_report")
-                .mended_by(super::proxies::reconnect(&node)),
+                .with_remedy(super::proxies::reconnect(&node)),
         );
     }
     let proxy = cluster.proxy(failure.node, &request.instance);
@@ -513,7 +513,7 @@ pub(super) fn observed_denial(
             "the proxy of {service} on {node} still denies the call, because it uses older intentions"
         );
         let step = INTENTION.failed(text).because("call.proxy_behind");
-        return Some(step.mended_by(on_node("systemctl restart weft-proxy", &node)));
+        return Some(step.with_remedy(on_node("systemctl restart weft-proxy", &node)));
     }
     let is_other_default =
         request.reason == "intention.default_deny" && decision.reason == "intention.default_allow";
@@ -525,7 +525,7 @@ pub(super) fn observed_denial(
             INTENTION
                 .failed(text)
                 .because("call.proxy_behind")
-                .mended_by(super::proxies::reconnect(&node)),
+                .with_remedy(super::proxies::reconnect(&node)),
         );
     }
     is_other_default.then(|| {
@@ -537,6 +537,6 @@ pub(super) fn observed_denial(
         INTENTION
             .failed(text)
             .because("intention.default_deny")
-            .mended_by(on_node(remedy, &node))
+            .with_remedy(on_node(remedy, &node))
     })
 }

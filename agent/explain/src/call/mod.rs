@@ -141,7 +141,7 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
         .iter()
         .find(|proxy| facts.cluster.report(proxy.node()).is_none());
     let silent = silent.map(|proxy| facts.cluster.node_name(proxy.node()));
-    let unseen = || {
+    let unconfirmed_summary = || {
         if let Some(text) = idle_caller {
             return text;
         }
@@ -151,9 +151,10 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
                 probe::UNCONFIRMED
             );
         }
-        probe::unseen(&case.traffic, silent.as_deref())
+        probe::unconfirmed_summary(&case.traffic, silent.as_deref())
     };
-    Explanation::conclude(question, steps, true, success).require_success(has_success, unseen)
+    Explanation::conclude(question, steps, true, success)
+        .require_success(has_success, unconfirmed_summary)
 }
 
 /// Returns the summary for a working call.
@@ -185,7 +186,7 @@ pub(crate) fn request_steps<'a>(
     }
     let mut case = CallCase::read(facts);
     case.traffic.failure = failure;
-    case.traffic.is_mostly_well = false;
+    case.traffic.most_succeed = false;
     case.traffic.intermittent = None;
     let mut steps = evaluated_steps(&case);
     insert_gateway_route(&case, &mut steps);
@@ -293,8 +294,9 @@ impl<'a> CallCase<'a> {
         let caller = ServicePresence::read(reader, facts.caller);
         let mut destination = ServicePresence::read(reader, facts.destination);
         destination.proxies.retain(|proxy| !proxy.is_worker());
-        let detour = upstream::detour(&facts.cluster, &caller, &destination.name);
-        let (upstream, mut chain) = detour.unwrap_or_else(|| {
+        let indirect_upstream =
+            upstream::indirect_upstream(&facts.cluster, &caller, &destination.name);
+        let (upstream, mut chain) = indirect_upstream.unwrap_or_else(|| {
             let chain = summarize_chain(reader, &destination.name, facts.cluster.datacenter);
             (destination.name.clone(), chain)
         });

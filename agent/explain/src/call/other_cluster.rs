@@ -58,7 +58,7 @@ pub(super) fn steps<'a>(
     );
     if failure.is_some() {
         traffic.failure = failure;
-        traffic.is_mostly_well = false;
+        traffic.most_succeed = false;
     }
     let call = RemoteCall {
         facts,
@@ -90,7 +90,7 @@ pub(super) fn steps<'a>(
         let step = PROXIES
             .failed(format!("{} on {node}: {}", proxy.id(), problem.detail))
             .because(PROCESS);
-        steps.push(step.mended_by(on_node("systemctl restart weft-proxy", &node)));
+        steps.push(step.with_remedy(on_node("systemctl restart weft-proxy", &node)));
     }
     steps.extend(probe::observed_steps(&traffic, |failure, _| {
         Some(call.failure(failure, traffic.is_probe_complete()))
@@ -132,10 +132,10 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     }
     let question = format!("{} calls {}", facts.caller, facts.destination);
     let success = super::success(&question, &traffic);
-    let unseen = || probe::unseen(&traffic, None);
+    let unconfirmed_summary = || probe::unconfirmed_summary(&traffic, None);
     Some(
         Explanation::conclude(question.clone(), steps, true, success)
-            .require_success(traffic.has_success(), unseen),
+            .require_success(traffic.has_success(), unconfirmed_summary),
     )
 }
 
@@ -170,7 +170,7 @@ impl RemoteCall<'_, '_> {
                 "the upstream {name} of {caller} points to {place}, which this cluster does not know"
             ))
             .because(reason)
-            .mended_by(format!(
+            .with_remedy(format!(
                 "correct or remove {field} in the upstream {name} of {caller}, and register it again"
             ))
     }
@@ -191,7 +191,7 @@ impl RemoteCall<'_, '_> {
                 "" => "this cluster",
                 name => name,
             };
-            return vec![step.because("proxy.not_imported").mended_by(format!(
+            return vec![step.because("proxy.not_imported").with_remedy(format!(
                 "in the cluster of {place}: add {service} to Services of the exported-services \
                  entry, with Peer = {name:?} among its Consumers"
             ))];
@@ -201,7 +201,7 @@ impl RemoteCall<'_, '_> {
             0 => CONNECTION
                 .failed(format!("{place} has no healthy mesh gateway"))
                 .because("proxy.no_mesh_gateway")
-                .mended_by(format!(
+                .with_remedy(format!(
                     "in the cluster of {place}: start a mesh gateway, and make its checks pass"
                 )),
             count => CONNECTION.ok(format!("{place} has {}", counted(count, "mesh gateway"))),
@@ -216,7 +216,7 @@ impl RemoteCall<'_, '_> {
                      in the mesh"
                 ))
                 .because("proxy.no_endpoint")
-                .mended_by(format!(
+                .with_remedy(format!(
                     "in the cluster of {place}: {}",
                     ShellCommand::new("weft explain health").arg(service)
                 )),
@@ -241,15 +241,18 @@ impl RemoteCall<'_, '_> {
         }
         if reason == "proxy.no_application" {
             let text = format!("{service} {there} does not accept connections from its proxy");
-            return APPLICATION.failed(text).because(reason).mended_by(format!(
+            return APPLICATION.failed(text).because(reason).with_remedy(format!(
                 "{there}: start {service}; if it runs, check its registered port and the firewall"
             ));
         }
         if reason == "proxy.client_gone" && request.progress == "sent" && is_reachable {
             let text = format!("{service} {there} is slow: {detail}");
-            return APPLICATION.failed(text).because(reason).mended_by(format!(
-                "{there}: see the log of {service} for why it is slow"
-            ));
+            return APPLICATION
+                .failed(text)
+                .because(reason)
+                .with_remedy(format!(
+                    "{there}: see the log of {service} for why it is slow"
+                ));
         }
         let is_of_certificate = reason.starts_with("identity.") || reason.starts_with("tls.");
         if let Some(clock) = reported_skew(&self.facts.cluster, [failure.node].into_iter())
@@ -268,7 +271,7 @@ impl RemoteCall<'_, '_> {
             return CERTIFICATE
                 .failed(text)
                 .because(reason)
-                .mended_by(on_node("weft check -only=gossip.clocks -only=ca", &node));
+                .with_remedy(on_node("weft check -only=gossip.clocks -only=ca", &node));
         }
         if reason.starts_with("intention.") {
             return INTENTION
@@ -276,7 +279,7 @@ impl RemoteCall<'_, '_> {
                     "the intentions of {place} deny calls from {caller} to {service}"
                 ))
                 .because(reason)
-                .mended_by(format!(
+                .with_remedy(format!(
                     "in the cluster of {place}: allow {caller} in the service-intentions entry of \
                      {service}, with the name of this cluster as its Peer"
                 ));
@@ -289,7 +292,7 @@ impl RemoteCall<'_, '_> {
                     request.upstream
                 ))
                 .because(reason)
-                .mended_by(format!(
+                .with_remedy(format!(
                     "check the mesh gateways of {place}, and the firewalls in front of them"
                 ));
         }
@@ -306,7 +309,7 @@ impl RemoteCall<'_, '_> {
                 "" => "call.failures",
                 reason => reason,
             })
-            .mended_by(format!(
+            .with_remedy(format!(
                 "{there}: {}",
                 ShellCommand::new("weft tap")
                     .arg(service)

@@ -47,18 +47,19 @@ pub(super) fn observed_steps<'a>(
         .is_some_and(|failure| SYMPTOMS.contains(&failure.request.reason.as_str()));
     let of_probe = attempt.and_then(|attempt| {
         // An application may legitimately ignore a connection that sends no request, as the probe does.
-        if attempt.request.reason == SOFT_FAULTS[0] && traffic.succeeds_meanwhile && !is_symptom {
+        if attempt.request.reason == SOFT_FAULTS[0] && traffic.succeeded_since_probe && !is_symptom
+        {
             return None;
         }
         let mut step = explain(attempt, true)?.observed();
         let is_everywhere = failed().count() == traffic.attempts.len();
-        let is_felt = is_symptom
+        let affects_calls = is_symptom
             || traffic
                 .failure
                 .is_some_and(|failure| failure.request.reason == attempt.request.reason);
-        if !is_felt && (is_soft(attempt) || traffic.succeeds_meanwhile || !is_everywhere) {
+        if !affects_calls && (is_soft(attempt) || traffic.succeeded_since_probe || !is_everywhere) {
             step.verdict = StepVerdict::Warning;
-            if traffic.succeeds_meanwhile && is_everywhere && !is_soft(attempt) {
+            if traffic.succeeded_since_probe && is_everywhere && !is_soft(attempt) {
                 step.text = format!(
                     "calls succeed over open connections, but new ones fail: {}",
                     step.text
@@ -72,7 +73,7 @@ pub(super) fn observed_steps<'a>(
         .filter(|_| !is_symptom || of_probe.is_none());
     let of_calls = of_calls
         .and_then(|failure| explain(&failure, false))
-        .map(|step| step.observed().partly(traffic.is_mostly_well));
+        .map(|step| step.observed().partly(traffic.most_succeed));
     of_probe.into_iter().chain(of_calls).collect()
 }
 
@@ -94,7 +95,7 @@ pub(super) fn probe_fault(
             .failed(format!(
                 "the network loses packets between {from} and {address} {place}: {detail}"
             ))
-            .mended_by(on_node(
+            .with_remedy(on_node(
                 format!("mtr --tcp --port {} {}", port_of(address), host_of(address)),
                 &from,
             )),
@@ -103,7 +104,7 @@ pub(super) fn probe_fault(
                 "the proxy at {address} {place} accepts connections, but does not respond to the \
                  TLS handshake"
             ))
-            .mended_by(node.map_or_else(
+            .with_remedy(node.map_or_else(
                 || format!("check the mesh gateway at {address}, and its connection to {service}"),
                 |node| on_node("systemctl restart weft-proxy", node),
             )),
@@ -112,13 +113,13 @@ pub(super) fn probe_fault(
                 "{service} {place} accepts connections, but does not respond: its process is \
                  stopped or overloaded"
             ))
-            .mended_by(format!("restart {service} {place}")),
+            .with_remedy(format!("restart {service} {place}")),
         "probe.local_port" => UPSTREAM
             .failed(format!(
                 "programs on {from} cannot connect to {address}, where the proxy accepts calls to \
                  {service}: {detail}"
             ))
-            .mended_by(format!("allow TCP to {address} in the firewall of {from}")),
+            .with_remedy(format!("allow TCP to {address} in the firewall of {from}")),
         _ => return None,
     };
     Some(step.because(&request.reason))
@@ -163,7 +164,10 @@ pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) ->
 }
 
 /// Returns the summary for a call with neither an observed success nor a known fault.
-pub(super) fn unseen(traffic: &ObservedTraffic<'_>, silent_node: Option<&str>) -> String {
+pub(super) fn unconfirmed_summary(
+    traffic: &ObservedTraffic<'_>,
+    silent_node: Option<&str>,
+) -> String {
     let seen = match (silent_node, traffic.last_success) {
         (Some(node), _) => format!("the agent on {node} does not report"),
         (_, Some(0)) if traffic.client_errors > 0 && !traffic.has_outdated_failures => {

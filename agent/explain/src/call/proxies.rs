@@ -23,7 +23,8 @@ const CERTIFICATE_PROBLEMS: [&str; 4] = [
 const CRITICAL: &str = "critical";
 
 /// Message for an agent that is alive but sends no reports.
-pub(super) const CUT_OFF: &str = "its agent cannot reach the servers, so it receives no changes";
+pub(super) const AGENT_DISCONNECTED: &str =
+    "its agent cannot reach the servers, so it receives no changes";
 
 /// Returns the remedy that reconnects the agent on `node` to the servers.
 pub(super) fn reconnect(node: &str) -> String {
@@ -61,8 +62,8 @@ pub(super) fn certificates(case: &CallCase<'_>) -> ExplainStep {
         let step = CERTIFICATE
             .failed(text)
             .because("gateway.certificate")
-            .mended_by(format!("put a new certificate into the {}", expired.source));
-        return step.observed().partly(case.traffic.succeeds_meanwhile);
+            .with_remedy(format!("put a new certificate into the {}", expired.source));
+        return step.observed().partly(case.traffic.succeeded_since_probe);
     }
     let steps: Vec<ExplainStep> = observed(case)
         .map(|(proxy, observed)| certificate(cluster, proxy, observed))
@@ -105,21 +106,21 @@ fn certificate(
             return CERTIFICATE
                 .failed(format!("{place} is starting: {}", warming.detail))
                 .because("proxy.warming")
-                .mended_by(on_node("weft check -only=views -only=servers", &node));
+                .with_remedy(on_node("weft check -only=views -only=servers", &node));
         }
         let detail = &problem.detail;
         let remedy = certificate_remedy(&observed.service, detail, &node);
         return CERTIFICATE
             .failed(format!("{place} has no usable certificate: {detail}"))
             .because(&*problem.reason)
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     let expires = observed.leaf_not_after;
     if expires == 0 {
         return CERTIFICATE
             .failed(format!("{place} has no certificate yet"))
             .because("proxy.leaf_unknown")
-            .mended_by(on_node("weft ca status", &node));
+            .with_remedy(on_node("weft ca status", &node));
     }
     let late = cluster.now_seconds() - expires;
     if late > 0 {
@@ -130,7 +131,7 @@ fn certificate(
         return CERTIFICATE
             .failed(text)
             .because("identity.expired")
-            .mended_by(on_node("weft check -only=ca -only=servers", &node));
+            .with_remedy(on_node("weft check -only=ca -only=servers", &node));
     }
     CERTIFICATE.ok(format!("{place} has a valid certificate"))
 }
@@ -173,7 +174,7 @@ pub(super) fn skewed_clock(case: &CallCase<'_>) -> Option<ExplainStep> {
             CERTIFICATE
                 .warning(&*finding.detail)
                 .because("clock.skew")
-                .mended_by(on_node("timedatectl set-ntp true", node))
+                .with_remedy(on_node("timedatectl set-ntp true", node))
         })
     })
 }
@@ -190,7 +191,7 @@ pub(super) fn reported_skew<'n>(
     let step = CERTIFICATE
         .warning(crate::clock_fault(report)?)
         .because("clock.skew");
-    Some(step.mended_by(on_node("timedatectl set-ntp true", &report.node_name)))
+    Some(step.with_remedy(on_node("timedatectl set-ntp true", &report.node_name)))
 }
 
 pub(super) fn proxies(case: &CallCase<'_>) -> ExplainStep {
@@ -200,7 +201,7 @@ pub(super) fn proxies(case: &CallCase<'_>) -> ExplainStep {
         let steps = proxies.map(|proxy| one_proxy(case, service, proxy, is_caller));
         combined(steps.collect())
     };
-    let gateway = gateway::silent_gateway(case);
+    let gateway = gateway::gateway_not_listening(case);
     let both = [
         gateway.or_else(|| of(&case.caller, true)),
         of(&case.destination, false),
@@ -228,7 +229,7 @@ fn one_proxy(
     let node = cluster.node_name(proxy.node());
     let id = proxy.id();
     let Some(report) = cluster.report(proxy.node()) else {
-        return silent_agent(cluster, service, proxy, is_caller);
+        return missing_report_step(cluster, service, proxy, is_caller);
     };
     let Some(observed) = cluster.proxy(proxy.node(), id) else {
         let text = format!(
@@ -241,14 +242,14 @@ fn one_proxy(
         return PROXIES
             .failed(text)
             .because("call.proxy_missing")
-            .mended_by(remedy);
+            .with_remedy(remedy);
     };
     if let Some(fault) = instance_fault::of_external_proxy(cluster, proxy) {
         if instance_fault::is_silent(proxy) {
             return PROXIES
                 .failed(fault.text)
                 .because(fault.reason)
-                .mended_by(fault.remedy);
+                .with_remedy(fault.remedy);
         }
         return PROXIES.ok(format!("{id} on {node} is run by {}", observed.run_by));
     }
@@ -266,7 +267,7 @@ fn one_proxy(
         return PROXIES
             .warning(text)
             .because("call.proxy_behind")
-            .mended_by(on_node("systemctl restart weft-proxy", &node));
+            .with_remedy(on_node("systemctl restart weft-proxy", &node));
     }
     PROXIES.ok(format!(
         "the proxies run with the newest configuration (weft {})",
@@ -279,7 +280,7 @@ fn is_port_conflict(problem: &v1::ObservedProblem) -> bool {
 }
 
 /// Builds the step for a proxy on a node that has sent no recent report.
-fn silent_agent(
+fn missing_report_step(
     cluster: &ClusterFacts<'_>,
     service: &ServicePresence<'_>,
     proxy: &RegisteredProxy<'_>,
@@ -294,7 +295,7 @@ fn silent_agent(
         Some(fault) if is_caller => PROXIES
             .failed(fault.text)
             .because(fault.reason)
-            .mended_by(fault.remedy),
+            .with_remedy(fault.remedy),
         Some(_) => PROXIES
             .unknown(format!("the agent on {node} is unreachable"))
             .because("call.no_report"),
@@ -305,7 +306,7 @@ fn silent_agent(
                 proxy.id()
             ))
             .because("call.no_report")
-            .mended_by(reconnect(&node)),
+            .with_remedy(reconnect(&node)),
     }
 }
 
@@ -325,7 +326,7 @@ fn problem(
             PROXIES
                 .failed(format!("{place} does not listen: {detail}"))
                 .because("proxy.listen")
-                .mended_by(free_port(
+                .with_remedy(free_port(
                     detail,
                     &observed.listen,
                     proxy.id(),
@@ -360,7 +361,7 @@ fn problem(
     let step = PROXIES
         .failed(format!("{place}: {}", found.detail))
         .because(&*found.reason)
-        .mended_by(remedy);
+        .with_remedy(remedy);
     // Mark the step as observed, because the traffic counts of an unresponsive process are stale.
     Some(if found.reason == gateway::PROCESS {
         step.observed()

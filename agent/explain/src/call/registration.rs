@@ -32,7 +32,7 @@ pub(super) fn servers(case: &CallCase<'_>) -> Option<ExplainStep> {
         SERVERS.failed(text)
     };
     let remedy = "weft operator raft list-peers -stale # then check that these servers run and can reach each other";
-    Some(step.because("raft.no_leader").mended_by(remedy))
+    Some(step.because("raft.no_leader").with_remedy(remedy))
 }
 
 pub(super) fn caller(case: &CallCase<'_>) -> ExplainStep {
@@ -135,9 +135,9 @@ fn registered(case: &CallCase<'_>, kind: StepKind, service: &ServicePresence<'_>
             "set destination_service_id of {} to the id of {name} on this node, and register it again",
             stray.id()
         );
-        return step.because("call.other_sidecar").mended_by(remedy);
+        return step.because("call.other_sidecar").with_remedy(remedy);
     }
-    if let Some(bare) = service.bare_instances().next() {
+    if let Some(bare) = service.instances_without_proxy().next() {
         let text = format!(
             "{} on {} has no sidecar, so the mesh does not use this instance",
             bare.service.id,
@@ -147,7 +147,7 @@ fn registered(case: &CallCase<'_>, kind: StepKind, service: &ServicePresence<'_>
         return kind
             .warning(text)
             .because("call.no_sidecar")
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     kind.ok(format!(
         "{name} is registered with {}",
@@ -170,7 +170,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
                 "{name} runs without a port, so it accepts no calls"
             ))
             .because("proxy.local_service_port")
-            .mended_by(format!("add -port to the weft run command of {name}"));
+            .with_remedy(format!("add -port to the weft run command of {name}"));
     }
     let create_token = ShellCommand::new("weft acl token create")
         .flag("for-service", name)
@@ -183,7 +183,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
         return kind
             .failed(text)
             .because("acl.denied")
-            .mended_by(format!("{create_token} # then register it with this token"));
+            .with_remedy(format!("{create_token} # then register it with this token"));
     }
     let similar = cluster.similar_services(name);
     if similar.is_empty() {
@@ -194,10 +194,10 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
         let step = kind.failed(text).because("call.unknown_service");
         // Agents do not report which registrations were rejected, so this can only be a hint.
         return match cluster.findings("agent.in_sync").next() {
-            None => step.mended_by(remedy),
+            None => step.with_remedy(remedy),
             Some((node, _)) => {
                 let node = cluster.node_name(node);
-                step.mended_by(format!(
+                step.with_remedy(format!(
                     "{remedy}. If the agent on {node} already has the service, the service's token is refused: {create_token}"
                 ))
             }
@@ -209,15 +209,15 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
     );
     // Both names may be misspelled, so correct both in the suggested command.
     let [caller, destination] = [&case.caller, &case.destination].map(|service| {
-        let meant = cluster.similar_services(&service.name).first().copied();
-        meant
+        let suggestion = cluster.similar_services(&service.name).first().copied();
+        suggestion
             .filter(|_| service.is_absent())
             .unwrap_or(&service.name)
     });
     let remedy = with_two_services(ShellCommand::new("weft explain call"), caller, destination);
     kind.failed(text)
         .because("call.unknown_service")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 fn without_proxy(
@@ -235,12 +235,12 @@ fn without_proxy(
         return kind
             .failed(text)
             .because("call.other_sidecar")
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     let text = format!("{name} is registered without a sidecar, so it is not part of the mesh");
     kind.failed(text)
         .because("call.no_sidecar")
-        .mended_by(add_sidecar(name))
+        .with_remedy(add_sidecar(name))
 }
 
 pub(super) fn add_sidecar(service: &str) -> String {
@@ -273,8 +273,8 @@ fn misnamed_proxy(
                 let names = std::iter::once(represented.as_str());
                 !similar::services(&service.name, names).is_empty()
             };
-            let is_meant = is_its || is_unknown && is_similar();
-            is_meant.then(|| (proxy.id.clone(), represented.clone()))
+            let is_intended = is_its || is_unknown && is_similar();
+            is_intended.then(|| (proxy.id.clone(), represented.clone()))
         })
     })
 }

@@ -85,7 +85,7 @@ fn described(
                 "{text}, with a double slash that many applications answer with status 404"
             ))
             .because("call.double_slash")
-            .mended_by(
+            .with_remedy(
                 read_entry(kind, name)
                     .comment("end both the prefix and its replacement with a slash, or neither"),
             )

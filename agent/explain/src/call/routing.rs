@@ -44,7 +44,7 @@ pub(super) fn protocol(case: &CallCase<'_>) -> ExplainStep {
         return PROTOCOL
             .warning(text)
             .because("call.protocol")
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     PROTOCOL
         .ok(format!("the protocol of {destination} is {wanted}"))
@@ -84,7 +84,7 @@ pub(super) fn route(case: &CallCase<'_>) -> ExplainStep {
             "requests go to all instances of {}",
             target.service
         )),
-        None => leads_nowhere(case).partly(dead.len() < shares.len()),
+        None => unroutable_step(case).partly(dead.len() < shares.len()),
         Some(target) => no_such_target(case, target, first.weight)
             .partly(dead.len() < shares.len() || first.weight < 10_000),
     }
@@ -113,7 +113,7 @@ fn unknown_cluster(case: &CallCase<'_>) -> Option<ExplainStep> {
     ));
     let remedy = without_redirect(cluster.reader, &case.upstream);
     let step = step.because(reason).decided_by(chain_entry(case));
-    Some(step.mended_by(remedy))
+    Some(step.with_remedy(remedy))
 }
 
 /// Returns a step if the discovery chain is too large for the proxies, or too large to be explained.
@@ -128,7 +128,7 @@ fn too_large(case: &CallCase<'_>) -> Option<ExplainStep> {
                 ROUTE
                     .failed(&problem.detail)
                     .because(problem.reason)
-                    .mended_by(remedy),
+                    .with_remedy(remedy),
             )
         }
         CHAIN_NOT_DESCRIBED => Some(ROUTE.unknown(&problem.detail)),
@@ -144,7 +144,7 @@ fn is_dead(share: &ChainShare) -> bool {
 }
 
 /// Builds the failed step for a split without targets, using the chain's resolver problems as the cause.
-fn leads_nowhere(case: &CallCase<'_>) -> ExplainStep {
+fn unroutable_step(case: &CallCase<'_>) -> ExplainStep {
     let problems = case.chain.problems.iter();
     let mut problems = problems.filter(|problem| problem.reason.starts_with("proxy.resolver"));
     let reason = problems.next();
@@ -166,7 +166,7 @@ fn leads_nowhere(case: &CallCase<'_>) -> ExplainStep {
         ))
         .because(id)
         .decided_by(entry.map(|entry| &**entry))
-        .mended_by(without_redirect(reader, &case.upstream))
+        .with_remedy(without_redirect(reader, &case.upstream))
 }
 
 fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> ExplainStep {
@@ -192,13 +192,13 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
             .failed(text)
             .because("call.empty_subset")
             .decided_by(entry.map(|entry| &**entry))
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     if service.is_registered() {
         return ROUTE
             .failed(format!("{share} go to {name}, which has no sidecar"))
             .because("call.no_sidecar")
-            .mended_by(super::registration::add_sidecar(&name));
+            .with_remedy(super::registration::add_sidecar(&name));
     }
     let similar = cluster.similar_services(&target.service);
     let dead = DeadTarget { subset: "", ..dead };
@@ -206,10 +206,10 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
     let mut others = similar
         .into_iter()
         .filter(|name| !name.eq_ignore_ascii_case(&case.upstream));
-    let meant = others.next();
-    let (entry, remedy) = repair(cluster.reader, &case.upstream, &dead, meant);
-    let hint = meant.map_or_else(String::new, |meant| {
-        format!(". The closest name is {meant}")
+    let suggestion = others.next();
+    let (entry, remedy) = repair(cluster.reader, &case.upstream, &dead, suggestion);
+    let hint = suggestion.map_or_else(String::new, |suggestion| {
+        format!(". The closest name is {suggestion}")
     });
     ROUTE
         .failed(format!(
@@ -217,7 +217,7 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
         ))
         .because("call.unknown_target")
         .decided_by(entry.map(|entry| &**entry))
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Returns the filter expression of a target's subset, in parentheses.
@@ -296,14 +296,14 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
                     fault.text
                 ))
                 .because(fault.reason)
-                .mended_by(fault.remedy),
+                .with_remedy(fault.remedy),
             None => INSTANCES
                 .failed(format!(
                     "no instance of {name}{subset} passes all of its checks, as its resolver \
                      requires (OnlyPassing)"
                 ))
                 .because("proxy.no_endpoint")
-                .mended_by(ShellCommand::new("weft explain health").arg(&target.service)),
+                .with_remedy(ShellCommand::new("weft explain health").arg(&target.service)),
         };
         return step.partly(others);
     }
@@ -328,7 +328,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
             .warning(text)
             .because("call.failover")
             .decided_by(chain_entry(case))
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     let targets = live.iter().filter_map(|share| share.targets.first());
     // Deduplicate, because several splits can route to the same instance.
@@ -344,7 +344,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
         Some(fault) => INSTANCES
             .warning(format!("{text}; {}", fault.text))
             .because(fault.reason)
-            .mended_by(fault.remedy),
+            .with_remedy(fault.remedy),
         None => INSTANCES.ok(text),
     }
 }

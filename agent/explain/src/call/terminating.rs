@@ -34,7 +34,7 @@ pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
             DESTINATION
                 .failed(text)
                 .because(NO_GATEWAY)
-                .mended_by(remedy),
+                .with_remedy(remedy),
         );
     };
     let gateway = cluster.service_name(&gateway.service.name);
@@ -67,7 +67,7 @@ pub(super) fn gateway_problem(case: &CallCase<'_>) -> Option<ExplainStep> {
     let step = PROXIES
         .failed(text)
         .because(&*problem.reason)
-        .mended_by(on_node("weft proxy status", &node));
+        .with_remedy(on_node("weft proxy status", &node));
     Some(step.partly(service.gateways.len() > 1))
 }
 
@@ -89,7 +89,12 @@ pub(super) fn instances(case: &CallCase<'_>) -> Option<ExplainStep> {
     }
     let text = format!("no terminating gateway for {} is healthy", service.name);
     let remedy = ShellCommand::new("weft explain health").arg(&first.service.name);
-    Some(INSTANCES.failed(text).because(NO_GATEWAY).mended_by(remedy))
+    Some(
+        INSTANCES
+            .failed(text)
+            .because(NO_GATEWAY)
+            .with_remedy(remedy),
+    )
 }
 
 /// Builds the failed step for a gateway that cannot connect to the service.
@@ -102,5 +107,5 @@ pub(super) fn unreachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) ->
     APPLICATION
         .failed(text.trim_end())
         .because(&*failure.request.reason)
-        .mended_by(on_node("weft proxy status", &node))
+        .with_remedy(on_node("weft proxy status", &node))
 }

@@ -18,7 +18,7 @@ use crate::similar;
 use crate::step_kind::UPSTREAM;
 
 /// Maximum number of a caller's upstreams that are searched for a route to the destination.
-const DETOURS_MAX: usize = 64;
+const SEARCHED_UPSTREAMS_MAX: usize = 64;
 /// Local port suggested for a service's first upstream.
 const FIRST_PORT: u16 = 5_000;
 /// Suffix of the error message when another proxy of the same agent already listens on the port.
@@ -26,7 +26,7 @@ const OWN_CONFLICT: &str = "already does";
 
 /// Finds another upstream of the caller that routes to `destination`, and returns its name and chain. Returns `None` if
 /// the caller reaches `destination` directly or not at all.
-pub(super) fn detour(
+pub(super) fn indirect_upstream(
     cluster: &ClusterFacts<'_>,
     caller: &ServicePresence<'_>,
     destination: &str,
@@ -46,13 +46,17 @@ pub(super) fn detour(
     let mut names: Vec<&str> = upstreams().map(|upstream| upstream.name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
-    names.into_iter().take(DETOURS_MAX).find_map(|name| {
-        let chain = summarize_chain(cluster.reader, name, cluster.datacenter);
-        let shares = chain.routes.iter().flat_map(|route| &route.shares);
-        let mut targets = shares.flat_map(|share| share.targets.iter());
-        let leads_there = targets.any(|target| target.service.eq_ignore_ascii_case(destination));
-        leads_there.then_some((name.to_owned(), chain))
-    })
+    names
+        .into_iter()
+        .take(SEARCHED_UPSTREAMS_MAX)
+        .find_map(|name| {
+            let chain = summarize_chain(cluster.reader, name, cluster.datacenter);
+            let shares = chain.routes.iter().flat_map(|route| &route.shares);
+            let mut targets = shares.flat_map(|share| share.targets.iter());
+            let reaches_destination =
+                targets.any(|target| target.service.eq_ignore_ascii_case(destination));
+            reaches_destination.then_some((name.to_owned(), chain))
+        })
 }
 
 pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
@@ -82,7 +86,7 @@ pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
     };
     let instances_call = has_upstream(false);
     let workers_call = has_upstream(true);
-    let is_meant = |(is_worker, step): &(bool, ExplainStep)| {
+    let is_relevant = |(is_worker, step): &(bool, ExplainStep)| {
         step.reason != "call.no_upstream"
             || if instances_call {
                 !is_worker
@@ -93,7 +97,7 @@ pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
     combined(
         steps
             .into_iter()
-            .filter(is_meant)
+            .filter(is_relevant)
             .map(|(_, step)| step)
             .collect(),
     )
@@ -108,10 +112,10 @@ fn of_registration(
     let mut upstreams = registration.upstreams.iter();
     // Compare labels rather than names, because an upstream may target a service of the same name in another cluster.
     let datacenter = case.facts.cluster.datacenter;
-    let is_meant = |upstream: &&RegisteredUpstream| {
+    let is_relevant = |upstream: &&RegisteredUpstream| {
         upstream_label(upstream, datacenter).eq_ignore_ascii_case(&case.upstream)
     };
-    match upstreams.find(is_meant) {
+    match upstreams.find(is_relevant) {
         Some(upstream) => registered_upstream(case, proxy, upstream),
         None if registration.is_transparent => virtual_address(case),
         None => missing(case, proxy, registration),
@@ -128,7 +132,7 @@ fn registered_upstream(
         let text = format!("the upstream {name} of {} {why}", proxy.id());
         let caller = &case.caller.name;
         let remedy = format!("{remedy} in the upstream {name} of {caller}, and register it again");
-        UPSTREAM.failed(text).because(reason).mended_by(remedy)
+        UPSTREAM.failed(text).because(reason).with_remedy(remedy)
     };
     if !matches!(upstream.destination_type.as_str(), "" | "service") {
         let why = format!(
@@ -172,7 +176,7 @@ fn registered_upstream(
         return UPSTREAM
             .failed(text)
             .because("proxy.listen")
-            .mended_by(free_port(detail, &bind, proxy.id(), &node, other));
+            .with_remedy(free_port(detail, &bind, proxy.id(), &node, other));
     }
     let caller = &case.caller.name;
     let destination = &case.destination.name;
@@ -291,7 +295,7 @@ fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
                 "{destination} has no virtual address, because it is not in the mesh"
             ))
             .because("proxy.no_upstream")
-            .mended_by(super::registration::add_sidecar(destination)),
+            .with_remedy(super::registration::add_sidecar(destination)),
     }
 }
 
@@ -324,7 +328,7 @@ fn missing(
         return UPSTREAM
             .failed(text)
             .because("call.no_upstream")
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     let ports = registration.upstreams.iter();
     let ports = ports.filter_map(|upstream| match &upstream.local_bind {
@@ -349,5 +353,5 @@ fn missing(
     UPSTREAM
         .failed(format!("{caller} on {node} has no upstream {destination}"))
         .because("call.no_upstream")
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }

@@ -36,7 +36,7 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         return APPLICATION
             .failed(text)
             .because(&*failure.request.reason)
-            .mended_by(remedy);
+            .with_remedy(remedy);
     }
     let remedy = if has("sends TLS") {
         format!(
@@ -57,7 +57,7 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         .failed(fault)
         .because(&*failure.request.reason)
         .decided_by(protocol_entry(case))
-        .mended_by(remedy)
+        .with_remedy(remedy)
 }
 
 /// Builds the step for a request or response that a proxy could not parse.
@@ -79,7 +79,7 @@ pub(super) fn unreadable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         ))
         .because(&*failure.request.reason)
         .decided_by(protocol_entry(case))
-        .mended_by(set_protocol(case, right))
+        .with_remedy(set_protocol(case, right))
 }
 
 fn set_protocol(case: &CallCase<'_>, protocol: &str) -> String {

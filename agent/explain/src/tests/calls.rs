@@ -43,12 +43,12 @@ w.destination = "dbb";}, "caller", "weft explain call web db"),
     ("the application does not understand HTTP/2", |w| { w.entry(json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http2"})); w.fails("db-proxy", "proxy.application_protocol"); }, "protocol", r#""Protocol":"http""#),
     ("the service speaks first, which HTTP does not", |w| { http(w); w.fails("web-proxy", "http.head_timeout"); }, "protocol", r#""Protocol":"tcp""#),
     ("the application closes connections with HTTP/2", |w| { w.entry(json!({"Kind": "service-defaults", "Name": "db", "Protocol": "grpc"})); w.fails("db-proxy", "proxy.application_gone"); }, "protocol", r#""Protocol":"http""#),
-    ("the application is no HTTP server", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to the protocol that it speaks"); }, "protocol", r#""Protocol":"tcp""#),
-    ("the application has HTTP/1 instead of HTTP/2", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP/2: set Protocol of its service-defaults to http"); }, "protocol", r#""Protocol":"http""#),
-    ("the application has HTTP/2 instead of HTTP/1", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to http2 or grpc"); }, "protocol", r#""Protocol":"http2""#),
-    ("the application expects TLS", |w| { http(w); speaks(w, "db-proxy", "expects TLS: configure it to accept plain connections, because the proxies encrypt them"); }, "protocol", "plain connections"),
-    ("the client uses https", |w| { http(w); speaks(w, "web-proxy", "sends TLS: configure it to call http:// addresses, because the proxies encrypt the connection"); }, "protocol", "http:// instead of https://"),
-    ("the application closes each connection", |w| { http(w); speaks(w, "db-proxy", "closes the connection without an answer in HTTP: if it speaks another protocol, set Protocol"); }, "application", "log of db"),
+    ("the application is no HTTP server", |w| { http(w); detect_wrong_protocol(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to the protocol that it speaks"); }, "protocol", r#""Protocol":"tcp""#),
+    ("the application has HTTP/1 instead of HTTP/2", |w| { http(w); detect_wrong_protocol(w, "db-proxy", "does not answer in HTTP/2: set Protocol of its service-defaults to http"); }, "protocol", r#""Protocol":"http""#),
+    ("the application has HTTP/2 instead of HTTP/1", |w| { http(w); detect_wrong_protocol(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to http2 or grpc"); }, "protocol", r#""Protocol":"http2""#),
+    ("the application expects TLS", |w| { http(w); detect_wrong_protocol(w, "db-proxy", "expects TLS: configure it to accept plain connections, because the proxies encrypt them"); }, "protocol", "plain connections"),
+    ("the client uses https", |w| { http(w); detect_wrong_protocol(w, "web-proxy", "sends TLS: configure it to call http:// addresses, because the proxies encrypt the connection"); }, "protocol", "http:// instead of https://"),
+    ("the application closes each connection", |w| { http(w); detect_wrong_protocol(w, "db-proxy", "closes the connection without an answer in HTTP: if it speaks another protocol, set Protocol"); }, "application", "log of db"),
     // ---- routes
     ("a split goes to an empty subset", |w| { http(w); w.entry(subsets(json!({}))); w.entry(json!({"Kind": "service-splitter", "Name": "db", "Splits": [{"Weight": 80, "ServiceSubset": "v1"}, {"Weight": 20, "ServiceSubset": "v3"}]})); }, "route", r#""Weight":100"#),
     ("a redirect is misspelt", |w| w.entry(resolver(json!({"Redirect": {"Service": "spar"}}))), "route", r#""Service":"spare""#),
@@ -72,11 +72,11 @@ own.destination = "disk".to_owned(); }, "answer", "weft explain call db disk"),
     ("the proxy process does not run", |w| w.problem("web-proxy", "proxy.process", "the proxy process does not respond"), "proxies", "systemctl restart weft-proxy # on n1"),
     ("another program has the proxy's port", |w| w.problem("db-proxy", "proxy.listen", "cannot listen on 0.0.0.0:21000: Address in use"), "proxies", "'sport = :21000' # on n2"),
     ("no proxy listens", |w| { let request = w.fails("web-proxy", "proxy.connect"); request.upstream = "10.0.0.2:21000".to_owned(); request.detail = "Connection refused (os error 111)".to_owned(); }, "proxies", "systemctl restart weft-proxy # on n2"),
-    ("an external proxy does not run", |w| { external(w); w.silent_sidecar("db-proxy"); }, "proxies", "proxies/hold/db-proxy # on n2"),
+    ("an external proxy does not run", |w| { external(w); w.fail_sidecar_port_check("db-proxy"); }, "proxies", "proxies/hold/db-proxy # on n2"),
     ("an external proxy has just ended", |w| { external(w); let request = w.fails("web-proxy", "proxy.connect"); request.upstream = "10.0.0.2:21000".to_owned(); request.detail = "Connection refused (os error 111)".to_owned(); }, "proxies", "proxies/hold/db-proxy # on n2"),
-    ("the proxy is only in the catalog", |w| w.silence_proxy("db-proxy"), "proxies", "register db with the agent"),
+    ("the proxy is only in the catalog", |w| w.remove_reported_proxy("db-proxy"), "proxies", "register db with the agent"),
     ("a proxy is behind", |w| w.observed("db-proxy").applied_index = 1, "proxies", "systemctl restart weft-proxy # on n2"),
-    ("the caller's node has failed", |w| { w.node_check("n1", "serfHealth"); w.silence("n1"); }, "proxies", "weft check # on n1"),
+    ("the caller's node has failed", |w| { w.node_check("n1", "serfHealth"); w.remove_report("n1"); }, "proxies", "weft check # on n1"),
     // ---- instances
     ("nothing listens", |w| { w.check("db", "critical", "dial tcp 127.0.0.1:9090: connect: connection refused"); }, "instances", "start db on n2"),
     ("the check's timeout is too short", |w| w.check("db", "critical", "dial tcp 127.0.0.1:9090: i/o timeout after 50ms").timeout = "50ms".to_owned(), "instances", "raise timeout"),
@@ -86,7 +86,7 @@ own.destination = "disk".to_owned(); }, "answer", "weft explain call db disk"),
     ("the first result of a check is critical", |w| { w.check("db", "critical", ""); }, "instances", "v1/agent/checks # on n2"),
     ("the service is in maintenance", |w| w.check("db", "critical", "").id = "_service_maintenance:db".to_owned(), "instances", "weft maint -disable -service=db # on n2"),
     ("the node is in maintenance", |w| w.node_check("n2", "_node_maintenance"), "instances", "weft maint -disable # on n2"),
-    ("the called node has failed", |w| { w.node_check("n2", "serfHealth"); w.silence("n2"); }, "instances", "weft check # on n2"),
+    ("the called node has failed", |w| { w.node_check("n2", "serfHealth"); w.remove_report("n2"); }, "instances", "weft check # on n2"),
     ("only passing instances are allowed", |w| { w.check("db", "warning", "slow"); w.entry(subsets(json!({"DefaultSubset": "v1"}))); }, "instances", "weft explain health db"),
     ("the weight is 0", |w| w.service("db-proxy").weights = Some(weft_proto::v1::Weights::default()), "instances", "weights.passing"),
     ("the address is a host name", |w| w.service("db-proxy").address = "db.example.org".to_owned(), "instances", "to an IP address"),
@@ -133,7 +133,7 @@ request.instance = "db-2-proxy".to_owned(); } }, "answer", "weft maint -enable -
 ];
 
 /// Records a `proxy.wrong_protocol` failure in which `proxy` detected the protocol described by `found`.
-fn speaks(world: &mut TestWorld, proxy: &str, found: &str) {
+fn detect_wrong_protocol(world: &mut TestWorld, proxy: &str, found: &str) {
     let request = world.fails(proxy, "proxy.wrong_protocol");
     request.detail = format!("db is declared as http, but its application {found}");
 }
@@ -271,7 +271,7 @@ fn instance_targeted_by_multiple_routes_is_counted_once() {
 fn verdict_is_unknown_without_agent_reports() {
     let mut world = TestWorld::healthy();
     for node in ["n1", "n2", "n3"] {
-        world.silence(node);
+        world.remove_report(node);
     }
     let explanation = world.explain_call();
     assert_eq!(

@@ -165,7 +165,7 @@ impl TestWorld {
     pub(super) fn remove(&mut self, id: &str) {
         self.services.retain(|(_, service)| service.id != id);
         self.checks.retain(|check| check.service_id != id);
-        self.silence_proxy(id);
+        self.remove_reported_proxy(id);
     }
 
     /// Removes a service and its proxy from the catalog, but keeps the proxy in its agent's report.
@@ -214,7 +214,7 @@ impl TestWorld {
     }
 
     /// Adds a critical check indicating that the sidecar's port does not accept connections.
-    pub(super) fn silent_sidecar(&mut self, id: &str) {
+    pub(super) fn fail_sidecar_port_check(&mut self, id: &str) {
         let mut services = self.services.iter();
         let (node, _) = services.find(|(_, service)| service.id == id).unwrap();
         self.checks.push(v1::Check {
@@ -240,13 +240,13 @@ impl TestWorld {
     }
 
     /// Removes the report of the agent on `node`.
-    pub(super) fn silence(&mut self, node: &str) {
+    pub(super) fn remove_report(&mut self, node: &str) {
         let reports = &mut self.observations.reports;
         reports.retain(|report| report.node_name != node);
     }
 
     /// Removes proxy `id` from its agent's report.
-    pub(super) fn silence_proxy(&mut self, id: &str) {
+    pub(super) fn remove_reported_proxy(&mut self, id: &str) {
         for report in &mut self.observations.reports {
             report.proxies.retain(|proxy| proxy.id != id);
         }
