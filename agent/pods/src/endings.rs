@@ -17,7 +17,7 @@ use crate::protection::{NodeProtection, PodProtection};
 const CLOSING_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(crate) struct PodEndings {
+pub(crate) struct PodDeletions {
     /// Network namespaces of the sandboxes that existed in the previous pass.
     running: BTreeSet<PathBuf>,
     /// Network namespaces that still exist although their sandbox was removed.
@@ -33,7 +33,7 @@ struct ClosingPod {
     since: Duration,
 }
 
-impl PodEndings {
+impl PodDeletions {
     /// Records which sandboxes have been removed. Returns the `listed` network namespaces, excluding the namespaces of
     /// removed sandboxes.
     pub(crate) fn update(

@@ -24,7 +24,7 @@ use weft_pod_records::node_files::{MAY_START, MESH_NAMESPACES};
 use weft_pod_records::{ClusterKeys, PodRecord};
 use weft_proto::clock::Clock;
 
-use crate::endings::PodEndings;
+use crate::endings::PodDeletions;
 use crate::plugin::{self, PluginRequest};
 use crate::pods::{KnownPods, capture_rules};
 use crate::protection::{NodeProtection, PodProtection, PodRuleWriter, WantedProtection};
@@ -83,7 +83,7 @@ pub struct PodWatcher {
     /// API does not report that yet.
     started: BTreeSet<String>,
     waiting: Vec<WaitingPod>,
-    endings: PodEndings,
+    endings: PodDeletions,
 }
 
 /// State that is saved for the next agent process.
@@ -142,7 +142,7 @@ impl PodWatcher {
             namespaces_listed_at: Duration::ZERO,
             started: BTreeSet::new(),
             waiting: Vec::new(),
-            endings: PodEndings::default(),
+            endings: PodDeletions::default(),
         };
         watcher.declare_proxies();
         watcher
