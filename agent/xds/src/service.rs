@@ -123,7 +123,7 @@ impl EnvoyControlPlane {
         let Some(first) = first else { return Ok(()) };
         let node = first.node.clone().unwrap_or_default();
         let id = &proxy_id(&node);
-        let rights = self.authorize(id, &token).await.inspect_err(|refused| {
+        let permissions = self.authorize(id, &token).await.inspect_err(|refused| {
             let detail = refused.message();
             tracing::warn!(proxy.id = %id, reason = "envoy.refused", detail, "an Envoy was refused");
         })?;
@@ -138,7 +138,7 @@ impl EnvoyControlPlane {
             connection,
             delta: DeltaSession::default(),
             metrics: &self.metrics,
-            rights,
+            permissions,
             plan: None,
             had_configuration: !first.initial_resource_versions.is_empty(),
             unsupported: BTreeSet::new(),
@@ -186,8 +186,8 @@ impl EnvoyControlPlane {
                     match self.authorize(session.id, token).await {
                         // If the servers are unavailable, the previous authorization decision remains in effect.
                         Err(refused) if refused.code() != Code::Unavailable => return Err(refused),
-                        Ok(rights) if rights.fingerprint() != session.rights.fingerprint() => {
-                            session.rights = rights;
+                        Ok(permissions) if permissions.fingerprint() != session.permissions.fingerprint() => {
+                            session.permissions = permissions;
                             (session.plan, session.had_configuration) = (None, false);
                         }
                         _ => {}
@@ -245,7 +245,7 @@ struct EnvoySession<'a> {
     delta: DeltaSession,
     metrics: &'a XdsMetrics,
     /// Permissions of the stream's token.
-    rights: Arc<dyn Authorizer>,
+    permissions: Arc<dyn Authorizer>,
     /// The plan that Envoy has, or is receiving.
     plan: Option<ExternalPlan>,
     /// True if Envoy has a configuration from an earlier connection.
@@ -277,7 +277,7 @@ impl EnvoySession<'_> {
         if may_be_older || self.plan.as_ref() == Some(&plan) {
             return Ok(());
         }
-        let (visible, hidden) = visible_part(&plan, &*self.rights);
+        let (visible, hidden) = visible_part(&plan, &*self.permissions);
         if let Some(resources) = envoy_resources(&visible) {
             self.delta.set_resources(&resources);
             self.unsupported = resources.problems;
@@ -330,18 +330,18 @@ pub(super) fn current_plan(
 /// Returns the part of a plan that the token may access, and a problem for each omitted part.
 pub(super) fn visible_part(
     plan: &ExternalPlan,
-    rights: &dyn Authorizer,
+    permissions: &dyn Authorizer,
 ) -> (ProxySnapshot, Vec<ProxyProblem>) {
     let allows = |name: &str, access| {
-        rights
+        permissions
             .allows(AclResource::Service, name.as_bytes(), access)
             .allowed
     };
-    let rights = ProxyRights {
+    let permissions = ProxyRights {
         may_read: &|name| allows(name, AclAccess::Read),
         may_write: &|name| allows(name, AclAccess::Write),
     };
-    visible_plan(&plan.snapshot, &rights)
+    visible_plan(&plan.snapshot, &permissions)
 }
 
 fn rejection(kind: ResourceKind, message: &str) -> String {

@@ -75,7 +75,7 @@ impl EnvoyControlPlane {
             .ok_or_else(|| Status::invalid_argument("the first message has no valid hello"))?;
         let id = hello.proxy_id.clone();
         let had_plan = hello.has_plan;
-        let rights = self.authorize(&id, token).await.inspect_err(|refused| {
+        let permissions = self.authorize(&id, token).await.inspect_err(|refused| {
             // Do not warn about a deregistered task, because a task outlives its registration by the job's shutdown
             // delay.
             if !(had_plan && refused.code() == Code::NotFound) {
@@ -100,7 +100,7 @@ impl EnvoyControlPlane {
         let mut session = SidecarSession {
             id: &id,
             connection,
-            rights,
+            permissions,
             had_plan,
             sent: None,
             probes: BTreeMap::new(),
@@ -144,8 +144,8 @@ impl EnvoyControlPlane {
                 _ = ticks.tick() => match self.authorize(session.id, token).await {
                     // If the servers are unavailable, the previous authorization decision remains in effect.
                     Err(refused) if refused.code() != Code::Unavailable => return Err(refused),
-                    Ok(rights) if rights.fingerprint() != session.rights.fingerprint() => {
-                        (session.rights, session.sent, session.had_plan) = (rights, None, false);
+                    Ok(permissions) if permissions.fingerprint() != session.permissions.fingerprint() => {
+                        (session.permissions, session.sent, session.had_plan) = (permissions, None, false);
                         plans.mark_changed();
                     }
                     _ => {}
@@ -162,7 +162,7 @@ struct SidecarSession<'a> {
     id: &'a str,
     connection: SidecarConnection,
     /// Permissions of the stream's token.
-    rights: Arc<dyn Authorizer>,
+    permissions: Arc<dyn Authorizer>,
     /// True if the task has a plan from an earlier connection.
     had_plan: bool,
     sent: Option<SentPlan>,
@@ -194,7 +194,7 @@ impl SidecarSession<'_> {
         if is_early {
             return None;
         }
-        let (visible, hidden) = visible_part(&plan, &*self.rights);
+        let (visible, hidden) = visible_part(&plan, &*self.permissions);
         self.last_number += 1;
         self.sent = Some(SentPlan {
             number: self.last_number,

@@ -54,7 +54,7 @@ impl EnvoyResources {
                 let mut own = service
                     .upstreams
                     .iter()
-                    .filter(|one| other_listeners::is_own(one) && one.http.is_some());
+                    .filter(|one| other_listeners::is_proxy_internal(one) && one.http.is_some());
                 let upstream =
                     own.find(|one| one.service().eq_ignore_ascii_case(&target.service.name))?;
                 // The last route is the default route.

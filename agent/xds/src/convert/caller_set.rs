@@ -115,12 +115,12 @@ fn path_pattern(namespaces: &str, names: &str) -> String {
 /// Returns a pattern that matches every name except the lowercase `names`. The empty name is also excluded, because
 /// agents and gateways have no service name.
 pub(super) fn all_but(names: &BTreeSet<String>) -> String {
-    text_but(&names.iter().map(String::as_str).chain([""]).collect())
+    pattern_excluding(&names.iter().map(String::as_str).chain([""]).collect())
 }
 
 /// Returns a pattern that matches every string except `texts`. Needed because Envoy's regular expressions do not
 /// support negation.
-fn text_but(texts: &BTreeSet<&str>) -> String {
+fn pattern_excluding(texts: &BTreeSet<&str>) -> String {
     let mut rests: BTreeMap<char, BTreeSet<&str>> = BTreeMap::new();
     for text in texts {
         let mut letters = text.chars();
@@ -138,7 +138,7 @@ fn text_but(texts: &BTreeSet<&str>) -> String {
     let end = (!texts.contains("")).then(String::new);
     let longer = rests
         .iter()
-        .map(|(first, rest)| format!("{}{}", escaped(first), text_but(rest)));
+        .map(|(first, rest)| format!("{}{}", escaped(first), pattern_excluding(rest)));
     let alternatives: Vec<String> = end.into_iter().chain([other]).chain(longer).collect();
     format!("(?:{})", alternatives.join("|"))
 }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn negated_pattern_matches_all_but_excluded_strings() {
         let excluded = ["web", "we", "api-2", ""];
-        let pattern = text_but(&excluded.into());
+        let pattern = pattern_excluding(&excluded.into());
         let pattern = regex::Regex::new(&format!("^(?:{pattern})$")).unwrap();
         for text in excluded {
             assert!(!pattern.is_match(text), "{text}");

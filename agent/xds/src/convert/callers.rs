@@ -37,7 +37,7 @@ type Conjunction = Vec<Principal>;
 
 /// Matches `..` path segments next to percent-encoded slashes. An application that decodes such slashes would see a
 /// different path from the path that was authorized. Envoy already resolves all other `..` segments.
-const HIDDEN_PARENT: &str = r"(?:.*(?:/|%2[fF]|%5[cC]))?\.\.(?:(?:/|%2[fF]|%5[cC]).*)?";
+const ENCODED_PARENT_SEGMENT: &str = r"(?:.*(?:/|%2[fF]|%5[cC]))?\.\.(?:(?:/|%2[fF]|%5[cC]).*)?";
 
 /// The callers that a service's intentions allow, with conditions on their requests. All other callers are denied.
 #[derive(Default)]
@@ -233,7 +233,9 @@ fn permitted_requests(
     let mut others: Conjunction = Vec::new();
     let paths = plan.http.unwrap_or_default().paths;
     if paths.escaped_slashes == EscapedSlashes::Keep && !paths.as_sent {
-        others.push(not(path_condition(regex_matcher(HIDDEN_PARENT.to_owned()))));
+        others.push(not(path_condition(regex_matcher(
+            ENCODED_PARENT_SEGMENT.to_owned(),
+        ))));
     }
     for permission in permissions {
         let purpose = match permission.action.as_str() {

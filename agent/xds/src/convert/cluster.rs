@@ -45,14 +45,14 @@ use weft_proxy::config::HttpSettings;
 use weft_proxy::http::keep_alive::DEFAULT_IDLE_TIME;
 use weft_proxy::plan::{BranchPlan, InboundPlan, TargetPlan, UpstreamPlan};
 
-use super::short_forms::{address, boolean, number, same_stream, socket_address, time};
+use super::short_forms::{address, ads_config_source, boolean, number, socket_address, time};
 use super::tls::TlsMaterial;
 
 /// Name of the cluster for the service's local application.
 pub(super) const APPLICATION: &str = "local_app";
 /// Overprovisioning factor, in percent, that makes Envoy fail over only when a priority level has no healthy endpoints.
 /// With the default factor, failover starts when fewer than 1 / 1.4 of the endpoints are healthy.
-const ONLY_IF_EMPTY: u32 = 100_000;
+const OVERPROVISIONING_PERCENT: u32 = 100_000;
 /// Key of the metadata by which Envoy selects the TLS settings of an endpoint.
 const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 /// Percentage of active requests that may be retries, and the number of concurrent retries that is always allowed.
@@ -147,7 +147,7 @@ pub(super) fn plain_cluster(
     let cluster = Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into())),
         eds_cluster_config: Some(EdsClusterConfig {
-            eds_config: same_stream(),
+            eds_config: ads_config_source(),
             service_name: name.to_owned(),
         }),
         load_assignment: None,
@@ -240,7 +240,7 @@ pub(super) fn branch_cluster(
         connect_timeout: time(nonzero(branch.connect_timeout)),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into())),
         eds_cluster_config: Some(EdsClusterConfig {
-            eds_config: same_stream(),
+            eds_config: ads_config_source(),
             service_name: name.to_owned(),
         }),
         lb_policy: lb_policy.into(),
@@ -302,7 +302,7 @@ pub(super) fn endpoints(
         cluster_name: name.to_owned(),
         endpoints: levels.collect(),
         policy: Some(Policy {
-            overprovisioning_factor: number(ONLY_IF_EMPTY),
+            overprovisioning_factor: number(OVERPROVISIONING_PERCENT),
             ..Policy::default()
         }),
         ..ClusterLoadAssignment::default()

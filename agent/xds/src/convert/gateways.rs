@@ -195,7 +195,7 @@ impl EnvoyResources {
             }
             chains.push(for_names(
                 names,
-                self.unopened(plan, &name, &route.endpoints),
+                self.passthrough_chain(plan, &name, &route.endpoints),
             ));
             // Server names for peers do not include a subset, so add a name for each instance, which lets peer callers
             // select instances themselves.
@@ -210,14 +210,14 @@ impl EnvoyResources {
                 let name = format!("{instance}.instance.{name}");
                 chains.push(for_names(
                     vec![name.clone()],
-                    self.unopened(plan, &name, &endpoint.clone().into()),
+                    self.passthrough_chain(plan, &name, &endpoint.clone().into()),
                 ));
             }
         }
         self.add_by_server_name("mesh_gateway", &gateway.ports, chains);
     }
 
-    fn unopened(
+    fn passthrough_chain(
         &mut self,
         plan: &ServicePlan,
         server_name: &str,

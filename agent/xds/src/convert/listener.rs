@@ -40,7 +40,7 @@ use super::access_log::access_logs;
 use super::callers::{CallerAccess, no_access};
 use super::route::RATE_LIMIT_FILTER;
 use super::route_filters::CORS_FILTER;
-use super::short_forms::{address, boolean, number, same_stream, time};
+use super::short_forms::{address, ads_config_source, boolean, number, time};
 use super::tls::TlsMaterial;
 
 /// Name of the RBAC filter that enforces intentions. Its rules are set in the route configuration.
@@ -219,7 +219,7 @@ pub(super) fn connection_manager(
     HttpConnectionManager {
         stat_prefix: name.to_owned(),
         route_specifier: Some(RouteSpecifier::Rds(Rds {
-            config_source: same_stream(),
+            config_source: ads_config_source(),
             route_config_name: name.to_owned(),
         })),
         common_http_protocol_options: Some(HttpProtocolOptions {

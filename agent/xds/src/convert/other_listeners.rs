@@ -40,7 +40,7 @@ impl EnvoyResources {
         let mut captured = Vec::new();
         for upstream in &plan.upstreams {
             match &upstream.bind {
-                _ if is_own(upstream) => drop(self.add_clusters(upstream, tls)),
+                _ if is_proxy_internal(upstream) => drop(self.add_clusters(upstream, tls)),
                 // A bind address with port 0 is the service's virtual address.
                 TcpOrUnixAddress::Tcp(at) if at.port() == 0 => {
                     let range = CidrRange {
@@ -141,6 +141,6 @@ impl EnvoyResources {
 }
 
 /// Returns `true` if the upstream is used by the proxy itself or by gateway clients, rather than by an application.
-pub(super) fn is_own(upstream: &UpstreamPlan) -> bool {
+pub(super) fn is_proxy_internal(upstream: &UpstreamPlan) -> bool {
     matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 && at.ip().is_unspecified())
 }

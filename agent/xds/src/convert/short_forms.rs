@@ -77,7 +77,7 @@ pub(super) fn inline(text: &str) -> Option<core::DataSource> {
 }
 
 /// Returns the config source for the ADS stream on which Envoy receives all other resources.
-pub(super) fn same_stream() -> Option<core::ConfigSource> {
+pub(super) fn ads_config_source() -> Option<core::ConfigSource> {
     Some(core::ConfigSource {
         resource_api_version: core::ApiVersion::V3.into(),
         config_source_specifier: Some(ConfigSourceSpecifier::Ads(core::AggregatedConfigSource {})),
