@@ -1,9 +1,9 @@
-//! Listening sockets that the service manager opened for this process (socket activation). They stay open across
-//! restarts.
+//! Socket activation: listening sockets that the service manager passes to this process and keeps open across restarts.
 //!
-//! Owns: assigning each socket by its name, and errors for sockets that cannot be used.
-//! Never: serves them. A passed socket replaces the configured listeners for the same purpose.
-//! Source: systemd, sd_listen_fds(3), systemd.socket(5) (`FileDescriptorName=`).
+//! Each socket is assigned to a listener by name, and unusable sockets are reported as errors. A passed socket replaces
+//! the configured listeners for the same purpose. This module does not serve the sockets.
+//!
+//! See systemd's sd_listen_fds(3) and systemd.socket(5) (`FileDescriptorName=`).
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
@@ -18,11 +18,11 @@ use weft_config::runtime::ListenAddr;
 use weft_dns::DnsListen;
 use weft_http::{ListenAddress, TlsSource};
 
-/// Accepted socket names, for the error message about other ones.
+/// Valid socket names, listed in the error message for an unknown name.
 const SOCKET_NAMES: &str =
     "http, https, dns, dns-udp or dns-tcp (FileDescriptorName= of the socket unit, LISTEN_FDNAMES)";
 
-/// The passed sockets, by purpose.
+/// Sockets passed by the service manager, grouped by purpose.
 #[derive(Debug, Default)]
 pub(crate) struct ActivatedSockets {
     http: Vec<Arc<TcpListener>>,
@@ -33,10 +33,10 @@ pub(crate) struct ActivatedSockets {
 }
 
 impl ActivatedSockets {
-    /// Takes the sockets that were passed to this process. Call it once, before any thread starts, because it changes
-    /// the environment.
+    /// Takes ownership of the sockets passed to this process. Must be called once, before any thread is spawned,
+    /// because it modifies the environment.
     ///
-    /// Errors: every socket that cannot be used, and why.
+    /// Returns one error message for each unusable socket.
     pub(crate) fn from_env() -> Result<Self, Vec<String>> {
         let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
         let mut passed = ListenFd::from_env();
@@ -86,7 +86,7 @@ impl ActivatedSockets {
                 let wants = "dns-tcp needs a listening TCP socket";
                 self.dns_tcp.push(tcp(passed).ok_or(wants)?);
             }
-            // One socket unit may open both sockets under one name.
+            // A single socket unit may open both the UDP and the TCP socket under the same name.
             "dns" => {
                 if let Some(socket) = udp(passed) {
                     self.dns_udp.push(socket);
@@ -115,7 +115,8 @@ impl ActivatedSockets {
         );
     }
 
-    /// Replaces the configured addresses by those of the passed sockets, so that checks and displays use the real ones.
+    /// Replaces the configured addresses with the addresses of the passed sockets, so that validation and status output
+    /// use the actual addresses.
     pub(crate) fn replace_configured_addresses(&self, config: &mut RuntimeConfig) {
         let network = &mut config.network;
         let ip = |socket: &Arc<TcpListener>| socket.local_addr().ok().map(ListenAddr::Ip);
@@ -152,7 +153,8 @@ impl ActivatedSockets {
         all
     }
 
-    /// The passed sockets for the HTTP API without TLS; if empty, the configuration applies.
+    /// Returns the passed sockets for the plaintext HTTP API. If there are no such sockets, the configured listeners
+    /// are used.
     pub(crate) fn http(&self) -> Vec<ListenAddress> {
         let tcp = self
             .http
@@ -167,7 +169,7 @@ impl ActivatedSockets {
         tcp.chain(unix).collect()
     }
 
-    /// The passed sockets for the HTTP API with TLS; if empty, the configuration applies.
+    /// Returns the passed sockets for the HTTPS API. If there are no such sockets, the configured listeners are used.
     pub(crate) fn https(&self, tls: &TlsSource) -> Vec<ListenAddress> {
         let given = |socket: &Arc<TcpListener>| ListenAddress::InheritedTcp {
             socket: socket.clone(),
@@ -176,13 +178,13 @@ impl ActivatedSockets {
         self.https.iter().map(given).collect()
     }
 
-    /// Whether a socket was passed for the HTTP API with TLS.
+    /// Returns `true` if a socket was passed for the HTTPS API.
     pub(crate) fn has_https(&self) -> bool {
         !self.https.is_empty()
     }
 
-    /// The passed sockets for DNS, one entry per address. If only UDP or only TCP was passed, the other one is opened
-    /// at the same address.
+    /// Takes the passed DNS sockets, returning one entry per address. If only the UDP or only the TCP socket was
+    /// passed, the missing socket is later bound to the same address.
     pub(crate) fn dns(&mut self) -> Vec<DnsListen> {
         let addresses = self.dns_addresses();
         let mut udp = std::mem::take(&mut self.dns_udp);

@@ -30,10 +30,10 @@ use super::tls::ConfiguredTls;
 use super::watch::WatchManager;
 use crate::role::agent_role::AgentRole;
 
-/// Time for a leaving node's message to spread through the gossip pool.
+/// Time allowed for this node's leave message to propagate through the gossip pool.
 const GOSSIP_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum time for all components to stop; the process ends then.
+/// Timeout for stopping all components, after which the process exits anyway.
 const STOP_LIMIT: Duration = Duration::from_secs(15);
 /// Maximum time for the cluster to remove this server.
 const LEAVE_LIMIT: Duration = Duration::from_secs(60);
@@ -46,38 +46,38 @@ pub(crate) struct RunningAgent {
     audit: Option<Arc<AuditLog>>,
     gossip: Arc<Gossip>,
     datacenters: DatacenterLinks,
-    /// This agent has left the gossip pool, so the end of the gossip task is expected.
+    /// Set when this agent leaves the gossip pool, after which the gossip task is expected to exit.
     leaving: AtomicBool,
     local: LocalState,
     running: Mutex<Option<LocalStateTasks>>,
-    /// Tasks that keep cached views and permissions up to date. They save them when they end.
+    /// Tasks that keep the cached views and permissions up to date. Each task persists its cache before exiting.
     cache_tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     sealing: SealingKey,
-    /// Task that keeps the proxies configured. It ends when their connections have ended, or soon after.
+    /// Task that configures the proxies. It exits once the proxies' connections have closed, or shortly afterwards.
     mesh_task: Mutex<Option<tokio::task::JoinHandle<()>>>,
     mesh: NodeMesh,
     http: Mutex<Option<HttpServer>>,
     in_process_api: InProcessApi,
     dns: Vec<DnsServer>,
-    /// Looks up names outside the cluster for terminating gateways.
+    /// Resolves external hostnames for terminating gateways.
     hostnames: HostnameLookup,
     watches: WatchManager,
     tls: ConfiguredTls,
     stop: CancellationToken,
-    /// Receives the error if joining was given up; the process must end then.
+    /// Receives an error if the agent gives up joining the cluster, in which case the process must exit.
     join_failed: tokio::sync::Mutex<tokio::sync::mpsc::Receiver<String>>,
-    /// True once a retry_join address has answered, or when none is configured.
+    /// True once a `retry_join` address has responded, or if no such address is configured.
     joined: tokio::sync::watch::Receiver<bool>,
     _data_dir: DataDirLock,
 }
 
 impl RunningAgent {
-    /// The effective configuration.
+    /// Returns the effective configuration.
     pub(crate) fn config(&self) -> Arc<RuntimeConfig> {
         self.config.load_full()
     }
 
-    /// Resolves once an address to join has answered, or immediately if none is configured.
+    /// Completes once a `retry_join` address has responded, or immediately if no such address is configured.
     pub(crate) async fn joined(&self) {
         if self
             .joined
@@ -86,12 +86,12 @@ impl RunningAgent {
             .await
             .is_err()
         {
-            // Joining was given up, and the process is about to end.
+            // The agent gave up joining, and the process is about to exit.
             std::future::pending::<()>().await;
         }
     }
 
-    /// One line about the agent's role and the gossip pool, for the service manager.
+    /// Returns a one-line summary of the agent's role and the gossip pool for the service manager.
     pub(crate) fn summary(&self) -> String {
         let members = self.gossip.members();
         let mut servers = 0;
@@ -108,10 +108,10 @@ impl RunningAgent {
         format!("{standing}; {servers} servers and {alive} members alive, {gone} not alive")
     }
 
-    /// Checks that the API answers a call from within this process. The call needs no token.
+    /// Checks that the HTTP API responds to an in-process request. The request does not require a token.
     pub(crate) async fn check_api(&self) -> Result<(), String> {
         let Ok(mut stream) = self.in_process_api.connect() else {
-            // The connection limit was reached: the API is busy, so it works.
+            // The connection limit was reached. The API is busy serving requests, so treat it as healthy.
             return Ok(());
         };
         let call =
@@ -129,7 +129,7 @@ impl RunningAgent {
         Err(String::from_utf8_lossy(line.unwrap_or_default()).into_owned())
     }
 
-    /// Resolves with the reason when the process must end.
+    /// Waits for a fatal error that requires the process to exit, and returns its reason.
     pub(crate) async fn fatal(&self) -> String {
         let mut given_up = self.join_failed.lock().await;
         tokio::select! {
@@ -139,7 +139,8 @@ impl RunningAgent {
         }
     }
 
-    /// Resolves with the reason if the gossip task has ended although this agent is not leaving.
+    /// Waits for the gossip task to exit unexpectedly and returns the reason. Never completes if this agent is leaving
+    /// the cluster.
     async fn gossip_ended_early(&self) -> String {
         self.gossip.ended().await;
         if self.leaving.load(Ordering::SeqCst) {
@@ -151,12 +152,12 @@ impl RunningAgent {
         }
     }
 
-    /// Applies a new configuration as far as a running agent can. Settings that need a restart are logged.
+    /// Applies the reloadable settings of a new configuration. Logs the changed settings that require a restart.
     pub(crate) async fn reload(&self, new: RuntimeConfig) -> Result<(), String> {
         let old = self.config();
         let mut changes = weft_config::config_changes(&old, &new);
         if old.network.https.is_empty() && !new.network.https.is_empty() {
-            // The port may be configured already, but it has no certificate until the restart.
+            // Even if the HTTPS port was already configured, it has no certificate until the agent restarts.
             changes.needs_restart.retain(|key| key != "ports.https");
             changes.needs_restart.push("ports.https".into());
         }
@@ -164,7 +165,7 @@ impl RunningAgent {
         changes
             .needs_restart
             .extend(switched.map_err(|cause| format!("{cause:#}"))?);
-        // Before the registrations, which are written with these tokens.
+        // Reload the tokens before the registrations, because the registrations are written using these tokens.
         self.access.reload(&new.acl.tokens);
         self.local
             .replace_files(new.services.clone(), new.node_checks.clone())
@@ -193,7 +194,8 @@ impl RunningAgent {
     /// Leaves the cluster permanently: first the Raft membership, then the gossip pool.
     pub(crate) async fn leave(&self) -> Result<(), String> {
         self.leaving.store(true, Ordering::SeqCst);
-        // A client agent's registrations are removed with its node: anti-entropy must not restore them.
+        // A client agent's registrations are removed together with its node, so stop anti-entropy to prevent it from
+        // restoring them.
         let running = match &self.role {
             AgentRole::Client(_) => self.running.lock().take(),
             AgentRole::Server(..) => None,
@@ -210,12 +212,13 @@ impl RunningAgent {
         left
     }
 
-    /// Stops the proxies together with this agent, which will not come back to them.
+    /// Makes the proxies stop together with this agent. Used when the agent will not be restarted.
     pub(crate) fn end_proxies(&self) {
         self.mesh.leave();
     }
 
-    /// Stops all components within [`STOP_LIMIT`]. Durable data is on disk already. Returns whether all have stopped.
+    /// Stops all components, waiting at most [`STOP_LIMIT`]. Durable data is already on disk at this point. Returns
+    /// `true` if all components stopped in time.
     pub(crate) async fn stop(&self) -> bool {
         within_limit(STOP_LIMIT, "stopping", self.stop_all())
             .await
@@ -271,7 +274,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_step_that_hangs_is_abandoned_at_its_limit() {
+    async fn within_limit_returns_none_when_future_times_out() {
         let limit = Duration::from_millis(5);
         let never = within_limit(limit, "waiting", std::future::pending::<()>()).await;
         assert_eq!(never, None);

@@ -1,7 +1,8 @@
-//! The certificate of a client agent's HTTPS and gRPC ports with `auto_encrypt`. As in Consul, the mesh's CA signs it.
+//! Manages the certificate for a client agent's HTTPS and gRPC ports when `auto_encrypt` is enabled. As in Consul, the
+//! certificate is signed by the mesh CA.
 //!
-//! Owns: its files, and when it is requested.
-//! Never: authenticates the agent to the servers; its ACL token does (ADR 50).
+//! This module stores the certificate files and decides when to request a new certificate. The agent authenticates to
+//! the servers with its ACL token, not with this certificate (ADR 50).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,8 +33,10 @@ pub(crate) struct AutomaticCertificate {
 }
 
 impl AutomaticCertificate {
-    /// `None`: no port needs the certificate. Without a usable one in the data directory, the ports open with one that no client
-    /// trusts, because DNS and the proxies must not wait for a server.
+    /// Opens the saved certificate. Returns `None` if no port needs a certificate.
+    ///
+    /// If the data directory has no usable certificate, an untrusted placeholder is created so that the ports can be
+    /// opened. DNS and the proxies must not wait for a server.
     pub(crate) fn open(
         config: &RuntimeConfig,
         sealing: &SealingKey,
@@ -83,7 +86,8 @@ impl AutomaticCertificate {
         )?)
     }
 
-    /// Requests a certificate at every start, since its names may have changed, and after half of its lifetime.
+    /// Requests a certificate on startup, because the configured names may have changed. Renews the certificate after
+    /// half of its lifetime.
     pub(crate) async fn run(
         self,
         leaves: LeafCertificates,
@@ -117,7 +121,7 @@ impl AutomaticCertificate {
         }
     }
 
-    /// Returns how long the new certificate is valid.
+    /// Requests and installs a new certificate, and returns its remaining lifetime.
     async fn renew(
         &self,
         leaves: &LeafCertificates,

@@ -1,7 +1,7 @@
-//! Reloads the configuration when one of its files changes (`auto_reload_config`).
+//! Reloads the configuration when a configuration file changes (`auto_reload_config`).
 //!
-//! The files are polled: notifications would miss a link that now leads elsewhere, which is how Kubernetes and many
-//! deployment tools replace files.
+//! The files are polled, because file system notifications miss a symlink being pointed at a new target. Kubernetes and
+//! many deployment tools replace files that way.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 type FileVersions = Vec<(PathBuf, Option<FileRevision>)>;
 
-/// Runs until a configuration without `auto_reload_config` is in effect. `at_start`: files may change while the agent starts.
+/// Polls the files until `auto_reload_config` is disabled. `at_start` holds the file versions from before startup, so
+/// that changes made during startup are detected.
 pub(crate) async fn run(
     agent: Arc<RunningAgent>,
     process: Arc<AgentProcess>,
@@ -30,7 +31,8 @@ pub(crate) async fn run(
         let current = tokio::task::spawn_blocking(move || versions(&config.watched_paths))
             .await
             .ok();
-        // Not while files still change: a certificate and its key are written one after the other.
+        // Reload only once the files have stopped changing, because a certificate and its key are not written
+        // atomically.
         if loaded.is_some() && current != loaded && current == seen {
             match process.reload().await {
                 Ok(()) => tracing::info!("a file has changed: configuration reloaded"),
@@ -60,7 +62,8 @@ fn files_of(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(path) else {
         return vec![path.to_owned()];
     };
-    // A log or a data directory beside the configuration changes all the time.
+    // Only watch configuration and certificate files, because a log file or data directory in the same directory
+    // changes constantly.
     let is_read = |file: &PathBuf| {
         file.extension().is_some_and(|ending| {
             ["hcl", "json", "pem", "crt"]

@@ -1,8 +1,8 @@
-//! The addresses to join, with those that only a cloud knows (`provider=…` in `retry_join`).
+//! Resolves the addresses to join, including cloud auto-join entries (`provider=…` in `retry_join`). The `join` module
+//! performs the actual join.
 //!
-//! Owns: the real addresses of the clouds' APIs and metadata services. No test uses them: tests of the providers are in
-//! `weft_discovery` and pass servers of their own.
-//! Never: joins (see `join`).
+//! The real endpoints of the cloud APIs and metadata services are defined here. No test uses these endpoints: the
+//! provider tests in `weft_discovery` run their own servers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use weft_proto::clock::{Clock, SystemClock};
 
 pub use weft_discovery::DiscoveryError;
 
-/// Labels `provider` and `outcome` of a lookup.
+/// The `provider` and `outcome` labels of the lookup metric.
 type LookupLabels = [(&'static str, &'static str); 2];
 
-/// Looks up the running machines that an entry of `retry_join` names, as the agent does.
+/// Looks up the running machines that match a `retry_join` entry, in the same way as the agent.
 ///
-/// Errors: which call failed, and the remedy.
+/// On failure, the error names the request that failed and how to fix the problem.
 pub async fn discover(query: &CloudJoinQuery) -> Result<Vec<String>, DiscoveryError> {
     discover_addresses(&real_context(Arc::new(SystemClock::new())), query).await
 }
@@ -54,7 +54,7 @@ fn real_context(clock: Arc<dyn Clock>) -> DiscoveryContext {
     }
 }
 
-/// The addresses of `retry_join`. Clones share what was found.
+/// Addresses to join, from `retry_join`. Clones share the discovered addresses.
 #[derive(Clone)]
 pub(crate) struct JoinAddresses {
     configured: Vec<String>,
@@ -86,18 +86,20 @@ impl JoinAddresses {
         );
     }
 
-    /// All addresses, once every cloud has answered; `None` until then.
+    /// Returns a shared handle to the full address list, which is `None` until all cloud lookups have succeeded.
     pub(crate) fn known(&self) -> Arc<ArcSwapOption<Vec<String>>> {
         Arc::clone(&self.known)
     }
 
-    /// The configured addresses with those that the clouds name now, and the errors of failed lookups.
+    /// Queries the cloud providers. Returns the configured and discovered addresses, along with the errors of failed
+    /// lookups.
     pub(crate) async fn look_up(&self) -> (Vec<String>, Vec<String>) {
         let mut addresses = self.configured.clone();
         let mut errors = Vec::new();
         for query in &self.clouds {
             let found = match discover_addresses(&self.context, query).await {
-                // Not even this machine: the tag is wrong or too new, which says nothing about the servers.
+                // Treat an empty result as an error: if not even this machine matches, the tag is wrong or too recent,
+                // and servers may still exist.
                 Ok(found) if found.is_empty() => Err("no running machine matches".to_owned()),
                 Ok(found) => Ok(found),
                 Err(error) => Err(error.to_string()),

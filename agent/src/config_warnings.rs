@@ -1,4 +1,4 @@
-//! Logs the warnings about an agent's configuration, at the start and at each reload.
+//! Logs configuration warnings on startup and on every reload.
 
 use weft_config::{ProblemCode, RuntimeConfig, exposure_warnings, short_message};
 

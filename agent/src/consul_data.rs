@@ -1,11 +1,11 @@
-//! A start on the data directory of Consul's agent, as in a container whose image was replaced.
+//! Supports starting with the data directory of a Consul agent, for example after a container's image was replaced.
 
 use anyhow::Context as _;
 use weft_config::{RuntimeConfig, consul_data};
 
-/// Copies what Consul's agent has saved, if it was the last to use the data directory.
+/// Imports the state saved by a Consul agent, if Consul was the last to use the data directory.
 ///
-/// Errors: a file cannot be copied, or a registration would be lost.
+/// Returns an error if a file cannot be copied or a registration would be lost.
 pub fn take_over_from_consul(config: &RuntimeConfig) -> anyhow::Result<()> {
     check_registrations(config)?;
     config
@@ -15,7 +15,8 @@ pub fn take_over_from_consul(config: &RuntimeConfig) -> anyhow::Result<()> {
         .context("cannot copy the data of Consul's agent")
 }
 
-/// Refuses a start without a service or a check of Consul's agent: an instance without its check would count as healthy.
+/// Returns an error if a service or check saved by the Consul agent cannot be imported. An instance that lost its check
+/// would wrongly be considered healthy.
 pub(crate) fn check_registrations(config: &RuntimeConfig) -> anyhow::Result<()> {
     let consul = config
         .data_dir

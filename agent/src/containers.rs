@@ -1,4 +1,5 @@
-//! Connects the watcher of containers with this agent: its token, its HTTP API, and the helper that it may start.
+//! Integrates the container watcher with this agent by providing an ACL token, access to the HTTP API, and a way to
+//! start the capture helper.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -22,15 +23,16 @@ use weft_proto::clock::Clock;
 use crate::in_process_request::{get_request, send_request};
 
 const ENGINE_SOCKET: &str = "/var/run/docker.sock";
-/// In the data directory.
+/// Name of the file in the data directory that stores the container names.
 const NAMES_FILE: &str = "container-names.json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The largest response lists all instances of a service.
+/// Maximum response size. The largest expected response lists all instances of a service.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Pause between two starts of a helper that fails.
+/// Minimum delay before restarting a failed capture helper.
 const HELPER_PAUSE: Duration = Duration::from_secs(5);
 
-/// The work of following containers. If that is turned off, it only removes what an earlier agent has registered for them.
+/// Returns a future that watches containers. If container discovery is disabled, the future only removes container
+/// registrations left by a previous run.
 pub(crate) fn follow(
     config: &RuntimeConfig,
     local: &LocalState,
@@ -108,7 +110,8 @@ pub(crate) fn follow(
     }
 }
 
-/// An agent that has the capabilities starts the helper itself. Like the proxies, that outlives the agent.
+/// Returns a closure that starts the capture helper if the agent has the required capabilities. Like the proxies, the
+/// helper outlives the agent.
 fn helper_starter(socket: PathBuf, clock: Arc<dyn Clock>) -> impl FnMut() {
     let mut child = None::<Child>;
     let mut not_before = Duration::ZERO;
@@ -131,7 +134,8 @@ fn start_helper(socket: &Path) -> std::io::Result<Child> {
         .arg("capture")
         .arg("-socket")
         .arg(std::path::absolute(socket)?);
-    // Environment variables may contain tokens, and signals of the agent's terminal must not reach it.
+    // Clear the environment, which may contain tokens. Use a new process group so that signals from the agent's
+    // terminal do not reach the helper.
     platform::in_new_process_group(&mut command)
         .env_clear()
         .current_dir("/")
@@ -144,9 +148,9 @@ fn start_helper(socket: &Path) -> std::io::Result<Child> {
 struct ContainerRequests {
     api: InProcessApi,
     access: AccessControl,
-    /// `docker.token`.
+    /// Value of the `docker.token` setting.
     own: Option<Arc<str>>,
-    /// The token to use without that.
+    /// Fallback token used if `docker.token` is not set.
     slot: TokenSlot,
 }
 

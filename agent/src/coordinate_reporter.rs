@@ -1,9 +1,10 @@
 //! Reports this node's network coordinate to the catalog.
 //!
-//! Owns: the time of a report: at the start, then only after the coordinate has moved, and less often in a larger pool.
-//! Never: computes or writes the coordinate; gossip and the servers do.
-//! Source: Consul docs, "Network coordinates" (64 reports a second in total, and at least 15 s between two of one
-//! node).
+//! A report is sent on startup, and afterwards only when the coordinate has moved. Larger pools report less often. The
+//! coordinate itself is computed by gossip and stored by the servers.
+//!
+//! See the Consul docs, "Network coordinates" (64 reports per second in total, and at least 15 s between reports from
+//! the same node).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +13,20 @@ use weft_cluster::Backend;
 use weft_gossip::Gossip;
 use weft_proto::coordinate::Coordinate;
 
-/// Reports per second of the whole pool.
+/// Target number of reports per second across the whole pool.
 const REPORTS_PER_SECOND: u32 = 64;
 const INTERVAL_MIN: Duration = Duration::from_secs(15);
-/// Time until the first report; usually, the node has joined by then.
+/// Delay before the first report. The node has usually joined by then.
 const FIRST_REPORT_DELAY: Duration = Duration::from_secs(3);
-/// Time until the next attempt while the catalog does not know the node yet.
+/// Retry delay while the node is not yet in the catalog.
 const UNKNOWN_NODE_PAUSE: Duration = Duration::from_secs(3);
-/// Minimum movement in seconds for a report; sorting by distance does not notice less.
+/// Minimum coordinate movement, in seconds, that triggers a report. Smaller movements do not affect sorting by
+/// distance.
 const MOVEMENT_MIN_SECONDS: f64 = 0.000_1;
-/// Minimum change of the coordinate's error for a report.
+/// Minimum change in the coordinate's error estimate that triggers a report.
 const ERROR_CHANGE_MIN: f64 = 0.1;
 
-/// Reports until gossip ends. Returns immediately if coordinates are turned off.
+/// Reports this node's coordinate periodically until gossip stops. Returns early if coordinates are disabled.
 pub(crate) async fn report_coordinates(
     gossip: Arc<Gossip>,
     backend: Arc<dyn Backend>,
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinate_that_stands_still_is_not_written() {
+    fn has_moved_ignores_changes_below_threshold() {
         let known = Coordinate::default();
         let surer = Coordinate {
             error: 1.0,

@@ -1,8 +1,10 @@
-//! Other datacenters: a server finds them in the pool of all servers (WAN), a client agent asks its servers for them.
+//! Discovers and connects to other datacenters. Servers discover them through the WAN gossip pool, and client agents
+//! query their servers.
 //!
-//! Owns: joining that pool, the distance of datacenters, and the connections to them.
-//! Never: decides which requests go elsewhere; the HTTP API, DNS and the mesh do.
-//! Source: Consul docs, "WAN federation".
+//! This module joins the WAN pool, computes the distance to each datacenter and opens the connections. The HTTP API,
+//! DNS and the mesh decide which requests are sent to another datacenter.
+//!
+//! See the Consul docs, "WAN federation".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,26 +44,26 @@ use crate::role::client_role::ViewStreams;
 use crate::role::server_backend::GossipMembership;
 use crate::role::server_discovery;
 
-/// Pause between two updates of the distances, and of the search for servers that are not in the pool.
+/// Interval for updating datacenter distances and for looking for local servers that are missing from the WAN pool.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
-/// Time after which a client agent asks for the datacenters again; up to half of it is added.
+/// Interval at which a client agent refreshes the datacenter list. Up to 50% jitter is added.
 const NAMES_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between two requests for the datacenters while no server has answered yet.
+/// Retry interval for fetching the datacenter list while no server responds.
 const NAMES_RETRY: Duration = Duration::from_secs(1);
-/// Shortest time between two requests for the datacenters, while clients name an unknown one.
+/// Minimum interval between datacenter list refreshes triggered by requests for an unknown datacenter.
 const NAMES_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Time for which a client agent keeps a datacenter that its servers no longer name: one that has just started does not
-/// know the others yet.
+/// Time for which a client agent retains a datacenter that its servers no longer report. A server that has just started
+/// has not yet discovered the other datacenters.
 const ABSENCE_MAX: Duration = Duration::from_mins(5);
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-/// The other datacenters, and on servers the pool in which they are found.
+/// Connections to other datacenters and, on servers, the WAN gossip pool used to discover them.
 pub(crate) struct DatacenterLinks {
     pub(crate) remote: RemoteDatacenters,
     pool: Option<Arc<Gossip>>,
 }
 
-/// What [`DatacenterLinks::start`] needs of the agent.
+/// Agent components required by [`DatacenterLinks::start`].
 pub(crate) struct LinkDependencies<'a> {
     pub(crate) config: &'a RuntimeConfig,
     pub(crate) node_id: &'a str,
@@ -80,9 +82,9 @@ pub(crate) struct LinkDependencies<'a> {
 }
 
 impl DatacenterLinks {
-    /// Joins the pool of all datacenters on a server, and keeps the list of datacenters up to date until `stop`.
+    /// Keeps the datacenter list up to date until `stop` is cancelled. On a server, also joins the WAN gossip pool.
     ///
-    /// Errors: the gossip key is invalid.
+    /// Returns an error if the gossip key is invalid.
     pub(crate) async fn start(deps: LinkDependencies<'_>) -> anyhow::Result<Self> {
         let config = deps.config;
         let own = config.datacenter.clone();
@@ -92,8 +94,8 @@ impl DatacenterLinks {
                 let raft_id = deps.role.raft_id();
                 let settings =
                     wan_gossip_config(config, deps.node_id, raft_id.as_deref(), deps.sealing)?;
-                // Until it has a keyring of its own, the pool has the keys of this datacenter, which may have changed
-                // since they were configured.
+                // Until the WAN pool has its own keyring, it uses the LAN pool's current keys, which may differ from
+                // the configured keys.
                 let settings = settings.map(|settings| GossipDriverConfig {
                     keyring: deps.lan.keyring().or(settings.keyring),
                     ..settings
@@ -119,7 +121,7 @@ impl DatacenterLinks {
                     client: role.client.clone(),
                     remote: remote.clone(),
                     own,
-                    // Agents that start together do not ask together.
+                    // Add jitter so that agents started at the same time do not send their requests at the same time.
                     interval: NAMES_INTERVAL
                         + Duration::from_millis(deps.seed % (NAMES_INTERVAL.as_secs() * 500)),
                 };
@@ -130,12 +132,12 @@ impl DatacenterLinks {
         Ok(Self { remote, pool })
     }
 
-    /// The pool of all datacenters, on servers.
+    /// Returns the WAN gossip pool. Only servers have this pool.
     pub(crate) fn pool(&self) -> Option<&Arc<Gossip>> {
         self.pool.as_ref()
     }
 
-    /// The pool of all datacenters, for the API.
+    /// Returns the WAN pool's membership interface for the HTTP API.
     pub(crate) fn membership(&self) -> Option<Arc<dyn PoolMembership>> {
         let pool = self.pool.clone()?;
         Some(Arc::new(GossipMembership(pool)))
@@ -145,7 +147,7 @@ impl DatacenterLinks {
         self.remote.register_metrics(registry);
     }
 
-    /// Leaves the pool, so that the other datacenters do not take this server for a failed one.
+    /// Leaves the WAN pool gracefully, so that other datacenters do not mark this server as failed.
     pub(crate) async fn leave(&self, limit: Duration) {
         if let Some(pool) = &self.pool {
             pool.leave(limit).await;
@@ -188,8 +190,11 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
     RemoteDatacenters::new(settings, Arc::new(connector))
 }
 
-/// Starts gossip with the servers of all datacenters. If the port is taken, the server works without it: its own cluster does
-/// not need it. That is an error only if it is to join another datacenter: several servers on one machine are common.
+/// Starts the WAN gossip pool. If the port is in use, the server runs without the pool, which the local cluster does
+/// not need.
+///
+/// The failure is logged as an error only if the server is configured to join another datacenter, because running
+/// several servers on one machine is common.
 async fn start_pool(
     config: &RuntimeConfig,
     settings: Option<GossipDriverConfig>,
@@ -208,13 +213,14 @@ async fn start_pool(
     None
 }
 
-/// Whether the configuration names servers of other datacenters.
+/// Returns `true` if the configuration lists servers of other datacenters to join.
 fn joins_others(config: &RuntimeConfig) -> bool {
     let join = &config.join_wan;
     !join.retry_join.is_empty() || !join.clouds.is_empty()
 }
 
-/// Opens connections to other datacenters: a server to their servers, a client agent through its own.
+/// Opens connections to other datacenters. A server dials the remote servers directly, and a client agent connects
+/// through its local servers.
 struct AgentConnector {
     transport: ServerTransport,
     greeting: v1::AgentGreeting,
@@ -257,7 +263,7 @@ impl DatacenterConnector for AgentConnector {
     }
 }
 
-/// Keeps a server's list of datacenters as the pool shows them.
+/// Keeps a server's datacenter list in sync with the WAN gossip pool.
 struct PoolFollower {
     pool: Arc<Gossip>,
     server: Server,
@@ -294,7 +300,8 @@ impl PoolFollower {
         let here = self.pool.coordinate();
         let found = reachable(&self.pool.members(), &self.own, here, &coordinates);
         if found.is_empty() && self.joins_others && !self.remote.is_listed() {
-            // There are others, but this server has not joined them yet: names there must not count as unknown.
+            // Other datacenters are configured but not joined yet. Do not publish an empty list, or their names would
+            // be reported as unknown.
             return;
         }
         let addresses = found.iter().map(|one| {
@@ -315,8 +322,8 @@ impl PoolFollower {
     }
 }
 
-/// The other datacenters, by the median round-trip time to their servers. If none of its servers is alive, a datacenter
-/// lists the failed ones as alive, so that calls try them for a while.
+/// Returns the other datacenters, sorted by the median round-trip time to their servers. If a datacenter has no live
+/// server, its failed servers are listed as alive so that requests keep trying them for a while.
 fn reachable(
     members: &[Arc<GossipMember>],
     own: &str,
@@ -368,7 +375,7 @@ fn reachable(
     sorted.into_iter().map(|(_, one)| one).collect()
 }
 
-/// Infinite without a value.
+/// Returns the median, or infinity if `values` is empty.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values
@@ -377,8 +384,8 @@ fn median(mut values: Vec<f64>) -> f64 {
         .unwrap_or(f64::INFINITY)
 }
 
-/// Brings all servers of this datacenter into the pool of all datacenters, so that it is enough if one of them joins
-/// another datacenter.
+/// Joins all servers of this datacenter to the WAN pool, so that only one server needs to join another datacenter
+/// explicitly.
 async fn join_own_servers(lan: Arc<Gossip>, pool: Arc<Gossip>, datacenter: String) {
     let mut events = lan.events();
     loop {
@@ -410,7 +417,7 @@ async fn join_own_servers(lan: Arc<Gossip>, pool: Arc<Gossip>, datacenter: Strin
     }
 }
 
-/// The other datacenters that servers have named, the nearest first, each with the time when it was named last.
+/// Other datacenters reported by the servers, nearest first, with the time each was last reported.
 #[derive(Default)]
 struct NamedDatacenters(Vec<(String, tokio::time::Instant)>);
 
@@ -423,7 +430,7 @@ impl NamedDatacenters {
     }
 }
 
-/// Keeps a client agent's list of datacenters as its servers have it.
+/// Keeps a client agent's datacenter list in sync with its servers.
 struct DatacenterNames {
     client: ServerClient,
     remote: RemoteDatacenters,
@@ -467,8 +474,8 @@ impl DatacenterNames {
             let Some(NamedDatacenters(names)) = &names else {
                 continue;
             };
-            // The own servers may have changed, and they forward the connections. Without other datacenters, a change of
-            // the pool costs nothing.
+            // Connections are forwarded by the local servers, which may have changed. If there are no other
+            // datacenters, skip listing the servers so that pool events stay cheap.
             let servers = if names.is_empty() {
                 ReportedServers::default()
             } else {
@@ -485,7 +492,7 @@ impl DatacenterNames {
         }
     }
 
-    /// The other datacenters, the nearest first.
+    /// Fetches the names of the other datacenters from a server, nearest first.
     async fn ask(&self) -> anyhow::Result<Vec<String>> {
         let request = http::Request::get("/v1/catalog/datacenters").body(())?;
         let call = RelayCall {
@@ -532,7 +539,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_datacenter_is_kept_while_a_server_does_not_know_it_yet() {
+    async fn unreported_datacenter_is_retained_for_grace_period() {
         let mut known = NamedDatacenters::default();
         let start = tokio::time::Instant::now();
         for (seconds, found, expected) in [
@@ -550,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_datacenter_comes_first_and_each_keeps_its_failed_servers() {
+    fn reachable_sorts_by_distance_and_includes_failed_servers() {
         use GossipMemberStatus::{Alive, Failed, Left};
         let members = [
             server("s1", "dc1", Alive),

@@ -1,7 +1,7 @@
-//! The configuration in `/v1/agent/self`.
+//! Renders the configuration shown by `/v1/agent/self`.
 //!
-//! Owns: [`debug_config`], with the field names that Consul's tools look for.
-//! Never: shows a secret; only the settings listed here are shown.
+//! [`debug_config`] uses the field names that Consul's tools expect. Only the settings listed here are shown, and
+//! secrets are never included.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +18,7 @@ use weft_proto::duration;
 
 use super::node::CONSUL_VERSION;
 
-/// `DebugConfig`: the effective settings from files, flags and defaults.
+/// Builds the `DebugConfig` object, which contains the effective settings from files, flags and defaults.
 pub(super) fn debug_config(config: &RuntimeConfig, id: &str) -> Value {
     let network = &config.network;
     let expected = match config.bootstrap {
@@ -72,7 +72,7 @@ pub(super) fn debug_config(config: &RuntimeConfig, id: &str) -> Value {
             "EnableRemoteScriptChecks",
             json!(scripts == ScriptCheckPolicy::Enabled),
         ),
-        // A weft extension: interfaces that are exposed without TLS because the configuration allows it.
+        // This weft-specific field lists the interfaces that the configuration allows to be exposed without TLS.
         ("Exposed", json!(exposed)),
         ("GRPCAddrs", json!(addresses(&network.grpc))),
         ("GRPCPort", json!(port(&network.grpc))),
@@ -126,7 +126,8 @@ pub(super) fn debug_config(config: &RuntimeConfig, id: &str) -> Value {
 
 type DebugSettings = Vec<(&'static str, Value)>;
 
-/// Access control, the audit log, and sealing. Secrets are hidden whether they are set or not, as in Consul.
+/// Returns the ACL, audit log and sealing settings. As in Consul, secrets are shown as `hidden` even if they are not
+/// set.
 fn acl_settings(config: &RuntimeConfig) -> DebugSettings {
     let acl = &config.acl;
     let default_policy = match acl.default_policy {
@@ -165,13 +166,13 @@ fn acl_settings(config: &RuntimeConfig) -> DebugSettings {
         ("ACLTokens", tokens),
         ("ACLsEnabled", json!(acl.enabled)),
         ("AuditEnabled", json!(config.audit.is_some())),
-        // A weft extension.
+        // This field is specific to weft.
         ("HTTPAllowedHosts", json!(config.http.allowed_hosts)),
         ("SealingKeyFile", json!("hidden")),
     ]
 }
 
-/// Versions, and settings of servers: Raft, autopilot, the mesh.
+/// Returns the version fields and the server settings for Raft, autopilot and the mesh.
 fn server_settings(config: &RuntimeConfig) -> DebugSettings {
     let raft = &config.raft;
     let autopilot = &config.autopilot;
@@ -217,7 +218,7 @@ fn server_settings(config: &RuntimeConfig) -> DebugSettings {
     ]
 }
 
-/// Advertised addresses, gossip, and TLS.
+/// Returns the advertised addresses and the gossip and TLS settings.
 fn gossip_settings(config: &RuntimeConfig) -> DebugSettings {
     let network = &config.network;
     let gossip = &config.gossip;
@@ -241,7 +242,7 @@ fn gossip_settings(config: &RuntimeConfig) -> DebugSettings {
         ("SerfBindAddrWAN", json!(network.serf_wan.map(tcp))),
         ("RPCAdvertiseAddr", json!(tcp(network.advertise_rpc()))),
         ("RPCBindAddr", json!(tcp(network.rpc))),
-        // Not supported in this version: no such listener.
+        // These two fields are always reported as empty, overriding the values set earlier in `debug_config`.
         ("GRPCAddrs", json!([])),
         ("GRPCTLSAddrs", json!([])),
         ("TaggedAddresses", json!(network.tagged_addresses)),
@@ -291,11 +292,11 @@ fn gossip_settings(config: &RuntimeConfig) -> DebugSettings {
     ]
 }
 
-/// Limits, and telemetry.
+/// Returns the limit and telemetry settings.
 fn limit_settings(config: &RuntimeConfig) -> DebugSettings {
     let limits = &config.limits;
     let http = &config.http;
-    // Consul writes -1 for a rate without a limit.
+    // Consul reports an unlimited rate as -1.
     let rpc_rate = limits.rpc_rate.map_or(json!(-1), |rate| json!(rate));
     vec![
         (
@@ -397,7 +398,7 @@ fn time(duration: Duration) -> Value {
     json!(duration::format(duration))
 }
 
-/// An address as Go prints a listener's.
+/// Formats an address the way Go prints a listener address.
 fn tcp(address: SocketAddr) -> String {
     format!("tcp://{address}")
 }
@@ -414,7 +415,7 @@ fn addresses(listeners: &[ListenAddr]) -> Vec<String> {
     listeners.iter().map(text).collect()
 }
 
-/// The first port; -1 without a listener.
+/// Returns the port of the first TCP listener, or -1 if there is no TCP listener.
 pub(crate) fn port(listeners: &[ListenAddr]) -> i32 {
     let port = |at: &ListenAddr| match at {
         ListenAddr::Ip(at) => Some(i32::from(at.port())),
@@ -429,7 +430,7 @@ mod tests {
 
     use super::*;
 
-    /// The configuration as shown by an agent with `-dev` and these settings.
+    /// Returns the debug configuration of a `-dev` agent with the given settings.
     fn shown(settings: &str) -> Value {
         let request = ConfigSources {
             dev: true,
@@ -446,9 +447,9 @@ mod tests {
         debug_config(&config, "id")
     }
 
-    /// Fields that clients read: Consul's Go client and its tests, Nomad, Terraform's provider, consul-template.
+    /// Covers the fields read by Consul's Go client and its tests, Nomad, the Terraform provider and consul-template.
     #[test]
-    fn the_fields_that_clients_read_have_consuls_forms() {
+    fn fields_read_by_clients_match_consul_format() {
         let shown = shown("");
         for (field, expected) in [
             ("ACLInitialManagementToken", json!("hidden")),
@@ -478,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn no_token_is_shown() {
+    fn debug_config_hides_tokens() {
         let tokens = "default = \"s3cret\" agent = \"s3cret\" initial_management = \"s3cret\"";
         let shown = shown(&format!("acl {{ enabled = true tokens {{ {tokens} }} }}"));
         assert_eq!(shown["ACLResolverSettings"]["ACLsEnabled"], json!(true));

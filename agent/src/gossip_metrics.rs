@@ -1,6 +1,4 @@
-//! Exports the metrics of the gossip pool.
-//!
-//! Owns: their names. Never: counts; gossip does.
+//! Exports the gossip pool's metrics. This module defines the metric names, and the gossip crate records the values.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,12 +12,12 @@ use prometheus_client::registry::Registry;
 use weft_gossip::{Gossip, GossipMetrics};
 use weft_proto::duration_histogram::DurationHistogram;
 
-/// Adds the gossip metrics to `registry`; they are read at each scrape.
+/// Registers the gossip metrics, which are read on every scrape.
 pub(crate) fn register(registry: &mut Registry, gossip: Arc<Gossip>) {
     registry.register_collector(Box::new(GossipCollector(gossip)));
 }
 
-/// Adds the number of members of the pool of all datacenters' servers.
+/// Registers the member count metric for the WAN gossip pool.
 pub(crate) fn register_wan(registry: &mut Registry, pool: Arc<Gossip>) {
     registry.register_collector(Box::new(WanPoolCollector(pool)));
 }
@@ -232,7 +230,7 @@ const TIMERS: &[GossipTimer] = &[
     ),
 ];
 
-/// Counters of one metric: its name, help text and label, with one function per label value.
+/// A labelled counter: the metric name, help text, label name, and a getter for each label value.
 type LabelledGossipCounter = (
     &'static str,
     &'static str,
@@ -265,7 +263,7 @@ const LABELLED: &[LabelledGossipCounter] = &[
     ),
 ];
 
-/// A member status, and the function that returns its number of members.
+/// A member status and a getter for the number of members with that status.
 type MemberStatusGauge = (&'static str, fn(&GossipMetrics) -> u64);
 
 const MEMBERS: &[MemberStatusGauge] = &[

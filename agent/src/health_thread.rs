@@ -1,10 +1,11 @@
-//! The thread that runs gossip and the probes of health checks.
+//! Dedicated thread and runtime for gossip and health check probes.
 //!
-//! Both take a missing response for a failure. On the runtime that serves the API, thousands of requests may be ahead of
-//! a response that has arrived, and an overloaded agent would report healthy machines and services as failed.
+//! Gossip and health checks treat a late response as a failure. On the API runtime, thousands of requests may be queued
+//! ahead of a response that has already arrived, so an overloaded agent would report healthy machines and services as
+//! failed.
 //!
-//! Owns: the thread and its runtime.
-//! Never: answers a request, or connects to a server: other tasks would share that connection.
+//! This runtime must not serve requests or open connections to servers, because other tasks would share those
+//! connections.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(crate) fn start() -> io::Result<Runtime> {
         .build()
 }
 
-/// Like [`Gossip::start`], with its sockets and tasks on the runtime `health`.
+/// Like [`Gossip::start`], but runs the gossip sockets and tasks on the `health` runtime.
 pub(crate) async fn start_gossip(
     health: &Handle,
     config: GossipDriverConfig,

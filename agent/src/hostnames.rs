@@ -1,11 +1,9 @@
-//! Host names outside the mesh, for terminating gateways.
-//!
-//! Owns: nothing; it connects the mesh with the agent's DNS client.
+//! Resolves external hostnames for terminating gateways by adapting the agent's DNS client for use by the mesh.
 
 use weft_dns::HostnameLookup;
 use weft_mesh::{HostnameAddresses, HostnameResolver};
 
-/// Looks up host names as the DNS server does with names outside the cluster.
+/// Resolves hostnames in the same way that the DNS server resolves names outside the cluster.
 pub(crate) struct DnsHostnameResolver(pub(crate) HostnameLookup);
 
 #[async_trait::async_trait]

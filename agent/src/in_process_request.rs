@@ -1,6 +1,6 @@
-//! Requests of this agent to its own HTTP API, within the process.
+//! Sends in-process requests to this agent's own HTTP API.
 //!
-//! Owns: one connection per request, and the limit of its response. Never: interprets a response.
+//! Each request uses a new connection and has a response size limit. Interpreting the response is left to the caller.
 
 use bytes::Bytes;
 use http::{Method, Request, Response, header};
@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use weft_http::{InProcessApi, percent_encode};
 
-/// A GET request. `token`: secret of its token; empty: none.
+/// Builds a GET request. `token` is the ACL token secret, or an empty string to send no token.
 pub(crate) fn get_request<'a>(
     path: &str,
     query: impl Iterator<Item = (&'a str, &'a str)>,
@@ -33,7 +33,7 @@ pub(crate) fn get_request<'a>(
         .map_err(|error| error.to_string())
 }
 
-/// Sends a request and reads the whole response, of at most `max_bytes`.
+/// Sends a request and reads the full response body, which must not exceed `max_bytes`.
 pub(crate) async fn send_request(
     api: &InProcessApi,
     request: Request<Full<Bytes>>,
@@ -43,7 +43,7 @@ pub(crate) async fn send_request(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
-    // This task ends after the response, when the sender and with it the stream is dropped.
+    // The connection task exits after the response, when `sender` is dropped and the stream closes.
     tokio::spawn(connection);
     let response = sender
         .send_request(request)

@@ -1,6 +1,6 @@
-//! `-retry-join` and `-retry-join-wan`: joins a gossip pool.
+//! Joins a gossip pool as configured by `-retry-join` and `-retry-join-wan`.
 //!
-//! Owns: the interval and number of attempts, their log messages, and joining again when all servers are gone.
+//! Handles retries and their logging, and rejoins the pool when no server is alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +11,26 @@ use weft_gossip::{Gossip, GossipError, JoinOutcome};
 use crate::cloud_join::JoinAddresses;
 use crate::role::server_discovery;
 
-/// Number of attempts with a short pause. Servers of one cluster usually start together.
+/// Number of initial attempts that use a short retry delay, because the servers of a cluster usually start at about the
+/// same time.
 const QUICK_ATTEMPTS: u32 = 20;
-/// Number of these that fail without a warning.
+/// Number of initial attempts that may fail without logging a warning.
 const QUIET_ATTEMPTS: u32 = 6;
 const QUICK_PAUSE: Duration = Duration::from_millis(500);
-/// Short pause if a cloud is called in each attempt: clouds limit the rate of requests per account.
+/// Initial retry delay when each attempt queries a cloud API. Cloud providers rate-limit requests per account.
 const QUICK_CLOUD_PAUSE: Duration = Duration::from_secs(5);
 
-/// Pause between two attempts of a client agent that has lost all servers.
+/// Delay between rejoin attempts of a client agent that has lost all servers.
 const REJOIN_PAUSE: Duration = Duration::from_secs(2);
-/// Added to that pause for each member: all of them try at the same time.
+/// Delay added to `REJOIN_PAUSE` per pool member, because all members try to rejoin at the same time.
 const REJOIN_PAUSE_PER_MEMBER: Duration = Duration::from_millis(5);
 
-/// Tries the configured addresses until one answers. Gives up only after `retry_max` attempts. `pool`: `LAN` or `WAN`.
+/// Tries to join the configured addresses until one responds. `pool` is `LAN` or `WAN`.
 ///
-/// `forms_alone`: this node needs no other one, so a cloud that names only this machine suffices.
+/// If `forms_alone` is true, this node can form a cluster by itself, so a cloud lookup that finds only this machine
+/// counts as success.
 ///
-/// Errors: the attempts are used up; the process ends then.
+/// Returns an error after `retry_max` failed attempts. For the LAN pool, the process then exits.
 pub(crate) async fn retry_join(
     gossip: Arc<Gossip>,
     config: JoinConfig,
@@ -66,7 +68,8 @@ pub(crate) async fn retry_join(
                 "no address to join in the {pool} pool answered in {tries} tries (retry_max): {why}"
             );
         }
-        // With a cloud, the first failure may be a wrong setting, and the attempts are further apart.
+        // Cloud lookups warn immediately, because the first failure may indicate a misconfiguration and attempts are
+        // further apart.
         if tries <= QUIET_ATTEMPTS && config.clouds.is_empty() {
             if tries == 1 {
                 tracing::info!(reason = %why, "waiting for an address to join in the {pool} pool");
@@ -84,7 +87,8 @@ pub(crate) async fn retry_join(
     }
 }
 
-/// Looks for servers whenever this client agent knows no live one: they may have new addresses, or have been rebuilt.
+/// Tries to rejoin whenever this client agent has no live server. The servers may have changed addresses or been
+/// rebuilt.
 pub(crate) async fn rejoin_without_servers(
     gossip: &Gossip,
     config: &JoinConfig,
@@ -106,10 +110,10 @@ pub(crate) async fn rejoin_without_servers(
         }
         let lost = gossip.servers();
         if let Some(server) = lost.get(rounds % lost.len().max(1)) {
-            // It is expected to fail while the server is down.
+            // The exchange is expected to fail while the server is down.
             let _ = gossip.exchange_with(server.socket_address()).await;
         }
-        // Clouds limit the rate of requests.
+        // Query cloud providers only once per retry interval, because they rate-limit requests.
         let cloud_rounds = usize::try_from(config.retry_interval.as_millis() / pause.as_millis())
             .unwrap_or(usize::MAX);
         if config.clouds.is_empty() || rounds.is_multiple_of(cloud_rounds.max(1)) {

@@ -1,7 +1,7 @@
-//! The agent's process: starts with the configuration and runs until a signal.
+//! The agent process, which starts from a configuration and runs until it receives a signal.
 //!
-//! Owns: the order of start and stop, the data directory's lock, exit codes.
-//! Never: makes decisions that belong to a component; each reports why it cannot start.
+//! This crate handles the startup and shutdown order, the data directory lock and exit codes. Component-specific
+//! decisions are left to the components, which report their own startup errors.
 
 mod activation;
 mod agent;
@@ -61,15 +61,15 @@ use process_control::{AgentProcess, StopRequest};
 use service_manager::ServiceManager;
 use weft_base::platform::{Signal, SignalListener};
 
-/// Exit code for an invalid configuration or a refused start (sysexits `EX_CONFIG`).
+/// Exit code for an invalid configuration or a failed startup check (sysexits `EX_CONFIG`).
 const EXIT_CONFIG: u8 = 78;
-/// Exit code if the server role ended by itself: a failed disk, a diverged state.
+/// Exit code for a fatal error in the server role, such as a disk failure or diverged state.
 const EXIT_FATAL: u8 = 70;
 
-/// Reads the configuration again for a reload, as at the start.
+/// Callback that reloads the configuration from the same sources as on startup.
 pub type LoadConfig = Arc<dyn Fn() -> Result<RuntimeConfig, String> + Send + Sync>;
 
-/// Runs the agent until it is stopped. Blocks. `revision`: the commit of the program.
+/// Runs the agent, blocking until it stops. `revision` is the commit that the binary was built from.
 pub fn run(
     config: RuntimeConfig,
     local_registration: enrolment::LocalRegistration,
@@ -136,7 +136,8 @@ async fn run_async(
     sockets.log_sockets();
     let manager = ServiceManager::from_env();
     let (process, mut stop_requests) = AgentProcess::new(load, manager.clone());
-    // By default SIGHUP ends a process. A reload that is requested during the start follows it.
+    // Install the handler now, because SIGHUP terminates the process by default. A reload requested during startup is
+    // performed once startup completes.
     let hangup = SignalListener::new(Signal::HUP);
     let started = RunningAgent::start(
         config,
@@ -156,7 +157,8 @@ async fn run_async(
             return ExitCode::from(start_failure_exit_code(&cause));
         }
     };
-    // Before the pid file and the log say that the agent is up. During the start, these two end the process at once.
+    // Install these handlers before the pid file and the log announce that the agent is up. During startup, SIGINT and
+    // SIGTERM terminate the process immediately.
     let (Ok(interrupt), Ok(terminate), Ok(hangup)) = (
         SignalListener::new(Signal::INT),
         SignalListener::new(Signal::TERM),
@@ -209,7 +211,7 @@ async fn run_async(
     code
 }
 
-/// Exit code of a failed start. It tells the supervisor whether a restart may help.
+/// Returns the exit code for a failed startup. The code indicates to the supervisor whether a restart may help.
 fn start_failure_exit_code(cause: &anyhow::Error) -> u8 {
     use weft_gossip::GossipError;
     let copied = matches!(cause.downcast_ref(), Some(GossipError::IdTaken { .. }));
@@ -223,7 +225,7 @@ fn start_failure_exit_code(cause: &anyhow::Error) -> u8 {
     }
 }
 
-/// Logs the version, the node and its addresses in one line, which every incident report needs.
+/// Logs the version, node name and addresses in a single line, for use in incident reports.
 fn log_identity(config: &RuntimeConfig) {
     let network = &config.network;
     let role = if config.server { "server" } else { "client" };
@@ -269,8 +271,8 @@ async fn serve(
     let graceful = loop {
         tokio::select! {
             _ = signals.interrupt.recv() => {
-                // Ctrl-C in a terminal stops everything. After TERM from a service manager, the agent may be started
-                // again, so its proxies keep running.
+                // Ctrl-C in a terminal also stops the proxies. On SIGTERM the proxies keep running, because the service
+                // manager may restart the agent.
                 parts.end_proxies();
                 break !leave.skip_on_interrupt;
             }

@@ -1,7 +1,4 @@
-//! The process's log: where it is written, and from which level on.
-//!
-//! Owns: the outputs, and the level and its change at run time.
-//! Never: decides what is logged, or how a line looks.
+//! Configures the log outputs and the log level, which can be changed at runtime.
 
 pub(crate) mod log_file;
 pub(crate) mod log_line;
@@ -32,7 +29,7 @@ type LevelHandle = reload::Handle<EnvFilter, SubscriberRegistry>;
 struct ActiveLogging {
     level: LevelHandle,
     monitors: Arc<LogMonitors>,
-    /// Locked while the level is computed and applied, so that the last change includes all clients.
+    /// Held while the monitor level is computed and applied, so that the last update accounts for all clients.
     monitor_level: Mutex<LevelHandle>,
 }
 
@@ -40,7 +37,7 @@ static ACTIVE_LOGGING: OnceLock<ActiveLogging> = OnceLock::new();
 
 /// Starts logging to standard output, and to `log_file` if configured.
 ///
-/// Errors: the file cannot be opened.
+/// Returns an error if the log file cannot be opened.
 pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     let (filter, level) = reload::Layer::new(filter(config.level.as_str()));
     let (monitor_filter, monitored) = reload::Layer::new(filter_nothing());
@@ -88,7 +85,7 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
         monitors,
         monitor_level: Mutex::new(monitored),
     };
-    // Set once per process: a second start would have panicked in `init` above.
+    // This cannot fail, because a second call would already have panicked in `init` above.
     let _ = ACTIVE_LOGGING.set(running);
     if config.syslog_facility.is_some() && !std::path::Path::new(syslog::SOCKET).exists() {
         tracing::warn!(
@@ -99,14 +96,14 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Streams the log at `level` until the returned value is dropped. Needs a tokio runtime.
+/// Streams the log at `level` until the returned value is dropped. Must be called within a tokio runtime.
 ///
-/// Errors: too many clients already, or logging has not started.
+/// Returns an error if there are too many clients or logging has not been started.
 pub(crate) fn monitor(level: Level, json: bool) -> Result<LogLines, String> {
     let running = ACTIVE_LOGGING.get().ok_or("logging has not started")?;
     let (lines, receiver) = running.monitors.add(level, json)?;
     running.update_monitor_level();
-    // A quiet agent may log nothing for minutes: this line confirms the connection to the client.
+    // Log a line to confirm the connection to the client, because an idle agent may log nothing for minutes.
     tracing::info!(
         level = level_name(level),
         json,
@@ -122,7 +119,8 @@ pub(crate) fn monitor(level: Level, json: bool) -> Result<LogLines, String> {
 }
 
 impl ActiveLogging {
-    /// Sets the filter to the most verbose level that a client needs, or turns it off without clients.
+    /// Sets the monitor filter to the most verbose level requested by any client, or disables it if there are no
+    /// clients.
     fn update_monitor_level(&self) {
         let monitored = self.monitor_level.lock();
         let filter = match self.monitors.level() {
@@ -146,7 +144,7 @@ pub(crate) fn set_level(config: &LogConfig) {
     }
 }
 
-/// weft's own crates at `level`; libraries only from warnings up.
+/// Builds a filter that logs weft's crates at `level` and only warnings and errors from dependencies.
 fn filter(level: &str) -> EnvFilter {
     EnvFilter::new(format!(
         "warn,weft={level},weft_agent={level},weft_catalog={level},weft_gossip={level},weft_identity={level},weft_proxy={level},weft_raft={level},weft_server={level},openraft=error,foca=error"

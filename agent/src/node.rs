@@ -1,4 +1,4 @@
-//! This node's identity: its id, catalog record and gossip tags, and the lock on its data directory.
+//! This node's identity (ID, catalog record and gossip tags) and its data directory lock.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,28 +19,30 @@ use weft_proto::v1;
 /// The Consul version that weft reports; compatible clients check it.
 pub const CONSUL_VERSION: &str = "1.22.0";
 
-/// Set at the start and not in the build, so that a new commit does not recompile this crate.
+/// Commit that the binary was built from. Set at startup instead of at build time, so that a new commit does not
+/// recompile this crate.
 pub(crate) static REVISION: std::sync::OnceLock<&str> = std::sync::OnceLock::new();
 
-/// The commit of the program; empty if it is not known.
+/// Returns the commit that the binary was built from, or an empty string if it is unknown.
 pub(crate) fn revision() -> &'static str {
     REVISION.get().copied().unwrap_or_default()
 }
 
-/// Gossip tag with the port at which a server can be joined in the pool of all datacenters.
+/// Gossip tag that advertises a server's WAN gossip port.
 pub(crate) const WAN_PORT_TAG: &str = "wan_join_port";
 
-/// Gossip tag with the port at which a server accepts peered clusters, unless it is the default.
+/// Gossip tag that advertises a server's cluster peering port. Omitted if the default port is used.
 const PEERING_PORT_TAG: &str = "grpc_tls_port";
 const DEFAULT_PEERING_PORT: u16 = 8_503;
 
-/// The directories in `data_dir` that have had files for all to read.
+/// Subdirectories of `data_dir` that may contain world-readable files from older versions and must be made private.
 const PRIVATE_DIRECTORIES: [&str; 4] = ["raft", "serf", VIEWS_DIRECTORY, "proxy"];
 
-/// Files whose times differ by less than this were written by one start of the agent, or copied together.
+/// Files with modification times closer than this are assumed to have been written during the same startup, or copied
+/// together.
 const SAME_START_WITHIN: Duration = Duration::from_secs(5);
 
-/// Keeps the data directory locked while it exists.
+/// Holds the data directory lock until dropped.
 pub struct DataDirLock(
     #[expect(
         dead_code,
@@ -51,7 +53,8 @@ pub struct DataDirLock(
 
 /// Creates `data_dir` if necessary and locks it.
 ///
-/// Errors: another process uses it (named by pid), or it cannot be created.
+/// Returns an error if the directory cannot be created or is locked by another process. The error includes that
+/// process's pid.
 pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLock> {
     let Some(dir) = data_dir else {
         return Ok(DataDirLock(None));
@@ -64,9 +67,10 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
             dir.display()
         )
     })?;
-    // The operator may have created `data_dir` for all to read, and earlier versions left the modes to the umask.
+    // Restrict the permissions, because the operator may have made `data_dir` world-readable and older versions relied
+    // on the umask.
     for name in PRIVATE_DIRECTORIES {
-        // Each part creates its own later, and says so if it cannot.
+        // Errors are ignored, because each component creates its own directory later and reports any failure.
         let _ = platform::set_mode(&dir.join(name), 0o700);
     }
     let path = dir.join("weft.lock");
@@ -98,16 +102,17 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
     }
     let last_start = dir.join("last-start");
     if std::fs::read_to_string(&last_start).ok() != Some(start_stamp(&file)) {
-        // After a rollback, the next upgrade gets its whole time again.
+        // Another version has run since the last start. Reset the upgrade time, so that an upgrade after a rollback
+        // gets the full waiting period again.
         let _ = std::fs::remove_file(dir.join(weft_server::UPGRADED_AT_FILE));
     }
-    // Before the files are written that tell which version has run last.
+    // This check must run before the files that record the last running version are updated below.
     if has_version_before_0_2_run_last(&file, &last_start)
         && let Err(error) = migrate_stored_views(&dir.join(VIEWS_DIRECTORY))
     {
         tracing::warn!(%error, dir = %dir.display(), "cannot migrate the stored views; proxies deny calls until a server is reached");
     }
-    // The pid is only for the message above, so a full disk is no reason to fail.
+    // Ignore write errors such as a full disk, because the pid is only used in the error message above.
     let _ = file
         .set_len(0)
         .and_then(|()| file.rewind())
@@ -116,8 +121,10 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
     Ok(DataDirLock(Some(file)))
 }
 
-/// Those versions write the lock file at their start, but not the file `last_start`. Unlike [`start_stamp`], this also
-/// holds for a copy of the data directory, whose files have other times.
+/// Returns `true` if a version older than 0.2 was the last to use the data directory. Such versions write the lock file
+/// on startup, but not `last_start`.
+///
+/// Unlike [`start_stamp`], this check also works on a copied data directory, where the modification times have changed.
 fn has_version_before_0_2_run_last(lock: &File, last_start: &Path) -> bool {
     match std::fs::metadata(last_start).and_then(|file| file.modified()) {
         Ok(started) => lock
@@ -128,7 +135,8 @@ fn has_version_before_0_2_run_last(lock: &File, last_start: &Path) -> bool {
     }
 }
 
-/// Differs from the stamp of the last start if another version has run since: all versions write the lock file.
+/// Returns a stamp made of the cluster version and the lock file's modification time. Every version writes the lock
+/// file, so the stamp changes if another version has run since the last start.
 fn start_stamp(lock: &File) -> String {
     let written = lock
         .metadata()
@@ -137,7 +145,7 @@ fn start_stamp(lock: &File) -> String {
     format!("{CLUSTER_VERSION_MAX} {seconds}.{nanos:09}\n")
 }
 
-/// The node's id: configured, or stored in `data_dir/node-id` since the first start.
+/// Returns the configured node ID, or else the ID that was generated on first start and stored in `data_dir/node-id`.
 pub(crate) fn node_id(config: &RuntimeConfig) -> anyhow::Result<String> {
     if let Some(id) = &config.node.id {
         return Ok(id.clone());
@@ -167,7 +175,7 @@ pub(crate) fn node_id(config: &RuntimeConfig) -> anyhow::Result<String> {
     }
 }
 
-/// This node's record in the catalog, which anti-entropy keeps up to date.
+/// Builds this node's catalog record, which anti-entropy keeps up to date.
 pub(crate) fn record(config: &RuntimeConfig, id: &str) -> v1::Node {
     let mut meta = config.node.meta.clone();
     meta.insert("consul-network-segment".into(), String::new());
@@ -183,7 +191,7 @@ pub(crate) fn record(config: &RuntimeConfig, id: &str) -> v1::Node {
     }
 }
 
-/// This node's gossip tags, with Consul's names where Consul has them. `raft_id` is set on servers.
+/// Builds this node's gossip tags, using Consul's tag names where they exist. `raft_id` is `Some` on servers.
 pub(crate) fn tags(
     config: &RuntimeConfig,
     id: &str,
@@ -236,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_an_upgrade_outlasts_a_restart_but_not_a_rollback() {
+    fn upgrade_timestamp_survives_restart_but_not_rollback() {
         let dir = tempfile::tempdir().unwrap();
         let upgraded_at = dir.path().join(weft_server::UPGRADED_AT_FILE);
         let start = || drop(lock_data_dir(Some(dir.path())).unwrap());
@@ -251,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_version_is_recognized_before_an_upgrade_and_after_a_rollback() {
+    fn old_version_is_detected_before_upgrade_and_after_rollback() {
         let dir = tempfile::tempdir().unwrap();
         let lock = File::create(dir.path().join("weft.lock")).unwrap();
         let last_start = dir.path().join("last-start");

@@ -1,4 +1,4 @@
-//! Access to a stopped server's files, for commands.
+//! Gives CLI commands access to the files of a stopped server.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use super::settings::sealing::sealing_key;
 use super::settings::server::server_config;
 use super::tls::ConfiguredTls;
 
-/// Locks `data_dir`, so that no agent starts while the returned value exists.
+/// Locks `data_dir`, so that no agent can start until the returned guard is dropped.
 ///
-/// Errors: a process uses it, or it cannot be opened.
+/// Returns an error if the directory is in use by another process or cannot be opened.
 pub fn lock_data_dir(data_dir: &Path) -> anyhow::Result<DataDirLock> {
     node::lock_data_dir(Some(data_dir))
 }
 
-/// Settings of the server role for reading its files, without the node's own identity.
+/// Returns server settings for reading a stopped server's files. The node ID is left empty.
 pub fn server_settings(config: &RuntimeConfig) -> ServerConfig {
     server_config(config, "", 0)
 }
 
-/// TLS between servers, as configured.
+/// Loads the TLS configuration for connections between servers.
 ///
-/// Errors: certificates or keys that cannot be read.
+/// Returns an error if a certificate or key cannot be read.
 pub fn rpc_tls(
     config: &RuntimeConfig,
     clock: Arc<dyn Clock>,

@@ -1,4 +1,4 @@
-//! Connects the watcher of pods with this agent.
+//! Integrates the Kubernetes pod watcher with this agent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use weft_proto::clock::Clock;
 
 use crate::in_process_request::{get_request, send_request};
 
-/// A query waits for a change for half of this time.
+/// Timeout for API requests. Blocking queries wait for half of this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// The pods of this node, before the HTTP API runs.
+/// This node's pods, restored from saved state before the HTTP API starts.
 pub(crate) struct RestoredPods {
     watcher: PodWatcher,
     statuses: ContainerStatuses,
@@ -30,7 +30,7 @@ pub(crate) struct RestoredPods {
 }
 
 impl RestoredPods {
-    /// `None`: this is no node of a Kubernetes cluster.
+    /// Restores this node's pods. Returns `None` if the agent is not running on a Kubernetes node.
     pub(crate) fn of(
         config: &RuntimeConfig,
         local: &LocalState,

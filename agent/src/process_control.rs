@@ -13,20 +13,20 @@ use super::service_manager::ServiceManager;
 /// A request from the API to the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StopRequest {
-    /// Stop the process; it has left the cluster already.
+    /// Stops the process after it has attempted to leave the cluster.
     Stop {
-        /// Whether leaving succeeded.
+        /// True if the agent left the cluster successfully.
         left: bool,
     },
 }
 
-/// The process as the API controls it.
+/// Handle through which the HTTP API controls the process.
 pub(crate) struct AgentProcess {
     load_config: LoadConfig,
     manager: Arc<ServiceManager>,
     parts: OnceLock<Arc<RunningAgent>>,
     stop_requests: mpsc::Sender<StopRequest>,
-    /// One reload at a time: two would mix their settings.
+    /// Serializes reloads, because concurrent reloads could mix their settings.
     reloading: Mutex<()>,
 }
 
@@ -48,9 +48,9 @@ impl AgentProcess {
         )
     }
 
-    /// Sets the running agent. Call it once.
+    /// Attaches the running agent. Must be called only once.
     pub(crate) fn attach(&self, parts: Arc<RunningAgent>) {
-        // Called once, right after the agent has started.
+        // This method is called only once after startup, so `set` cannot fail.
         let _ = self.parts.set(parts);
     }
 

@@ -1,7 +1,7 @@
-//! The separate proxy process: `weft proxy run`, and its settings for the agent.
+//! Runs the separate proxy process (`weft proxy run`) and builds the settings that the agent uses to manage it.
 //!
-//! Owns: which settings of the configuration and the service manager apply to it. Never: starts components of an agent:
-//! the process has one main thread, and one per shard.
+//! The settings come from the configuration and the service manager. The proxy process runs no agent components, only a
+//! main thread and one thread per shard.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use weft_mesh::ProcessConfig;
 use weft_proto::clock::SystemClock;
 use weft_proxy::process::ControlSocketSource;
 
-/// Runs the proxy process until it is no longer needed; with a `socket` of its own, until SIGTERM. Blocks.
+/// Runs the proxy process, blocking until it is no longer needed. If `socket` is given, runs until SIGTERM.
 pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
     let source = match (socket, ListenFd::from_env().take_unix_listener(0)?) {
         (Some(path), _) if takes_over => ControlSocketSource::TakenOver(path.to_owned()),
@@ -26,8 +26,8 @@ pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
     };
     let clock = Arc::new(SystemClock::new());
     weft_proxy::process::serve(env!("CARGO_PKG_VERSION"), source, clock, || {
-        // A process that took over from a previous one is the service's main process now. Has no effect without a
-        // service manager.
+        // After a takeover, report this process as the service's new main process. This is a no-op without a service
+        // manager.
         let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::MainPid(std::process::id())]);
     })
 }
@@ -36,11 +36,12 @@ pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
 /// (`weft-proxy.socket`).
 const PROXY_SOCKET_VARIABLE: &str = "WEFT_PROXY_SOCKET";
 
-/// Settings of the proxy process; `None` without a data directory, or if the platform has no such process. Also needed with in-process proxies, to stop a
-/// process that an earlier agent started.
+/// Returns the proxy process settings, or `None` if there is no data directory or the platform does not support a proxy
+/// process. The settings are also needed with in-process proxies, to stop a proxy process left by a previous run.
 ///
 /// # Errors
-/// The configured user does not exist, or the path of this program is unknown.
+///
+/// Returns an error if the configured user does not exist or the path of this executable is unknown.
 pub(super) fn settings(config: &RuntimeConfig) -> anyhow::Result<Option<ProcessConfig>> {
     let Some(dir) = config
         .data_dir
@@ -70,7 +71,7 @@ pub(super) fn settings(config: &RuntimeConfig) -> anyhow::Result<Option<ProcessC
     }))
 }
 
-/// User id and group id of a user.
+/// Returns the user ID and group ID of the given user.
 fn lookup_user(name: &str) -> anyhow::Result<(u32, u32)> {
     const USERS: &str = "/etc/passwd";
     let users = std::fs::read_to_string(Path::new(USERS)).context(USERS)?;
@@ -80,7 +81,7 @@ fn lookup_user(name: &str) -> anyhow::Result<(u32, u32)> {
     found.with_context(|| format!("proxy.user: {USERS} has no user {name:?}"))
 }
 
-/// User id and group id in a line `name:password:user:group:…`, if its name or user id is `name`.
+/// Returns the user ID and group ID from a `name:password:user:group:…` line if its name or user ID matches `name`.
 fn ids_in_passwd_line(line: &str, name: &str) -> Option<(u32, u32)> {
     let mut columns = line.split(':');
     let known = columns.next()?;
@@ -90,7 +91,7 @@ fn ids_in_passwd_line(line: &str, name: &str) -> Option<(u32, u32)> {
     (known == name || user == name).then_some(ids)
 }
 
-/// Path from which this program was started; a newer version may be there by now.
+/// Returns the path that this executable was started from. The file may since have been replaced by a newer version.
 pub(crate) fn program() -> Option<PathBuf> {
     let path = std::env::current_exe().ok()?;
     let text = path.to_str()?;
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_name_or_number() {
+    fn passwd_entry_matches_by_name_or_uid() {
         let line = "weft:x:71:72::/var/lib/weft:/usr/sbin/nologin";
         assert_eq!(ids_in_passwd_line(line, "weft"), Some((71, 72)));
         assert_eq!(ids_in_passwd_line(line, "71"), Some((71, 72)));

@@ -1,8 +1,7 @@
-//! Starts after a reboot of the machine, which no application has survived.
+//! Handles the first startup after a machine reboot, when no local application can still be running.
 //!
-//! Owns: telling a reboot from a restart of the agent, and keeping the node failed until the catalog has the new status of its
-//! checks.
-//! Never: runs a check.
+//! This module distinguishes a reboot from an agent restart. After a reboot, it keeps the node marked as failed until
+//! the new check statuses are synced to the catalog.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,15 +12,17 @@ use weft_cluster::member_tags;
 use weft_gossip::Gossip;
 use weft_local::LocalState;
 
-/// Longest wait for the catalog. A registration that the servers deny must not keep the whole node failed.
+/// Maximum time to wait for the catalog sync. A registration that the servers deny must not keep the whole node marked
+/// as failed.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(10);
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The first start with a data directory since the machine has booted.
+/// Represents the agent's first startup since the machine booted. Requires a data directory.
 pub(crate) struct NewBoot {
     file: PathBuf,
     id: String,
-    /// Whether an earlier boot is on record. Earlier versions recorded none, and an upgrade must not make services critical.
+    /// True if a previous boot ID was recorded. Older versions did not record a boot ID, and an upgrade must not mark
+    /// services as critical.
     pub(crate) is_reboot: bool,
 }
 
@@ -41,7 +42,8 @@ impl NewBoot {
         })
     }
 
-    /// Removes the tag [`member_tags::BOOTING`] in time, and records the boot.
+    /// Removes the [`member_tags::BOOTING`] tag once the local state is synced or the wait times out, then records the
+    /// boot ID.
     pub(crate) async fn complete(self, gossip: Arc<Gossip>, local: LocalState) {
         if self.is_reboot {
             tracing::info!("the machine has rebooted; each check is critical until it has passed");

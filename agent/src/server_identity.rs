@@ -1,8 +1,9 @@
-//! What a server keeps in `data_dir/identity`, because the directory of its configuration is usually read-only: its renewed
-//! certificate, and a copy of the cluster's record of its CAs, which it needs before it can reach the cluster.
+//! Manages a server's files in `data_dir/identity`: the renewed certificate, and a copy of the cluster's CA record that
+//! is needed before the server can reach the cluster. They are stored there because the configuration directory is
+//! usually read-only.
 //!
-//! Owns: these files, when they take the place of the configured ones, and which key signs a renewal.
-//! Never: changes the names in a certificate or its key, or calls a server.
+//! This module decides when these files override the configured files, and which key signs a renewal. A renewal never
+//! changes the certificate's names or key. No other server is contacted.
 
 use std::path::{Path, PathBuf};
 
@@ -22,14 +23,14 @@ use weft_proto::v1::ClusterCa;
 
 pub(crate) struct ServerIdentity {
     data_dir: PathBuf,
-    /// Settings of the server port.
+    /// TLS settings of the server port.
     options: TlsOptions,
     cert_file: PathBuf,
     sealing: SealingKey,
 }
 
 impl ServerIdentity {
-    /// `None`: this is no server with a certificate and a data directory.
+    /// Returns the server's identity, or `None` unless this agent is a server with a certificate and a data directory.
     pub(crate) fn of(config: &RuntimeConfig, sealing: &SealingKey) -> Option<Self> {
         Some(Self {
             data_dir: config.data_dir.clone().filter(|_| config.server)?,
@@ -39,7 +40,8 @@ impl ServerIdentity {
         })
     }
 
-    /// Puts the renewed certificate and the cluster's CAs in the place of the server port's, on any interface.
+    /// Substitutes the renewed certificate and the cluster's CAs in the settings of any interface that shares the
+    /// server port's certificate or CA files.
     pub(crate) fn apply(&self, settings: &mut TlsSettings) {
         settings.cert_file = settings
             .cert_file
@@ -73,7 +75,8 @@ impl ServerIdentity {
         self.store("server.pem", chain.as_bytes())
     }
 
-    /// The signer in the cluster's record. If there is one, the signers in files are no longer used.
+    /// Returns the signer from the cluster's CA record, if any. This signer takes precedence over signers in local
+    /// files.
     pub(crate) fn cluster_signer(&self) -> Option<anyhow::Result<PemKeyPair>> {
         let record = self.record().filter(|record| !record.signer.is_empty())?;
         let both = SealedText::parse(&record.sealed_key)
@@ -86,7 +89,7 @@ impl ServerIdentity {
         Some(pair.context("the signer's key is not sealed for this server yet"))
     }
 
-    /// Signs a server's certificate again, and returns its chain.
+    /// Reissues a server's certificate and returns the new chain.
     pub(crate) fn sign(
         &self,
         old: &CertificateFields,
@@ -114,12 +117,12 @@ impl ServerIdentity {
         with(root).or_else(|_| with(cluster_ca::server_signer_files(ca_file)))
     }
 
-    /// As [`Self::sign`], for this server.
+    /// Like [`Self::sign`], but for this server's own certificate.
     pub(crate) fn sign_own(&self, now: UnixMillis) -> anyhow::Result<String> {
         self.sign(&self.certificate()?, &self.public_key()?, now)
     }
 
-    /// Whether the certificate is not valid now, or is not of the cluster's signer.
+    /// Returns `true` if the certificate is not currently valid or was not issued by the cluster's signer.
     pub(crate) fn must_renew(&self, now: UnixMillis) -> bool {
         let chain = read_certificates(&self.newest_file(&self.cert_file));
         let seconds = (now.get() / 1_000).cast_signed();
@@ -129,13 +132,14 @@ impl ServerIdentity {
         })
     }
 
-    /// A new certificate in place of one that would prevent the start; `None`: there is no need, or no signer.
+    /// Returns a replacement for a certificate that would prevent startup. Returns `None` if no renewal is needed or no
+    /// signer is available.
     pub(crate) fn renewal_for_start(&self, now: UnixMillis) -> Option<String> {
         self.must_renew(now).then(|| self.sign_own(now).ok())?
     }
 
     pub(crate) fn renew_before_start(&self, now: UnixMillis) {
-        // If it fails, loading the certificate says what is wrong with it.
+        // A failure is ignored here, because loading the certificate later reports the problem.
         if self
             .renewal_for_start(now)
             .is_some_and(|chain| self.store_certificate(&chain).is_ok())
@@ -166,13 +170,15 @@ impl ServerIdentity {
         })
     }
 
-    /// The file with the renewal of the certificate in `configured`, or else that one.
+    /// Returns the path of the renewed certificate if it supersedes the certificate in `configured`. Otherwise returns
+    /// `configured`.
     fn newest_file(&self, configured: &Path) -> PathBuf {
         let renewed = self.file("server.pem");
         let is_renewal = read_fields(&renewed)
             .zip(read_fields(configured))
             .is_some_and(|(new, old)| {
-                // The clock that has made the configured one may have been a little ahead.
+                // Allow for skew, because the clock of the machine that issued the configured certificate may have been
+                // slightly ahead.
                 let is_newer = new.not_after + pki::BACKDATED.as_secs().cast_signed()
                     >= old.not_after
                     && (new.not_after > old.not_after || self.record().is_some());
@@ -197,7 +203,8 @@ impl ServerIdentity {
     }
 }
 
-/// The chain of a renewed certificate with this public key, if one of `roots` accepts it.
+/// Renews a certificate with `signer` and returns the new chain. Returns an error if the chain does not verify against
+/// a currently valid root in `roots`.
 pub(crate) fn verified_renewal(
     old: &CertificateFields,
     public_key: &[u8],

@@ -1,8 +1,7 @@
-//! Notifications to the service manager (systemd).
+//! Sends readiness, status, reload, stop and watchdog notifications to the service manager (systemd).
 //!
-//! Owns: sending readiness, status, reloads, the stop and watchdog pings at the right time.
-//! Never: sends a watchdog ping unless the API has just answered, or blocks on a slow service manager.
-//! Source: systemd, sd_notify(3).
+//! A watchdog ping is sent only right after the API has responded. A slow service manager never blocks the agent. See
+//! sd_notify(3).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +12,10 @@ use prometheus_client::registry::Registry;
 use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
-/// Time after which an agent counts as started even if it could not join: it works alone as far as it can.
+/// Time after which the agent reports readiness even if it has not joined the cluster. It then operates standalone as
+/// far as possible.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
-/// Interval at which the status line is checked; it is sent when it has changed.
+/// Interval for checking the status line, which is sent only if it has changed.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
 /// Timeout for the service manager to accept a message.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,11 +33,11 @@ enum ManagerNotification {
 /// The service manager of this process, if it has one.
 #[derive(Debug)]
 pub(crate) struct ServiceManager {
-    /// It accepts notifications (`NOTIFY_SOCKET`).
+    /// True if the service manager accepts notifications (`NOTIFY_SOCKET`).
     listens: bool,
-    /// Maximum time between two watchdog pings before it kills the process (`WATCHDOG_USEC`).
+    /// Maximum time between watchdog pings before the service manager kills the process (`WATCHDOG_USEC`).
     watchdog_timeout: Option<Duration>,
-    /// It has been notified that the agent is ready.
+    /// True once the readiness notification has been sent.
     ready: AtomicBool,
     pings_sent: Counter,
     pings_missed: Counter,
@@ -71,8 +71,8 @@ impl ServiceManager {
 
     /// Sends notifications about the agent until `stop` is cancelled.
     ///
-    /// `status`: one line about the agent. `joined`: completes when it has joined the cluster. `probe`: succeeds if its
-    /// API works.
+    /// `status` returns a one-line summary of the agent. `joined` completes when the agent has joined the cluster.
+    /// `probe` succeeds if the agent's API is healthy.
     pub(crate) fn start_notifications<F>(
         self: &Arc<Self>,
         status: impl Fn() -> String + Send + Sync + 'static,
@@ -97,26 +97,27 @@ impl ServiceManager {
         }
     }
 
-    /// The agent is about to load a new configuration.
+    /// Notifies the service manager that a configuration reload is starting.
     pub(crate) async fn reloading(&self) {
         if self.ready.load(Ordering::SeqCst) {
             self.notify(ManagerNotification::Reloading).await;
         }
     }
 
-    /// The new configuration is in effect, or was refused.
+    /// Notifies the service manager that a reload has finished, whether or not it succeeded.
     pub(crate) async fn reloaded(&self, status: String) {
         if self.ready.load(Ordering::SeqCst) {
             self.notify(ManagerNotification::Ready(status)).await;
         }
     }
 
-    /// The agent is stopping.
+    /// Notifies the service manager that the agent is stopping.
     pub(crate) async fn stopping(&self) {
         self.notify(ManagerNotification::Stopping).await;
     }
 
-    /// Reports readiness once the agent has joined, as Consul does, and then each change of the status.
+    /// Reports readiness once the agent has joined the cluster, as Consul does. Afterwards, reports every status
+    /// change.
     async fn report_status(&self, status: impl Fn() -> String, joined: impl Future<Output = ()>) {
         self.notify(ManagerNotification::Status(format!(
             "joining; {}",
@@ -159,7 +160,7 @@ impl ServiceManager {
                 }
                 Ok(Err(why)) => {
                     tracing::warn!(reason = "process.not_alive", error = %why, "watchdog ping not sent: the API does not work");
-                    // Retry soon: there is still time for a ping.
+                    // Retry quickly, because there is still time to send a ping before the watchdog expires.
                     tokio::time::sleep(every / 4).await;
                 }
                 Err(_) => {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_unresponsive_api_sends_no_watchdog_ping() {
+    async fn watchdog_ping_is_not_sent_when_api_is_unresponsive() {
         let manager = manager();
         let time_limit = Duration::from_secs(30);
         let attend = manager.watchdog(time_limit, std::future::pending);
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_healthy_agent_sends_two_pings_per_watchdog_timeout() {
+    async fn healthy_agent_sends_two_pings_per_watchdog_timeout() {
         let manager = manager();
         let time_limit = Duration::from_secs(30);
         let attend = manager.watchdog(time_limit, async || Ok(()));

@@ -5,7 +5,7 @@ use weft_base::platform;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::{ListenAddr, UnixSocketsConfig};
 
-/// Changes the owner of the sockets, which must exist.
+/// Changes the owner and group of the Unix sockets, which must already exist.
 pub(crate) fn apply(config: &RuntimeConfig) -> anyhow::Result<()> {
     let (user, group) = ids(&config.unix_sockets)?;
     for listener in config.network.http.iter().chain(&config.network.grpc) {
@@ -21,7 +21,7 @@ pub(crate) fn apply(config: &RuntimeConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The ids of the configured user and group.
+/// Returns the numeric IDs of the configured user and group.
 pub(crate) fn ids(sockets: &UnixSocketsConfig) -> anyhow::Result<(Option<u32>, Option<u32>)> {
     let look_up = |name: &Option<String>, key: &str, file: &str| {
         let id = name.as_deref().filter(|name| !name.is_empty()).map(|name| {
@@ -38,7 +38,8 @@ pub(crate) fn ids(sockets: &UnixSocketsConfig) -> anyhow::Result<(Option<u32>, O
     ))
 }
 
-/// Lines of both files begin with `name:password:id`.
+/// Looks up the ID of `name` in the contents of `/etc/passwd` or `/etc/group`. Lines in both files start with
+/// `name:password:id`.
 fn id_in(table: &str, name: &str) -> Option<u32> {
     let line = table
         .lines()

@@ -1,6 +1,5 @@
-//! What can be checked before an agent starts. `weft validate` and the start both call it.
-//!
-//! Never: writes a file, opens a port, or calls a server.
+//! Pre-start validation, run both by `weft validate` and on agent startup. It does not write files, open ports or
+//! contact servers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::settings::vault_sealing;
 use crate::tls::ConfiguredTls;
 use crate::{enrolment, socket_owner};
 
-/// Errors: why the agent would refuse to start, with the remedy.
+/// Checks that the agent can start with this configuration. The error explains the problem and how to fix it.
 pub fn check_start(config: &RuntimeConfig) -> Result<(), String> {
     let exposed = weft_config::exposed_after_join(config, enrolment::gets_keys(config));
     if !exposed.is_empty() {
@@ -49,7 +48,7 @@ fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
         Some(material) => SealingKey::before_file(material.reveal(), file.as_ref()),
         None => file.unwrap_or_default(),
     };
-    // The start renews an expired certificate of a server that has a signer.
+    // An expired server certificate is acceptable if a signer is available, because it is renewed on startup.
     let clock = Arc::new(SystemClock::new());
     if ServerIdentity::of(config, &sealing)
         .is_some_and(|identity| identity.renewal_for_start(clock.wall()).is_some())
@@ -62,7 +61,7 @@ fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
         ..
     } = &config.tls.auto_encrypt
     {
-        // The start creates this certificate.
+        // Skip the `auto_encrypt` certificate, because it is created on startup.
         for options in [&mut config.tls.https, &mut config.tls.grpc] {
             if options.cert_file.as_ref() == Some(certificate) {
                 options.cert_file = None;

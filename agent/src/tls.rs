@@ -1,7 +1,7 @@
-//! TLS of the server port and of HTTPS, from the configured files.
+//! Loads the TLS configuration for the server port and HTTPS from the configured files.
 //!
-//! Owns: one reloadable TLS context per interface, and authorization on the server port.
-//! Never: stores keys itself; `identity` does.
+//! This module maintains one reloadable TLS context per interface and authorizes peers on the server port. Key storage
+//! is handled by the `identity` crate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +41,8 @@ pub(crate) struct ConfiguredTls {
     https: Option<Arc<TlsContext>>,
     grpc: Option<Arc<TlsContext>>,
     checks: Option<Arc<TlsContext>>,
-    /// What they were loaded from. Locked while they are replaced.
+    /// Configuration and sealing key that the contexts were loaded from. The lock is held while the contexts are
+    /// replaced.
     source: Arc<Mutex<(RuntimeConfig, SealingKey)>>,
     clock: Arc<dyn Clock>,
 }
@@ -49,7 +50,7 @@ pub(crate) struct ConfiguredTls {
 impl ConfiguredTls {
     /// Loads the configured certificates and keys.
     ///
-    /// Errors: from `identity`, with configuration key, file and remedy.
+    /// Errors include the configuration key, the file and a suggested fix.
     pub(crate) fn load(
         config: &RuntimeConfig,
         sealing: &SealingKey,
@@ -62,7 +63,7 @@ impl ConfiguredTls {
             if !is_any_option_set(options) {
                 return Ok(None);
             }
-            // Unused files are read, too: an invalid setup must fail at the start, not at a later call.
+            // Load even unused files, so that an invalid setup fails on startup instead of on a later request.
             let material = tls_material(config, sealing, options, alpn);
             let context =
                 TlsContext::load(material, clock.wall()).with_context(|| format!("tls.{what}"))?;
@@ -115,36 +116,36 @@ impl ConfiguredTls {
         })
     }
 
-    /// TLS of the server port, if configured.
+    /// Returns the TLS layer for the server port, if configured.
     pub(crate) fn rpc(&self) -> Option<Arc<dyn RpcTls>> {
         self.rpc.clone().map(|rpc| rpc as Arc<dyn RpcTls>)
     }
 
-    /// The TLS context of the server port, if configured.
+    /// Returns the TLS context of the server port, if configured.
     pub(crate) fn rpc_context(&self) -> Option<Arc<TlsContext>> {
         self.rpc.as_ref().map(|rpc| rpc.context.clone())
     }
 
-    /// The client certificate and CAs for checks over TLS, with `enable_agent_tls_for_checks`.
+    /// Returns the client certificate and CAs for TLS health checks, if `enable_agent_tls_for_checks` is set.
     pub(crate) fn checks(&self) -> Option<ClientTlsSource> {
         let context = self.checks.clone()?;
         Some(Arc::new(move || context.client_config()))
     }
 
-    /// Provides the HTTPS listener's configuration for each handshake.
+    /// Returns a callback that provides the current HTTPS configuration for each handshake.
     pub(crate) fn https(&self) -> anyhow::Result<TlsSource> {
         let missing = "ports.https is on, but tls.https (or tls.defaults) names no cert_file and key_file; `weft tls cert create` creates them";
         server_tls(self.https.as_ref(), missing)
     }
 
-    /// Provides the configuration of the port for gRPC with TLS for each handshake.
+    /// Returns a callback that provides the gRPC port's current TLS configuration for each handshake.
     pub(crate) fn grpc(&self) -> anyhow::Result<GrpcTlsSource> {
         let missing = "ports.grpc_tls is on, but tls.grpc (or tls.defaults) names no cert_file and key_file; `weft tls cert create` creates them";
         server_tls(self.grpc.as_ref(), missing)
     }
 
-    /// Applies a new configuration, and reads its files; the old ones stay in use if that fails. Returns the sections
-    /// that need a restart, because they turn TLS on or off.
+    /// Applies a new configuration and reloads its files. On failure, the old certificates remain in use. Returns the
+    /// configuration sections that require a restart because they enable or disable TLS.
     pub(crate) fn reload(
         &self,
         config: &RuntimeConfig,
@@ -167,7 +168,8 @@ impl ConfiguredTls {
         Ok(needs_restart)
     }
 
-    /// Reads the files again after a renewal. An interface whose files are unusable does not hold up the others.
+    /// Reloads the files after a renewal. A failure on one interface does not prevent the other interfaces from being
+    /// updated.
     pub(crate) fn refresh(&self) -> anyhow::Result<()> {
         let source = self.source.lock();
         let mut result = Ok(());
@@ -204,14 +206,16 @@ impl ConfiguredTls {
         result
     }
 
-    /// Writes the file from which Envoys read the CAs of the gRPC port. Later changes of the CAs update it.
+    /// Writes the CA file that Envoy uses to verify the gRPC port. The file is rewritten whenever the CAs change.
     pub(crate) fn write_envoy_ca(&self) {
         self.store_envoy_ca(&self.source.lock().0);
     }
 
-    /// `config`: the locked source, so that an older set of CAs never replaces a newer one.
+    /// Writes Envoy's CA file if its content has changed. `config` must be borrowed from the locked `source`, so that
+    /// an older set of CAs cannot overwrite a newer set.
     fn store_envoy_ca(&self, config: &RuntimeConfig) {
-        // Without an issuer, the configured CAs do not verify the port's certificate.
+        // Skip the file if none of the configured CAs issued the port's certificate, because Envoy could not verify the
+        // port with them.
         let context = self.grpc.as_ref().filter(|grpc| grpc.issuer().is_some());
         let Some((context, directory)) = context.zip(config.data_dir.as_ref()) else {
             return;
@@ -221,7 +225,7 @@ impl ConfiguredTls {
         if std::fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
             return;
         }
-        // Envoy notices only a file that is moved into place, which this does.
+        // `files::write` renames the file into place, which is the only kind of change that Envoy detects.
         if let Err(error) = files::write(&path, text.as_bytes(), 0o644) {
             tracing::warn!(%error, "cannot write the CAs for Envoy");
         }
@@ -236,7 +240,8 @@ impl ConfiguredTls {
         ServerIdentity::of(&source.0, &source.1)
     }
 
-    /// Whether this server can sign its own certificate; `None`: its CA is of another tool, which is expected to do that.
+    /// Returns whether this server can renew its own certificate. Returns `None` if the CA is managed by an external
+    /// tool, which is then responsible for renewal.
     fn can_renew(&self) -> Option<bool> {
         let can_renew = self.server_identity()?.sign_own(self.clock.wall()).is_ok();
         let name = CertificateFields::read(&self.rpc_context()?.issuer()?)?.common_name;
@@ -310,20 +315,21 @@ impl Collector for ConfiguredTls {
     }
 }
 
-/// Provides the current configuration of a listener. `missing`: the error if there is no certificate.
+/// Returns a callback that provides a listener's current TLS configuration. `missing` is the error message used if
+/// there is no certificate.
 fn server_tls(
     context: Option<&Arc<TlsContext>>,
     missing: &'static str,
 ) -> anyhow::Result<TlsSource> {
     let context = context.cloned().context(missing)?;
     let first = context.server_config().context(missing)?;
-    // If a reload loses the certificate, the last valid one stays in use.
+    // If a reload removes the certificate, fall back to the configuration that the listener started with.
     Ok(Arc::new(move || {
         context.server_config().unwrap_or_else(|| first.clone())
     }))
 }
 
-/// Whether any TLS option is set.
+/// Returns `true` if any TLS option is set.
 fn is_any_option_set(options: &TlsOptions) -> bool {
     options.cert_file.is_some()
         || options.key_file.is_some()
@@ -336,7 +342,7 @@ fn domain(config: &RuntimeConfig) -> String {
     config.domain.trim_matches('.').to_ascii_lowercase()
 }
 
-/// The certificate that came with a join token, below the data directory.
+/// Path of the certificate obtained through enrolment, relative to the data directory.
 pub(crate) const ENROLLED_CERTIFICATE: &str = "identity/agent.pem";
 
 fn tls_material(
@@ -378,7 +384,7 @@ fn tls_material(
 }
 
 struct ServerPortTls {
-    /// Whether client agents may have an ACL token in place of a certificate.
+    /// Whether client agents may authenticate with an ACL token instead of a certificate.
     admits_tokens: bool,
     clock: Arc<dyn Clock>,
     context: Arc<TlsContext>,
@@ -504,7 +510,8 @@ impl RpcTls for ServerPortTls {
     }
 }
 
-/// `None`: the peer has no certificate.
+/// Wraps `stream` so that it fails once the peer's CA is no longer trusted. `distrusted` is `None` if the peer has no
+/// certificate.
 fn while_trusted(
     stream: impl RaftStream,
     distrusted: Option<oneshot::Receiver<()>>,
@@ -515,8 +522,8 @@ fn while_trusted(
     }
 }
 
-/// Accepts only a server's certificate, regardless of `verify_server_hostname`: a Raft peer or server may propose, vote
-/// and read everything. For agents, any certificate of the CA is sufficient.
+/// Requires a server certificate regardless of `verify_server_hostname`, because a Raft peer can propose, vote and read
+/// all data. Client agents, in contrast, may use any certificate issued by the CA.
 fn require_server_certificate(
     side: &str,
     facts: Option<&CertificateFields>,
@@ -551,7 +558,7 @@ mod tests {
         root
     }
 
-    /// The server port's TLS with a certificate of that kind, without checks of host names.
+    /// Builds the server port's TLS with a certificate of the given kind and hostname verification disabled.
     fn rpc(house: &Path, kind: CertKind) -> ServerPortTls {
         rpc_of("dc1", house, kind, false)
     }
@@ -587,7 +594,7 @@ mod tests {
         }
     }
 
-    /// Whether client and server accept each other as servers.
+    /// Performs a handshake and returns whether each side accepted the other as a server.
     async fn meet(caller: CertKind, called: CertKind) -> (bool, bool) {
         let house = house();
         let caller = rpc(house.path(), caller);
@@ -607,7 +614,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn servers_prove_their_datacenter_to_each_other() {
+    async fn server_handshake_verifies_peer_datacenter() {
         let house = house();
         let caller = rpc_of("dc2", house.path(), CertKind::Server, true);
         let called = rpc_of("dc1", house.path(), CertKind::Server, true);
@@ -629,7 +636,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_servers_are_accepted_on_the_server_port_even_without_verify_server_hostname() {
+    async fn server_certificate_is_required_without_verify_server_hostname() {
         use CertKind::{Client, Server};
         assert_eq!(meet(Server, Server).await, (true, true));
         assert_eq!(meet(Client, Server).await, (true, false));

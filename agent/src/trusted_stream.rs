@@ -1,5 +1,5 @@
-//! A connection of the server port that ends when its peer's CA is no longer trusted. Otherwise a lost machine would keep the
-//! connections that it has.
+//! Wraps a server port connection and aborts it when the peer's CA is no longer trusted. Without this, a compromised
+//! machine could keep using its existing connections.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Starts the components of an agent, each after those that it needs.
+//! Starts the components of an agent in dependency order.
 
 mod certificate_tasks;
 
@@ -69,11 +69,11 @@ use crate::reboot::NewBoot;
 use crate::role::agent_role::AgentBackends;
 use crate::server_identity::ServerIdentity;
 
-/// What every component is started with.
+/// Configuration and shared state needed to start every component.
 struct AgentBase {
     config: RuntimeConfig,
     local_registration: enrolment::LocalRegistration,
-    /// The node's id.
+    /// Node ID.
     id: String,
     seed: u64,
     clock: Arc<dyn Clock>,
@@ -96,10 +96,10 @@ struct ClusterParts {
 }
 
 impl RunningAgent {
-    /// Starts the server or client role, gossip, local registrations, HTTP and DNS. `health`: runtime of
+    /// Starts the server or client role, gossip, local registrations, HTTP and DNS. `health` is the runtime of
     /// [`health_thread`].
     ///
-    /// Errors: which component failed, and the remedy.
+    /// On failure, the error names the component that failed and how to fix the problem.
     pub(crate) async fn start(
         config: RuntimeConfig,
         local_registration: enrolment::LocalRegistration,
@@ -166,7 +166,8 @@ impl RunningAgent {
             &mut base.registry.lock(),
         );
         let (mesh, mesh_task) = start_mesh(&base, &parts, &leaves, &hostnames)?;
-        // Bound before the HTTP port, whose response tells clients that the agent is ready.
+        // Bind the xDS port before the HTTP port, because clients treat an HTTP response as a sign that the agent is
+        // ready.
         let server = parts.role.server();
         let xds = ports::envoy::bind(&base.config, &base.tls, server, &base.registry).await?;
         let primary = PrimaryServers::of(&base.config, &parts.datacenters.remote);
@@ -214,7 +215,8 @@ impl RunningAgent {
     }
 }
 
-/// Also returns the tasks of the local state, and the one that stores the permissions of tokens.
+/// Starts the cluster components. Also returns the local state's background tasks and the task that persists token
+/// permissions.
 async fn start_cluster_parts(
     base: &AgentBase,
     join_addresses: &JoinAddresses,
@@ -230,8 +232,8 @@ async fn start_cluster_parts(
         ..
     } = base;
     let seed = base.seed;
-    // Checked before the server contacts other Raft members: a copied data directory must not count as the original
-    // server.
+    // Check for a duplicate node ID before contacting other Raft members, so that a server with a copied data directory
+    // is not mistaken for the original.
     weft_gossip::refuse_duplicate_id(
         &gossip_config(config, id, None, sealing)?,
         &config.join.retry_join,
@@ -600,7 +602,8 @@ fn start_reporter(base: &AgentBase, parts: &ClusterParts, mesh: &NodeMesh, api: 
     });
 }
 
-/// Starts what only a server or only a client agent does. Returns the task of a client agent's views.
+/// Starts the tasks that are specific to the server or client role. On a client agent, returns the task that maintains
+/// the catalog views.
 fn start_role_tasks(
     base: &AgentBase,
     parts: &ClusterParts,
@@ -629,7 +632,7 @@ fn start_role_tasks(
     }
     if let AgentRole::Server(server, _) = role {
         tokio::spawn(leadership::log_leaders(server.clone(), stop.clone()));
-        // Other datacenters get their entries from the primary one.
+        // Secondary datacenters replicate their config entries from the primary datacenter.
         if config.primary_datacenter == config.datacenter {
             let entries = config.first_entries.clone();
             tokio::spawn(crate::role::first_entries::write_as_leader(
@@ -660,7 +663,8 @@ fn start_role_tasks(
         })
 }
 
-/// Returns whether the LAN pool was joined, and why joining was given up.
+/// Starts joining the gossip pools. Returns a receiver that becomes `true` once the LAN pool is joined, and a receiver
+/// for the error if the agent gives up.
 fn start_joining(
     base: &AgentBase,
     parts: &ClusterParts,
@@ -682,7 +686,7 @@ fn start_joining(
         let join = config.join_wan.clone();
         tokio::spawn(async move {
             let joining = join::retry_join(pool, join, "WAN", &wan_addresses, true);
-            // The agent runs on: its own cluster needs no other one.
+            // A failed WAN join is not fatal, because the local cluster does not depend on other datacenters.
             if let Err(cause) = joining.await {
                 tracing::error!(reason = "gossip.wan_join", error = %cause, "this server has stopped trying to join other datacenters; run `weft join -wan` to retry");
             }
@@ -720,7 +724,7 @@ fn start_joining(
     (joined, given_up)
 }
 
-/// A seed that differs by node and start. Not for cryptographic use.
+/// Returns a random seed derived from the node ID and the start time. Not for cryptographic use.
 fn seed_of(node_id: &str, clock: &dyn Clock) -> u64 {
     let start = clock.wall().get();
     node_id
@@ -743,7 +747,7 @@ async fn start_server(
             let public_key = Bytes::copy_from_slice(key.public_key());
             (key, public_key)
         }
-        // Without a data directory, the key is lost with the process, so nothing is bound to it.
+        // Without a data directory the key is ephemeral, so no public key is registered for this server.
         None => (
             ServerKey::ephemeral().context("the server's own key")?,
             Bytes::new(),

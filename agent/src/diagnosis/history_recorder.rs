@@ -1,7 +1,7 @@
-//! Remembers what the diagnostics compare with, so that the first `weft check` already knows the last minutes.
+//! Records baseline data for diagnostics, so that even the first `weft check` covers the last few minutes.
 //!
-//! Owns: reading the counters regularly, and the machine's addresses at the start.
-//! Never: evaluates them; `weft_diagnostics` does.
+//! Counters are sampled periodically, and the machine's addresses are recorded on startup. The data is evaluated by
+//! `weft_diagnostics`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,7 +29,8 @@ pub(crate) struct HistoryRecorder {
     local: LocalState,
     counters: Mutex<CounterHistory>,
     resolver: ResolverWatch,
-    /// The interfaces with the agent's addresses at its start. An address behind NAT is on none.
+    /// Network interfaces that had the agent's addresses at startup. An address behind NAT does not appear on any
+    /// interface.
     own_interfaces: Option<Vec<InterfaceAddress>>,
 }
 
@@ -57,7 +58,7 @@ impl HistoryRecorder {
         }
     }
 
-    /// Never returns.
+    /// Samples the counters and monitors the system resolver. Never returns.
     pub(crate) async fn run(&self, clock: &dyn Clock) {
         let sampling = async {
             let mut answered_before = 0.0;
@@ -74,7 +75,7 @@ impl HistoryRecorder {
         tokio::join!(sampling, self.resolver.run(clock));
     }
 
-    /// The history up to now, without the services and instances that `is_visible` rejects.
+    /// Returns the history recorded so far, omitting services and instances for which `is_visible` returns `false`.
     pub(super) fn history(&self, is_visible: &dyn Fn(&str) -> bool) -> AgentHistory {
         let totals = self.totals();
         let mut counters = self.counters.lock().until(&totals);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_address_is_found_with_its_successor() {
+    fn compare_addresses_reports_lost_address_and_replacement() {
         let own = [interface("eth0", "10.0.0.21")];
         assert_eq!(compare_addresses(&own, &own), MachineAddresses::default());
         for name in ["eth0", "wlan0"] {

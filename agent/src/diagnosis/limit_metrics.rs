@@ -1,6 +1,7 @@
-//! The metrics `weft_limit_used` and `weft_limit_max`, from which `weft check` finds limits that are nearly reached.
+//! Exports the metrics `weft_limit_used` and `weft_limit_max`, which `weft check` uses to find limits that are nearly
+//! reached.
 //!
-//! Never: keeps a value or has a timer; the components are queried when the metrics are read.
+//! The components are queried on every scrape, so there are no cached values or timers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use weft_mesh::NodeMesh;
 
 use crate::role::agent_role::AgentRole;
 
-/// The components that have limits.
+/// Collects limit usage from the components that have limits.
 pub(crate) struct LimitCollector {
     pub(crate) role: AgentRole,
     pub(crate) gossip: Arc<Gossip>,
@@ -32,7 +33,8 @@ impl LimitCollector {
             usage.extend(server.limit_usage());
             if let Some(of_cluster) = server.cluster_limit_usage() {
                 usage.extend(of_cluster);
-                // Failed and left members make room for new ones.
+                // Members that failed or left do not count towards the limit, because they are evicted to make room for
+                // new members.
                 let members = self.gossip.members();
                 let active = members.iter().filter(|member| member.status.is_active());
                 usage.push(CapacityLimit::Members.usage(active.count(), self.members_max));

@@ -1,4 +1,4 @@
-//! What this agent finds out about itself, and reports while the cluster is being observed (ADR 33, ADR 52).
+//! Self-diagnostics that this agent collects and reports while the cluster is being observed (ADR 33, ADR 52).
 
 pub(crate) mod history_recorder;
 pub(crate) mod limit_metrics;

@@ -1,7 +1,7 @@
-//! Reports what this node observes, as long as a server requests it (ADR 33).
+//! Reports this node's observations for as long as a server requests them (ADR 33).
 //!
-//! Owns: when a report is due, and what follows from a failed one.
-//! Never: observes anything itself; the mesh and the diagnostics do. Without a demand it only waits.
+//! This module schedules the reports and handles failed deliveries. The observations themselves come from the mesh and
+//! the diagnostics. The reporter is idle while no server requests reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,24 +20,24 @@ use weft_proto::v1;
 
 use super::probes::{NodeProber, ProbeResults};
 
-/// Interval of the regular reports.
+/// Interval between periodic reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Shortest time between a report and the next one with news, such as tapped requests. It is also the interval at which
-/// the mesh is checked for them, and whether the proxies use the requested index.
+/// Minimum delay before sending an early report with updates, such as tapped requests. Also the interval for polling
+/// the mesh for tapped requests and for checking whether the proxies have applied the requested index.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the mesh is checked for failed requests.
 const FAILURES_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a failed report.
+/// Delay before retrying a failed report.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Pause between two runs of the diagnostics.
+/// Delay between diagnostics runs.
 const FINDINGS_INTERVAL: Duration = Duration::from_secs(4);
-/// Longest time that the diagnostics may take.
+/// Timeout for a diagnostics run.
 const FINDINGS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Label `outcome`: `sent` or `failed`.
+/// The `outcome` label, which is either `sent` or `failed`.
 type ReportOutcomeLabel = [(&'static str, &'static str); 1];
 
-/// Metrics of the reports.
+/// Metrics for observation reports.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReporterMetrics {
     reports: Family<ReportOutcomeLabel, Counter>,
@@ -62,7 +62,7 @@ pub(crate) struct ObservationReporter {
     pub(crate) node_name: String,
     pub(crate) sink: Arc<dyn ObservationSink>,
     pub(crate) mesh: NodeMesh,
-    /// Input of the diagnostics.
+    /// Source of the facts that the diagnostics evaluate.
     pub(crate) facts: Arc<dyn FactSource>,
     pub(crate) prober: NodeProber,
     pub(crate) clock: Arc<dyn Clock>,
@@ -70,7 +70,7 @@ pub(crate) struct ObservationReporter {
 }
 
 impl ObservationReporter {
-    /// Reports whenever there is a demand, until `stop`.
+    /// Sends reports whenever a server requests them, until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -97,7 +97,7 @@ impl ObservationReporter {
         }
     }
 
-    /// Sends reports until the demand ends.
+    /// Sends reports until the server stops requesting them.
     async fn send_reports(&self, mut demands: ObservationDemands, findings: &CurrentFindings) {
         let mut schedule = ReportSchedule::default();
         let mut receiver: Option<ReportReceiver> = None;
@@ -110,7 +110,8 @@ impl ObservationReporter {
             let server = ServerClock::new(demand.server_time_millis, now);
             let to = receiver.get_or_insert_with(|| ReportReceiver::new(server));
             if to.clock.is_behind(server) {
-                // Steps of the slow clock do not fit those of the corrected one, so everything is sent again.
+                // The local estimate of the server clock was behind. Time steps based on the old estimate do not align
+                // with the corrected clock, so resend everything.
                 *to = ReportReceiver::new(server);
             }
             let has_requests = self.mesh.has_tapped_requests(&to.position);
@@ -150,11 +151,11 @@ impl ObservationReporter {
         }
     }
 
-    /// Sends one report. Returns whether it has arrived.
+    /// Sends a report and returns `true` if it was delivered.
     async fn send_report(&self, to: &mut ReportReceiver, findings: &CurrentFindings) -> bool {
-        // A reconciliation confirms that the proxies are up to date, also if nothing has changed for a while.
+        // Trigger a reconciliation to confirm that the proxies are up to date, even if nothing has changed recently.
         self.mesh.settle(0).await;
-        // Before the traffic, so that it covers the time of each probe.
+        // Collect the probe results before the traffic, so that the reported traffic covers the time of every probe.
         let probes = findings.probes.finished();
         let found = findings.found.lock().clone();
         let observing = self.mesh.observe(&*self.clock, to.clock, &to.position);
@@ -167,10 +168,10 @@ impl ObservationReporter {
             probes,
             ..report
         };
-        // Gossip needs a round of probes to find this.
+        // Detect clock skew here, because gossip would need a full round of probes to detect it.
         if let Some(detail) = weft_explain::clock_fault(&report) {
             let finding = weft_diagnostics::clock_finding(&self.node_name, detail);
-            // From here, all other clocks seem wrong.
+            // Replace the existing clock findings, because a node with a skewed clock sees every other clock as wrong.
             report.findings.retain(|other| other.id != finding.id);
             report.findings.push(finding);
         }
@@ -190,14 +191,14 @@ impl ObservationReporter {
             Err(error) => {
                 tracing::debug!(%error, "could not report the observations of this node");
                 self.metrics.count("failed");
-                // What the server has is not known.
+                // It is unknown which data the server received, so the next report starts from the beginning.
                 to.position = ReportPosition::default();
                 false
             }
         }
     }
 
-    /// Runs the diagnostics regularly as long as reports are requested.
+    /// Runs the diagnostics periodically while reports are requested.
     async fn refresh_findings(&self, mut demands: ObservationDemands, findings: &CurrentFindings) {
         let reports = |demand: &Option<Arc<v1::ObservationDemand>>| {
             demand.as_ref().is_some_and(|demand| demand.reports)
@@ -219,8 +220,8 @@ impl ObservationReporter {
     }
 }
 
-/// Waits until `is_meant` is true of the demand. Returns false if the demand does not change any more, because the role
-/// that receives it has ended.
+/// Waits until the current demand satisfies `is_meant`. Returns `false` if the channel was closed because the agent's
+/// server or client role has stopped.
 async fn wait_for(
     demands: &mut ObservationDemands,
     is_meant: impl FnMut(&Option<Arc<v1::ObservationDemand>>) -> bool,
@@ -228,10 +229,10 @@ async fn wait_for(
     demands.wait_for(is_meant).await.is_ok()
 }
 
-/// The results of the last diagnostics, and of the probes.
+/// Latest results of the diagnostics and the probes.
 #[derive(Default)]
 struct CurrentFindings {
-    /// `None`: the first run has not ended.
+    /// Findings of the latest diagnostics run, or `None` until the first run completes.
     found: Mutex<Option<Vec<v1::ObservedFinding>>>,
     probes: ProbeResults,
     changed: Notify,
@@ -247,7 +248,7 @@ impl CurrentFindings {
     }
 }
 
-/// The server that receives the reports, and what it has.
+/// State of the server that receives the reports: its clock and the data already sent to it.
 struct ReportReceiver {
     clock: ServerClock,
     position: ReportPosition,
@@ -262,14 +263,15 @@ impl ReportReceiver {
     }
 }
 
-/// When reports are due, apart from the one after which the proxies use the requested index.
+/// Decides when the next report is due. The report sent once the proxies have applied the requested index is triggered
+/// separately.
 #[derive(Default)]
 struct ReportSchedule {
-    /// When the last report was made, on the monotonic clock.
+    /// Time of the last report, on the monotonic clock.
     last: Option<Duration>,
-    /// There are other findings since then, or it did not arrive.
+    /// True if the findings have changed since the last report, or if the last report was not delivered.
     has_updates: bool,
-    /// When a failed request last caused an early report.
+    /// Time at which a failed request last triggered an early report.
     hurried: Option<Duration>,
 }
 
@@ -284,7 +286,8 @@ impl ReportSchedule {
             || ((has_requests || self.has_updates) && elapsed >= UPDATE_INTERVAL)
     }
 
-    /// The first failed request is reported early; while there are many, the regular reports have them.
+    /// Schedules an early report for a failed request, at most once per report interval. Further failures are included
+    /// in the periodic reports.
     fn note_failure(&mut self, now: Duration) {
         let has_hurried = |at| now.saturating_sub(at) < REPORT_INTERVAL;
         if !self.hurried.is_some_and(has_hurried) {
@@ -301,7 +304,7 @@ impl ReportSchedule {
         };
     }
 
-    /// Time until the next regular report.
+    /// Returns the time until the next periodic report.
     fn rest(&self, now: Duration) -> Duration {
         let next = self.last.map_or(now, |last| last + REPORT_INTERVAL);
         next.saturating_sub(now)
@@ -320,7 +323,7 @@ mod tests {
 
     use super::*;
 
-    /// Follows tokio's clock, which the tests pause.
+    /// A clock backed by tokio's time source, which the tests pause.
     struct PausedClock(tokio::time::Instant);
 
     impl Clock for PausedClock {
@@ -346,7 +349,7 @@ mod tests {
         }
     }
 
-    /// Records the time of each report in seconds of the server's clock.
+    /// Records the server time of each report, in seconds.
     #[derive(Default)]
     struct ReportRecorder {
         demands: watch::Sender<Option<Arc<v1::ObservationDemand>>>,
@@ -372,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reports_follow_the_demand() {
+    async fn reports_are_sent_only_while_requested() {
         let sink = Arc::new(ReportRecorder::default());
         let reporter = ObservationReporter {
             node_name: "n1".to_owned(),
@@ -394,7 +397,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(millis)).await;
             std::mem::take(&mut *sink.times.lock())
         };
-        // The mesh does not run, so it never reaches this index.
+        // The mesh is not running, so it never reaches this index.
         let demand = |server_time_millis| v1::ObservationDemand {
             server_time_millis,
             settle_index: 1,
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn tapped_requests_do_not_wait_for_the_regular_report() {
+    fn tapped_requests_trigger_early_report() {
         let at = Duration::from_millis;
         let regular = v1::ObservationDemand {
             reports: true,

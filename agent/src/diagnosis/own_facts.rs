@@ -1,6 +1,6 @@
-//! Facts about this agent for its own diagnostics, from its HTTP API.
+//! Fetches facts for this agent's self-diagnostics from the local HTTP API.
 //!
-//! Owns: the token and the limits of these requests. Never: evaluates a response; `weft_diagnostics` does.
+//! This module supplies the token and the limits for these requests. The responses are evaluated by `weft_diagnostics`.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use weft_http::InProcessApi;
 use crate::in_process_request::{get_request, send_request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// A service of 10,000 instances has about 60 MB with 4 KB of output for each.
+/// Maximum response size. A service with 10,000 instances and 4 KB of check output per instance takes about 60 MB.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Reads facts with a secret that needs no server.
+/// Fetches facts using a local token that can be resolved without contacting a server.
 pub(crate) struct OwnFacts {
     pub(crate) api: InProcessApi,
     pub(crate) access: AccessControl,
@@ -41,8 +41,8 @@ impl FactSource for OwnFacts {
     }
 }
 
-/// JSON objects are valid with any status, because it may only describe the cluster's health. Errors are text, and a
-/// missing key has no text at all.
+/// Parses an API response. A JSON object is accepted with any status code, because the status may just reflect cluster
+/// health. Errors have a plain-text body, and a missing key is a 404 with an empty body.
 fn parse_response(status: StatusCode, body: &[u8]) -> Result<Value, String> {
     match serde_json::from_slice::<Value>(body) {
         Ok(value) if status.is_success() || value.is_object() => return Ok(value),
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_may_describe_the_cluster() {
+    fn parse_response_accepts_json_object_with_error_status() {
         let denied = "the agent returned 403: Permission denied";
         let empty = "the agent returned 500: Internal Server Error";
         for (status, body, expected) in [

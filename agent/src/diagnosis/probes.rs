@@ -1,6 +1,6 @@
-//! Runs the probes that servers request of this node.
+//! Runs the probes that servers request from this node.
 //!
-//! Owns: that each runs once, and the probe of DNS. Never: judges a result; `weft_explain` does.
+//! Each probe is run once, and the DNS probe is implemented here. The results are evaluated by `weft_explain`.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,11 +16,11 @@ use weft_cluster::ObservationDemands;
 use weft_mesh::NodeMesh;
 use weft_proto::v1;
 
-/// Longer than the agent waits for a server while it answers.
+/// Timeout for a DNS probe. It exceeds the time that the agent waits for a server while answering a query.
 const DNS_TIMEOUT: Duration = Duration::from_secs(4);
-/// A resolver that forwards to the agent answers sooner.
+/// Timeout for probing the system resolver. A resolver that forwards to the agent responds well within this time.
 const RESOLVER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of probes at a time; further ones wait.
+/// Maximum number of concurrent probes. Additional probes are queued.
 const RUNNING_MAX: usize = 8;
 
 pub(crate) struct NodeProber {
@@ -28,11 +28,11 @@ pub(crate) struct NodeProber {
     pub(crate) access: AccessControl,
     /// An address of the agent's DNS server.
     pub(crate) dns: Option<SocketAddr>,
-    /// The name with which the machine's resolver is tested.
+    /// DNS name used to test the system resolver.
     pub(crate) own_dns_name: String,
 }
 
-/// The probes of the current demand by id; `None` while one runs.
+/// Results of the currently requested probes, keyed by probe ID. A result is `None` while the probe is running.
 #[derive(Default)]
 pub(super) struct ProbeResults {
     by_id: Mutex<BTreeMap<String, Option<v1::ProbeResult>>>,
@@ -46,7 +46,7 @@ impl ProbeResults {
 }
 
 impl NodeProber {
-    /// Runs the probes for `node` until the demand ends.
+    /// Runs the probes requested for `node` until the server stops observing.
     pub(super) async fn run(
         &self,
         node: &str,
@@ -92,7 +92,7 @@ impl NodeProber {
                 ..v1::ProbeResult::default()
             },
         };
-        // Not the names: a user may have pasted a secret there.
+        // Do not log the probed names, because a user may have pasted a secret into them.
         tracing::debug!(probe.id = %request.id, attempts = result.attempts.len(), "probe finished");
         v1::ProbeResult {
             id: request.id,
@@ -101,7 +101,7 @@ impl NodeProber {
         }
     }
 
-    /// The failed attempt, if programs on this machine cannot resolve the cluster's names.
+    /// Returns a failed attempt if the system resolver cannot resolve cluster names, or `None` if it can.
     async fn probe_resolver(&self) -> Option<v1::ObservedRequest> {
         let lookup = tokio::net::lookup_host((self.own_dns_name.as_str(), 0));
         let detail = match tokio::time::timeout(RESOLVER_TIMEOUT, lookup).await {
@@ -117,7 +117,8 @@ impl NodeProber {
 
     async fn probe_dns(&self, request: &v1::ProbeRequest) -> v1::DnsProbeResult {
         let secret = self.access.token(TokenSlot::Dns);
-        // First, so that the query is answered with the same permissions.
+        // Resolve the token before sending the query, so that the query is answered with the same permissions that are
+        // reported here.
         let token = match self.access.current_authorizer(&secret).await {
             Err(TokenError::Unavailable(_)) => self.access.authorizer(&secret).await,
             token => token,

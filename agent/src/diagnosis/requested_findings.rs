@@ -1,6 +1,6 @@
-//! Runs the diagnostics for requests to the API, among them those of Prometheus.
+//! Runs the diagnostics on demand for API requests, including Prometheus scrapes.
 //!
-//! Owns: how long a result is used, and the metric of the findings. Never: runs a check while nothing requests it.
+//! Results are cached briefly and exported as a metric. No check runs unless a request needs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use weft_proto::v1;
 
 use super::history_recorder::HistoryRecorder;
 
-/// Time after its end for which the result of a run is used without another one.
+/// Time for which a completed run's result is served without starting a new run.
 const FRESH: Duration = Duration::from_secs(3);
-/// Time for which a result is used while another run has not ended. An older result is not shown.
+/// Maximum age of a result that is served while a new run is still in progress.
 const USABLE: Duration = Duration::from_secs(30);
-/// Longest waits for a run. Prometheus has a timeout of 10 s.
+/// Maximum times to wait for a run to complete. They must remain below the Prometheus scrape timeout of 10 s.
 const PASSIVE_WAIT: Duration = Duration::from_secs(4);
 const CLUSTER_WAIT: Duration = Duration::from_secs(1);
 
@@ -34,14 +34,14 @@ pub(crate) struct RequestedFindings {
     clock: Arc<dyn Clock>,
     passive: Arc<LatestRun>,
     cluster: Arc<LatestRun>,
-    /// Labels `check` and `status`.
+    /// Number of findings, labelled by `check` and `status`.
     problems: Family<[(&'static str, String); 2], Gauge>,
     is_known: Gauge,
 }
 
 #[derive(Default)]
 struct LatestRun {
-    /// With the time of its end, on the monotonic clock.
+    /// Latest findings and the monotonic time at which their run completed.
     result: watch::Sender<Option<(Duration, FindingList)>>,
     task: Mutex<Option<tokio::task::JoinHandle<()>>>,
 }
@@ -93,7 +93,7 @@ impl RequestedFindings {
             return Some(found);
         }
         {
-            // In a task of its own, so that a run outlasts the requests that wait for it.
+            // Run the diagnostics in a separate task, so that the run continues after the waiting requests time out.
             let mut task = latest.task.lock();
             if task
                 .as_ref()

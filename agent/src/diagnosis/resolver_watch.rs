@@ -1,6 +1,7 @@
-//! Finds out whether this machine's resolver forwards to the agent. Only then is it a problem if it stops doing so.
+//! Detects whether the system resolver forwards queries to the agent. A failure to forward is reported as a problem
+//! only if forwarding has worked before.
 //!
-//! Never: sends a query while the agent's DNS is not in use, or once the resolver is known to forward.
+//! No test query is sent while the agent's DNS server is unused, or after forwarding has been confirmed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -10,7 +11,8 @@ use weft_config::RuntimeConfig;
 use weft_diagnostics::SAMPLE_INTERVAL;
 use weft_proto::clock::Clock;
 
-/// Longest pause between two tests, on machines where programs query the agent's port directly.
+/// Maximum backoff between test queries. It is reached on machines where applications query the agent's DNS port
+/// directly.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -29,7 +31,7 @@ impl ResolverWatch {
         }
     }
 
-    /// The agent has answered queries in the last interval.
+    /// Records that the agent answered DNS queries in the last sampling interval.
     pub(super) fn note_queries(&self) {
         self.queried.notify_one();
     }
@@ -41,7 +43,8 @@ impl ResolverWatch {
     pub(super) async fn run(&self, clock: &dyn Clock) {
         let at_start = resolver_settings().await;
         self.queried.notified().await;
-        // A test shows nothing about the settings with which the first queries came, if these have just been replaced.
+        // Skip the test if the resolver configuration was just replaced, because the test would not reflect the
+        // configuration used by the first queries.
         if resolver_settings().await == at_start || !has_new_settings(clock).await {
             let mut pause = SAMPLE_INTERVAL / 2;
             while tokio::net::lookup_host((self.name.as_str(), 0))
@@ -57,7 +60,7 @@ impl ResolverWatch {
     }
 }
 
-/// A name that only the cluster's DNS knows.
+/// Returns this node's DNS name, which only the cluster's DNS can resolve.
 pub(crate) fn own_dns_name(config: &RuntimeConfig) -> String {
     format!(
         "{}.node.{}",
@@ -70,7 +73,7 @@ async fn resolver_settings() -> Option<Vec<u8>> {
     tokio::fs::read(RESOLV_CONF).await.ok()
 }
 
-/// Whether the file was written in the last interval.
+/// Returns `true` if `/etc/resolv.conf` was modified within the last sampling interval.
 async fn has_new_settings(clock: &dyn Clock) -> bool {
     let written = tokio::fs::metadata(RESOLV_CONF)
         .await

@@ -1,7 +1,7 @@
-//! The ACL token of a new machine, which it receives together with its certificate.
+//! Creates and looks up the ACL token that a new machine receives with its certificate.
 //!
-//! Owns: creating it while the cluster version is too low for records of machines, and finding it.
-//! Never: stores the secret; the replicated state has only its hash.
+//! The token is created here only while the cluster version is too old to support machine records. The secret is never
+//! stored: the replicated state contains only its hash.
 
 use weft_catalog::acl::secret_hash;
 use weft_catalog::{CatalogState, ReadTrace, required_cluster_version};
@@ -13,11 +13,12 @@ use weft_server::Server;
 
 use super::service::{EnrolmentRefusal, write};
 
-/// Creates the token for a machine whose join token has just been redeemed, and returns its secret. Its accessor id is
-/// the id of the join token: a machine that did not receive the reply repeats its request, and the new token then
-/// replaces the first one.
+/// Creates the ACL token for a machine that has just redeemed a join token, and returns the secret.
 ///
-/// The secret is empty while the cluster still has servers without support for ACLs.
+/// The accessor ID is the ID of the join token. If the machine misses the response and retries, the new ACL token
+/// therefore replaces the previous ACL token.
+///
+/// Returns an empty secret if some servers do not support ACLs yet.
 pub(super) async fn create(
     server: &Server,
     request: &v1::EnrolRequest,
@@ -52,8 +53,8 @@ pub(super) async fn create(
     Ok(secret)
 }
 
-/// Whether a token is meant for this node: it has the node's identity, or a rule for exactly its name. Agents of earlier
-/// versions renew their certificate without sending their token.
+/// Returns `true` if any ACL token has this node's identity or a write rule for its exact name. This is needed because
+/// older agents do not send their token when renewing a certificate.
 pub(super) fn exists_for(state: &CatalogState, node: &str, datacenter: &str) -> bool {
     let is_for_node = |rule: &v1::AclRule| {
         rule.resource() == v1::AclRuleResource::Node
@@ -81,7 +82,7 @@ pub(super) fn exists_for(state: &CatalogState, node: &str, datacenter: &str) -> 
     })
 }
 
-/// Whether the join token with this secret names services or gateways.
+/// Returns `true` if the join token with this secret grants any services or gateways.
 pub(super) fn runs_services(state: &CatalogState, secret: &[u8]) -> bool {
     join_token(state, secret)
         .is_some_and(|token| !token.services.is_empty() || !token.gateways.is_empty())
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_machine_may_write_its_node_and_only_read_the_rest() {
+    fn agent_token_has_only_node_identity_and_dns_policy() {
         let request = v1::EnrolRequest {
             node: "web-1".to_owned(),
             datacenter: "dc1".to_owned(),

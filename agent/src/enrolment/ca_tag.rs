@@ -1,7 +1,7 @@
-//! The gossip tag by which each member says which CA has issued its certificate, and which ones it trusts.
+//! The gossip tag in which each member advertises the CA that issued its certificate and the CAs that it trusts.
 //!
-//! Owns: its form, keeping it current, and new connections once a CA is out of use.
-//! Never: trusts a CA because of a tag; agents get their CAs from a server, over TLS.
+//! This module defines the tag format, keeps the tag up to date and triggers reconnects when the CA changes. The tag is
+//! never a source of trust: agents receive their CAs from a server over TLS.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,14 +13,16 @@ use weft_identity::cluster_ca::short_id;
 use weft_identity::{CertificateFields, TlsContext};
 use weft_proto::clock::Clock;
 
-/// `ISSUER:ROOT,ROOT`, as short ids.
+/// Name of the tag. Its value has the form `ISSUER:ROOT,ROOT`, using short CA IDs.
 pub(super) const TAG: &str = "ca";
-/// Only the newest roots fit: all tags together have 512 bytes.
+/// Maximum number of roots in the tag, newest first. All gossip tags together are limited to 512 bytes.
 const ROOTS_MAX: usize = 6;
-/// Interval at which certificates and tags are polled: a reload or a change of the clock wakes no task.
+/// Interval for polling certificates and tags. Polling is needed because there is no notification for a reload or a
+/// clock change.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The CA of a member's certificate; empty: it has none. `None`: it does not say.
+/// Returns the ID of the CA that issued a member's certificate, or an empty string if the member has no certificate.
+/// Returns `None` if the tag is missing.
 pub(super) fn issuer(tags: &BTreeMap<String, String>) -> Option<&str> {
     Some(tags.get(TAG)?.split_once(':')?.0)
 }
@@ -43,8 +45,10 @@ pub(super) fn own_tag(context: &TlsContext) -> String {
     )
 }
 
-/// Keeps the tag current in all pools. Calls `reconnect` when this agent or a server has a certificate of another CA than before:
-/// connections from before are cut when that CA is retired, and should carry no write then.
+/// Keeps the tag up to date in all pools.
+///
+/// Calls `reconnect` when this agent or a server switches to a certificate from a different CA. Existing connections
+/// are closed when the old CA is retired, and no write should be in flight on them at that point.
 pub(crate) async fn publish(
     context: Arc<TlsContext>,
     pools: Vec<Arc<Gossip>>,

@@ -1,10 +1,10 @@
-//! A server's part in changing the CA of servers and agents (ADR 60).
+//! Server-side logic for replacing the CA of servers and agents (ADR 60).
 //!
-//! A replacement has three steps, and each waits until all machines have done the one before: trust the new CA, get a
-//! certificate of it, and end the trust in the old one.
+//! A replacement has three steps: trust the new CA, obtain a certificate from the new CA, and stop trusting the old CA.
+//! Each step starts only after all machines have completed the previous step.
 //!
-//! Owns: when a step may be written, and bringing this server's files and TLS in line with the replicated record.
-//! Never: sees the key of a root.
+//! This module decides when a step may be committed, and keeps this server's files and TLS configuration in sync with
+//! the replicated CA record. It never has access to a root's private key.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ use super::ca_tag;
 use crate::server_identity::{ServerIdentity, verified_renewal};
 use crate::tls::ConfiguredTls;
 
-/// Cheap to clone.
+/// Manages the cluster CA on this server. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ClusterCaManager {
     pub(super) server: Server,
     pub(super) tls: ConfiguredTls,
-    /// Modify index of the record that is in effect here. Locked while the files change.
+    /// Modify index of the CA record last applied to this server. The lock is held while the files are updated.
     applied: Arc<Mutex<u64>>,
 }
 
@@ -40,7 +40,7 @@ impl ClusterCaManager {
         }
     }
 
-    /// Whether the replicated record has changed since it was applied.
+    /// Returns `true` if the replicated CA record has changed since it was last applied.
     pub(super) fn is_outdated(&self) -> bool {
         self.server
             .state()
@@ -53,7 +53,7 @@ impl ClusterCaManager {
         if !self.is_outdated() {
             return Ok(());
         }
-        // While the log is replayed, the state is older than the files.
+        // Wait for the Raft log to be applied, because during replay the state is older than the files.
         self.server.barrier().await?;
         let mut applied = self.applied.lock();
         let state = self.server.state();
@@ -76,7 +76,8 @@ impl ClusterCaManager {
         Ok(())
     }
 
-    /// Stores and uses a renewed certificate, unless the record has been applied again since it was requested.
+    /// Stores and activates a renewed certificate. The certificate is discarded if a newer CA record was applied while
+    /// the request was in flight.
     pub(super) async fn renew_with(
         &self,
         chain: impl Future<Output = anyhow::Result<String>>,
@@ -116,7 +117,8 @@ impl ClusterCaManager {
                 let mut wanted = with_checked_root(&before, &root, may_replace)?;
                 self.check_signer(&identity, &wanted, &signer)
                     .map_err(invalid)?;
-                // Servers that lack the CA would refuse each other before all of them have this record.
+                // Wait until all machines trust the new CA before switching the signer. Servers that have not received
+                // the new CA would reject each other's certificates.
                 let is_ready = waiting_machines(&wanted, members).0.is_empty()
                     || (force && wanted.root == before.root);
                 if is_ready && wanted.signer != signer.certificate {
@@ -137,7 +139,8 @@ impl ClusterCaManager {
         Ok(status)
     }
 
-    /// The replicated record, or one with the CA of this server's files.
+    /// Returns this server's identity and the replicated CA record. If the record does not match this server's CA,
+    /// builds a record from the local files instead.
     fn current(&self) -> Result<(ServerIdentity, ClusterCa), OperatorError> {
         let issuer = self.tls.rpc_context().and_then(|context| context.issuer());
         let (identity, issuer) = self.tls.server_identity().zip(issuer).ok_or_else(|| {
@@ -162,7 +165,7 @@ impl ClusterCaManager {
         Ok((identity, record))
     }
 
-    /// Checks that the record's current CA accepts what `signer` signs for this server.
+    /// Checks that a certificate issued by `signer` for this server chains to the record's current root.
     fn check_signer(
         &self,
         identity: &ServerIdentity,
@@ -286,7 +289,8 @@ fn retired(
     Ok(wanted)
 }
 
-/// During a replacement: the members that do not trust the new CA, and those that need an earlier one.
+/// Returns the members that block a CA replacement as two lists: members that do not trust the new CA yet, and members
+/// that still depend on an old CA.
 fn waiting_machines(record: &ClusterCa, members: &[PoolMember]) -> (Vec<String>, Vec<String>) {
     let ids: Vec<_> = cluster_ca::trusted_roots(record)
         .iter()

@@ -1,6 +1,7 @@
-//! Detects a data directory whose identity belongs to another node, as in a machine that was cloned from an image.
+//! Detects a data directory that contains another node's identity, for example on a machine cloned from an image.
 //!
-//! Such an agent could neither renew the certificate nor be revoked under its own name, so it must join again or not start.
+//! Such an agent could not renew its certificate and could not be revoked under its own name, so it must enrol again or
+//! fail to start.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use super::first_certificate::read_certificate_facts;
 
 /// The identity of another node in this agent's data directory.
 pub(super) struct CopiedIdentity {
-    /// The node that the certificate names.
+    /// Node name in the certificate.
     pub(super) node: String,
     pub(super) key_hash: Vec<u8>,
     configured_node: String,
@@ -22,7 +23,8 @@ pub(super) struct CopiedIdentity {
 }
 
 impl CopiedIdentity {
-    /// `config`: the operator's settings, without those that came with the identity.
+    /// Returns the identity in the data directory if it belongs to another node. `config` must contain only the
+    /// operator's settings, without the settings received during enrolment.
     pub(super) fn find(
         files: &IdentityFiles,
         request: &ConfigSources,
@@ -35,7 +37,8 @@ impl CopiedIdentity {
         let (Some(certificate), Some(data_dir)) = (certificate, &config.data_dir) else {
             return Ok(None);
         };
-        // The domain is among the settings that came with the identity.
+        // Ignore the domain part of the name, because the domain is an enrolment setting that `config` does not
+        // include.
         let mut names = certificate.dns_names.iter();
         let Some((node, _)) = names.find_map(|name| name.rsplit_once(".client.")) else {
             return Ok(None);
@@ -49,7 +52,7 @@ impl CopiedIdentity {
         }))
     }
 
-    /// Why the agent does not start without a usable join token.
+    /// Returns the error message shown when the agent cannot start because it has no usable join token.
     pub(super) fn refusal(&self) -> String {
         format!(
             "{} has the identity of the node {:?}, but node_name is {:?}. Start the agent with a join token of its own (`{}`), or restore the earlier node_name (join.copied_identity)",
@@ -60,8 +63,8 @@ impl CopiedIdentity {
         )
     }
 
-    /// Removes the other node's id, which would conflict with that node in gossip, and its leaf certificates, which a
-    /// revocation of this node would miss.
+    /// Removes the other node's ID and leaf certificates. The ID would cause a conflict in gossip, and revoking this
+    /// node would not revoke those certificates.
     pub(super) fn remove_credentials(&self) -> anyhow::Result<()> {
         let leaves = self.data_dir.join("leaves");
         let node_id = self.data_dir.join("node-id");
@@ -80,13 +83,14 @@ impl CopiedIdentity {
     }
 }
 
-/// The `node_name` that the operator has configured, if it is not `node`.
+/// Returns the configured `node_name` if it differs from `node`.
 pub(super) fn other_configured_name(
     request: &ConfigSources,
     machine: &MachineFacts,
     node: &str,
 ) -> anyhow::Result<Option<String>> {
-    // Without the setting, the node name is the host name.
+    // `node_name` defaults to the host name. Override the host name so that only an explicit setting can differ from
+    // `node`.
     let machine = MachineFacts {
         host_name: node.to_owned(),
         ..machine.clone()

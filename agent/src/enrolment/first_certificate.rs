@@ -1,8 +1,8 @@
-//! The agent's side of enrolment: exchanges its join token for a certificate before it starts.
+//! Agent side of enrolment: exchanges the join token for a certificate before the agent starts.
 //!
-//! Owns: the files of the agent's identity, which are complete before the token counts as used, and the settings that an
-//! agent takes from the cluster.
-//! Never: sends the token's secret to a host that has not authenticated as a server of the token's cluster.
+//! This module writes the agent's identity files and the settings received from the cluster. The token is marked as
+//! used only after the files are complete. The token's secret is sent only to a host that has authenticated as a server
+//! of the token's cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,21 +23,22 @@ use super::super::settings::sealing::sealing_key;
 use super::copied_identity::{CopiedIdentity, other_configured_name};
 use super::{IdentityFiles, wire};
 
-/// Timeout for one server.
+/// Timeout for a request to a single server.
 const LIMIT: Duration = Duration::from_secs(15);
-/// Rounds over all servers before giving up: they may be starting, or electing a leader.
+/// Number of times to try all servers before giving up. The servers may still be starting or electing a leader.
 const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
 const PRIVATE: u32 = 0o600;
 
-/// Whether [`enrolled`] adds the gossip key and a certificate to this configuration. It calls no server.
+/// Returns `true` if [`enrolled`] would add a gossip key and a certificate to this configuration. Does not contact a
+/// server.
 #[must_use]
 pub fn gets_keys(config: &RuntimeConfig) -> bool {
     let has_token = config.enrolment.token.is_some() || config.enrolment.token_file.is_some();
     !config.server && (has_token || has_settings(config))
 }
 
-/// Checks the join token of an agent that has not used one yet.
+/// Validates the configured join token, unless the agent is already enrolled.
 pub(crate) fn check_token(config: &RuntimeConfig) -> anyhow::Result<()> {
     let text = match (&config.enrolment.token, &config.enrolment.token_file) {
         _ if has_settings(config) => return Ok(()),
@@ -49,11 +50,11 @@ pub(crate) fn check_token(config: &RuntimeConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the settings that came with the agent's certificate, in JSON, as an additional source of its configuration. An
-/// agent with a join token that it has not used yet requests a certificate first.
+/// Returns the settings received during enrolment as JSON, to be used as an additional configuration source. If the
+/// agent has an unused join token, a certificate is requested first.
 ///
-/// Errors: the token is invalid, no server could be reached, or the servers refused; with the remedy. The token may be
-/// used up then, but it is safe to repeat the request with the same token and data directory.
+/// Returns an error with a suggested fix if the token is invalid, no server is reachable, or the servers reject the
+/// request. The token may have been consumed in that case, but retrying with the same token and data directory is safe.
 pub fn enrolled(
     request: &ConfigSources,
     machine: &MachineFacts,
@@ -95,7 +96,7 @@ pub fn enrolled(
         }
         Some(Ok(token)) if copied.is_some() && !token.ticket().node_prefix.is_empty() => token,
         _ if let Some(copied) = &copied => bail!("{}", copied.refusal()),
-        // The token of the first start is usually still in the configuration.
+        // The join token from the first start is usually still configured, so ignore it.
         _ if has_identity => return saved_settings(&files).map(Some),
         Some(token) => token?,
         None if read_certificate_facts(&files.certificate).is_some() => bail!(
@@ -144,12 +145,13 @@ fn has_settings(config: &RuntimeConfig) -> bool {
     files.is_some_and(|files| files.settings.path().exists())
 }
 
-/// Reads the settings. The files of an earlier version are encrypted, if there is a key.
+/// Reads the saved enrolment settings. If a sealing key is configured, also encrypts files that an older version wrote
+/// in plaintext.
 fn saved_settings(files: &IdentityFiles) -> anyhow::Result<Secret<String>> {
     let settings = files.settings.read()?.context("enrolled.json is gone")?;
     let settings = serde_json::from_slice::<Map<String, Value>>(settings.reveal());
     let mut settings = settings.with_context(|| files.settings.path().display().to_string())?;
-    // The data directory may have moved.
+    // Rebuild the TLS file paths, because the data directory may have been moved.
     settings.insert("tls".to_owned(), tls_settings(files));
     files.key.update()?;
     files.settings.update()?;
@@ -161,13 +163,14 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("join_token_file: cannot read {}", path.display()))
 }
 
-/// Whether the existing certificate is valid, or has expired at most `grace` ago.
+/// Returns `true` if the existing certificate is valid or expired no more than `grace` ago.
 fn is_valid_within(files: &IdentityFiles, clock: &dyn Clock, grace: Duration) -> bool {
     let then = UnixMillis(clock.wall().get().saturating_sub(grace.as_secs() * 1_000));
     read_certificate_facts(&files.certificate).is_some_and(|facts| !facts.is_expired(then))
 }
 
-/// A token for a group is only for new machines: its successor may be copied to all of them.
+/// Returns `true` if `token` is a new single-node token that should replace the existing identity. A group token never
+/// does, because a rotated group token may be distributed to machines that are already enrolled.
 fn replaces_identity(files: &IdentityFiles, token: &JoinToken) -> bool {
     let ticket = token.ticket();
     ticket.node_prefix.is_empty()
@@ -180,7 +183,8 @@ pub(super) fn read_certificate_facts(path: &Path) -> Option<CertificateFields> {
     CertificateFields::read_pem(&pem)
 }
 
-/// Refuses a token for another node name: the servers would refuse the request, and the token would be lost.
+/// Returns an error if the token is for a different node name. The servers would reject such a request, and the token
+/// would be wasted.
 fn check_name(
     request: &ConfigSources,
     machine: &MachineFacts,
@@ -204,7 +208,7 @@ async fn request_from_servers(
 ) -> anyhow::Result<()> {
     let ticket = token.ticket();
     files::create_directory(&files.directory, 0o700)?;
-    // Not yet in place of the CA of an identity that this agent has.
+    // Use a temporary file, so that the CA of an existing identity is not overwritten yet.
     let ca_file = files.directory.join("ca.next.pem");
     files::write(
         &ca_file,
@@ -224,7 +228,7 @@ async fn request_from_servers(
         "the join token's certificates cannot be used; create a new token with `weft join-token \
          create`",
     )?;
-    // It was read, and the next attempt writes it again.
+    // The file has been loaded and is no longer needed. A later attempt recreates it.
     let _ = std::fs::remove_file(ca_file);
     let request = v1::EnrolRequest {
         node: ticket.node.clone(),
@@ -258,7 +262,7 @@ async fn request_from_servers(
                 Ok(Answer::Refused(refused)) if refused.reason == "join.later" => {
                     last = format!("{server}: {}", refused.message);
                 }
-                // The machine that had this name may have stopped a moment ago.
+                // Retry, because the machine that previously used this name may have only just stopped.
                 Ok(Answer::Refused(refused))
                     if refused.reason == "join_token.name_taken" && round + 1 < rounds =>
                 {
@@ -278,7 +282,7 @@ async fn request_from_servers(
                 Err(cause) => last = format!("{server}: {cause:#}"),
             }
         }
-        // Another attempt helps only if some server has failed for another reason.
+        // Retry only if at least one server failed for a reason other than an untrusted certificate.
         if last.is_empty() {
             break;
         }
@@ -294,8 +298,8 @@ async fn request_from_servers(
     )
 }
 
-/// Reuses the key of an earlier attempt: a token that was used with this key may be used again. It is never the
-/// key of an earlier identity, which may have been revoked.
+/// Returns the public key to enrol with. The key from a previous attempt is reused, because a token can be redeemed
+/// again with the same key. The key of a previous identity is never reused, because it may have been revoked.
 fn load_or_create_key(files: &IdentityFiles) -> anyhow::Result<Vec<u8>> {
     if let Some(pem) = files.next_key.read()?
         && let Ok(pem) = std::str::from_utf8(pem.reveal())
@@ -329,7 +333,7 @@ pub(super) async fn request_certificate(
         .with_context(|| format!("no response within {LIMIT:?}"))?
 }
 
-/// Writes the certificate, and then the settings. Their file marks the identity as complete.
+/// Writes the certificate and then the settings file. The presence of the settings file marks the identity as complete.
 fn write_identity(
     files: &IdentityFiles,
     ticket: &v1::JoinTicket,
@@ -347,7 +351,7 @@ fn write_identity(
     files.settings.write(&text)?;
     files::write(&files.used_token, &secret_hash(&ticket.secret), PRIVATE)?;
     std::fs::remove_file(files.next_key.path()).context("cannot remove the copy of the new key")?;
-    // The keys in that file would take precedence over the one that came with the token.
+    // Remove the saved keyring, which would take precedence over the gossip key received during enrolment.
     if let Some(data_dir) = files.directory.parent() {
         let _ = std::fs::remove_file(data_dir.join("serf").join("local.keyring"));
     }
@@ -363,7 +367,8 @@ fn write_identity(
     Ok(())
 }
 
-/// Uses Consul's configuration keys, so that every later source can override them.
+/// Builds the enrolment settings. They use Consul's configuration keys, so that any later configuration source can
+/// override them.
 fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrolled) -> Value {
     let mut settings = Map::new();
     let mut set = |key: &str, value: Value| settings.insert(key.to_owned(), value);
@@ -377,10 +382,10 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
     set("tls", tls_settings(files));
     if !enrolled.agent_token.is_empty() {
         let token = &enrolled.agent_token;
-        // The servers do not say which policy they apply by default. `deny` exposes nothing on this machine.
+        // The response does not include the servers' default policy. Use `deny`, which exposes nothing on this machine.
         let mut acl = json!({
             "enabled": true, "default_policy": "deny", "tokens": {"agent": token, "dns": token},
-            // A token that replaces this one must outlast a restart, too.
+            // Enable persistence so that a replacement token set later also survives a restart.
             "enable_token_persistence": true,
         });
         if enrolled.runs_services {
@@ -414,7 +419,7 @@ mod tests {
         }
     }
 
-    /// The configuration of a new agent with these own settings, after it has joined a cluster.
+    /// Returns the configuration of a newly enrolled agent, with the operator's settings `own` applied on top.
     fn joined(agent_token: &str, own: &str) -> RuntimeConfig {
         let dir = tempfile::tempdir().unwrap();
         let files = IdentityFiles::below(dir.path(), &SealingKey::none());
@@ -442,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_agent_has_its_token_unless_the_operator_sets_another() {
+    fn enrolment_acl_token_is_used_unless_overridden() {
         let secret = |token: &Option<weft_identity::Secret<String>>| {
             token.as_ref().map(|token| token.reveal().clone())
         };

@@ -1,7 +1,7 @@
-//! Follows the ACL token that came with an agent's join token.
+//! Monitors the ACL token that the agent received during enrolment.
 //!
-//! Owns: noticing that the servers have cleaned it up, and that it has begun to allow services.
-//! Never: replaces its secret. The servers restore the token with the same one, so that saved registrations stay valid.
+//! Detects when the servers have garbage-collected the token, and when the token gains permissions for services. The
+//! secret never changes: the servers restore the token with the same secret, so that saved registrations remain valid.
 
 use std::time::Duration;
 
@@ -14,11 +14,13 @@ use weft_proto::v1;
 
 use super::IdentityFiles;
 
-/// The pause between two checks doubles from the first value to the second, so that a machine returns soon after its start.
+/// Initial delay between token checks. The delay doubles up to `CHECK_INTERVAL`, so that a deleted token is restored
+/// soon after startup.
 const FIRST_CHECK_PAUSE: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Whether programs on the machine may register its services without a token, once it may run any.
+/// Controls whether local applications may register the machine's services without a token, once the machine is allowed
+/// to run services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalRegistration {
     Allowed,
@@ -27,7 +29,7 @@ pub enum LocalRegistration {
 }
 
 impl LocalRegistration {
-    /// What these sources would result in if the join token had named services.
+    /// Determines the setting that `sources` would produce if the join token had granted services.
     #[must_use]
     pub fn of(sources: &ConfigSources, machine: &MachineFacts) -> Self {
         let is_allowed = || {
@@ -56,17 +58,17 @@ impl LocalRegistration {
     }
 }
 
-/// The ACL token that came with the join token.
+/// The ACL token received during enrolment.
 pub(super) struct MachineToken {
-    /// Empty: there is none.
+    /// Token secret, or an empty string if there is no token.
     pub(super) secret: Secret<String>,
-    /// Notified when the servers do not know the token.
+    /// Notified when the servers report that the token does not exist.
     pub(super) missing: Notify,
 }
 
 impl MachineToken {
     pub(super) fn read(files: &IdentityFiles) -> Self {
-        // The start has read the same file, and has reported its errors.
+        // Errors are ignored here, because this file was already read during startup and any errors were reported then.
         let secret = || {
             let settings: serde_json::Value =
                 serde_json::from_slice(files.settings.read().ok()??.reveal()).ok()?;
@@ -78,7 +80,7 @@ impl MachineToken {
         }
     }
 
-    /// Runs for ever if there is a token.
+    /// Checks the token periodically and never returns. If there is no token, returns immediately.
     pub(super) async fn follow(&self, access: &AccessControl, local: LocalRegistration) {
         let secret = self.secret.reveal();
         let mut pause = FIRST_CHECK_PAUSE;
@@ -103,7 +105,8 @@ impl MachineToken {
     }
 }
 
-/// Policies and roles do not count: an operator has not added them for the programs on this machine.
+/// Returns `true` if the token directly has a service identity or a gateway template. Policies and roles are ignored,
+/// because an operator did not attach them for use by local applications.
 fn names_services(token: &v1::AclResolvedToken) -> bool {
     token.sources.iter().any(|source| {
         source.role.is_empty()

@@ -1,8 +1,8 @@
-//! Enrolment: certificates, and ACL tokens, for agents with a join token.
+//! Enrolment issues certificates and ACL tokens to agents that present a join token.
 //!
-//! Owns: the protocol (`wire`), the server's side (`service`, `agent_token`), the agent's first request
-//! (`first_certificate`) and its renewals (`renewal`, `machine_token`), and the files of an agent's identity.
-//! Never: validates a token; the replicated state does.
+//! This module contains the protocol (`wire`), the server side (`service`, `agent_token`), the agent's first request
+//! (`first_certificate`), renewals (`renewal`, `machine_token`) and the agent's identity files. Join tokens are
+//! validated by the replicated state machine.
 
 mod agent_token;
 pub(crate) mod ca_tag;
@@ -25,19 +25,19 @@ pub use machine_token::LocalRegistration;
 pub(crate) use renewal::CertificateRenewal;
 pub(crate) use service::EnrolmentService;
 
-/// Files of an enrolled agent's identity, below its data directory.
+/// Files in the data directory that make up an enrolled agent's identity.
 #[derive(Clone, Debug)]
 struct IdentityFiles {
     directory: PathBuf,
     ca: PathBuf,
     certificate: PathBuf,
     key: SecretFile,
-    /// Settings that came with the certificate, including the agent's ACL token; every other source of the configuration
-    /// overrides them.
+    /// Settings received during enrolment, including the agent's ACL token. All other configuration sources take
+    /// precedence over these settings.
     settings: SecretFile,
-    /// The key for which a certificate is being requested; it replaces `key` together with the certificate.
+    /// Private key of a pending certificate request. It replaces `key` when the certificate is issued.
     next_key: SecretFile,
-    /// SHA-256 of the secret of the join token that gave this identity.
+    /// File containing the SHA-256 hash of the join token secret that was used to obtain this identity.
     used_token: PathBuf,
 }
 

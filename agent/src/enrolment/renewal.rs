@@ -1,8 +1,8 @@
-//! Renews the certificate of an enrolled agent in time, when the cluster's CA changes, and when the machine returns
-//! after the servers have cleaned up its ACL token.
+//! Renews an enrolled agent's certificate. Renewal happens well before expiry, when the cluster CA changes, and when
+//! the machine rejoins after the servers have garbage-collected its ACL token.
 //!
-//! Owns: the time of renewal, and keeping the old certificate until the new one is on disk.
-//! Never: creates a new key: an attacker with the old key could renew anyway.
+//! The old certificate is used until the new certificate is on disk. The private key is not rotated, because an
+//! attacker who has the old key could renew the certificate anyway.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,15 +27,16 @@ use super::machine_token::{LocalRegistration, MachineToken};
 use super::{IdentityFiles, ca_tag};
 use crate::role::server_discovery;
 
-/// Minimum pause between two attempts.
+/// Minimum delay between renewal attempts.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Maximum pause between two attempts.
+/// Maximum delay between renewal attempts.
 const RETRY_PAUSE_MAX: Duration = Duration::from_mins(15);
 
-/// Longer lifetimes count as this one, so that the grant in the certificate is renewed within 30 days.
+/// Upper bound on the lifetime used to schedule a renewal, so that the grant in the certificate is renewed within 30
+/// days.
 const LIFETIME_SECONDS_MAX: i64 = 60 * 86_400;
 
-/// After a change of the CA, the renewals of all agents are spread over this time for each member.
+/// Per-member width of the window over which the agents' renewals are spread after a CA change.
 const SPREAD_MILLIS_PER_MEMBER: u64 = 10;
 
 /// Renews the certificate of an enrolled agent while it runs.
@@ -49,7 +50,7 @@ pub(crate) struct CertificateRenewal {
     clock: Arc<dyn Clock>,
     node: String,
     datacenter: String,
-    /// Differs between agents, so that they do not all renew at the same time.
+    /// Per-agent seed for jitter, so that agents do not all renew at the same time.
     seed: u64,
     expires: Gauge<i64, AtomicI64>,
 }
@@ -100,7 +101,8 @@ impl CertificateRenewal {
         );
     }
 
-    /// Lets the agent find a server first, or every start would warn that tokens cannot be resolved.
+    /// Monitors the machine's ACL token. Waits for a server to be discovered first, to avoid a token resolution warning
+    /// on every startup.
     async fn follow_token(&self, local: LocalRegistration) {
         const PAUSE: Duration = Duration::from_millis(50);
         const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -108,15 +110,16 @@ impl CertificateRenewal {
             while self.gossip.servers().is_empty() {
                 tokio::time::sleep(PAUSE).await;
             }
-            // The pool of connections learns of the server from the same event.
+            // Give the connection pool time to process the same gossip event.
             tokio::time::sleep(PAUSE).await;
         };
-        // Without servers, the stored permissions apply.
+        // If no server is found in time, continue with the persisted permissions.
         let _ = tokio::time::timeout(WAIT_MAX, joined).await;
         self.token.follow(&self.access, local).await;
     }
 
-    /// Waits until the machine's ACL token is gone, and the grant in its certificate may bring it back.
+    /// Waits until the machine's ACL token has been deleted and the certificate contains a grant that can restore the
+    /// token.
     async fn until_token_is_missing(&self) {
         loop {
             self.token.missing.notified().await;
@@ -145,7 +148,8 @@ impl CertificateRenewal {
                     followed = tags;
                     tracing::info!(node.name = %self.node, "the agent's certificate was renewed");
                     if self.time_until_renewal().is_zero() {
-                        // A new certificate can only be due if a clock is wrong; another one would not help.
+                        // A new certificate can only be due for renewal if a clock is wrong. Renewing again would not
+                        // help, so back off.
                         let now = rfc3339(self.clock.wall());
                         tracing::warn!(reason = "clock.skew", clock = %now, "the agent's new certificate is due for renewal immediately: the clock of this machine, or that of the servers, is wrong");
                         tokio::select! {
@@ -166,15 +170,15 @@ impl CertificateRenewal {
         }
     }
 
-    /// Start and end of the certificate's validity, in Unix seconds.
+    /// Returns the start and end of the certificate's validity period in Unix seconds, and updates the expiry metric.
     fn validity(&self) -> Option<(i64, i64)> {
         let facts = self.context.own_certificate()?;
         self.expires.set(facts.not_after);
         Some((facts.not_before, facts.not_after))
     }
 
-    /// Time until the renewal: between a third and a half of the certificate's lifetime after its start. Zero: renew
-    /// now.
+    /// Returns the time until the next renewal, or zero if renewal is due. Renewal is scheduled between one third and
+    /// one half of the certificate's lifetime.
     fn time_until_renewal(&self) -> Duration {
         let Some((from, to)) = self.validity() else {
             return Duration::ZERO;
@@ -188,7 +192,7 @@ impl CertificateRenewal {
         u64::try_from(at.saturating_sub(now)).map_or(Duration::ZERO, Duration::from_secs)
     }
 
-    /// The tags about CAs of the live servers.
+    /// Returns the CA tags of the live servers.
     fn server_tags(&self) -> BTreeSet<String> {
         let tags = server_discovery::live_servers(&self.gossip, &self.datacenter, |server, _| {
             server.tags.get(ca_tag::TAG).cloned()
@@ -196,7 +200,8 @@ impl CertificateRenewal {
         tags.into_iter().flatten().collect()
     }
 
-    /// Waits until a renewal is due, or until the servers use other CAs than this agent and than in `followed`. Returns their tags.
+    /// Waits until a renewal is due, or until a server advertises a CA tag that differs from this agent's tag and is
+    /// not in `followed`. Returns the servers' CA tags.
     async fn until_due(&self, followed: &mut BTreeSet<String>) -> BTreeSet<String> {
         loop {
             tokio::time::sleep(
@@ -233,7 +238,8 @@ impl CertificateRenewal {
             Duration::from_secs(u64::try_from(left).unwrap_or_default()),
             failures,
         );
-        // The first failures may be those of a moment, and an operator may be waiting for a new CA.
+        // Retry quickly at first, because early failures may be transient and an operator may be waiting for a CA
+        // replacement to complete.
         longest.min(again(Duration::ZERO, failures))
     }
 
@@ -278,7 +284,7 @@ impl CertificateRenewal {
     fn keep(&self, enrolled: &v1::Enrolled) -> anyhow::Result<()> {
         let chain = certificates([&enrolled.certificate_chain]);
         let roots = certificates([&enrolled.ca]);
-        // The files would otherwise prevent the next start.
+        // Validate the certificate before saving it, because invalid files would prevent the next startup.
         issuer_among(&chain, &roots, Some(self.clock.wall()))
             .context("the new certificate is not valid by this machine's clock")?;
         files::write(&self.files.ca, enrolled.ca.as_bytes(), 0o600)?;
@@ -292,7 +298,7 @@ impl CertificateRenewal {
         Ok(())
     }
 
-    /// RPC addresses of the servers, the live ones first. Each agent starts with a different one.
+    /// Returns the servers' RPC addresses, live servers first. The order is rotated per agent to spread the load.
     fn servers(&self) -> Vec<String> {
         let mut servers = server_discovery::reported_servers(&self.gossip, &self.datacenter);
         if let Some(first) = self.seed.checked_rem(servers.alive.len() as u64) {
@@ -305,9 +311,12 @@ impl CertificateRenewal {
     }
 }
 
-/// Pause after `failures` failures in a row, with `left` until the certificate expires: a twentieth of that time, which
-/// allows enough attempts without overloading the servers. After the expiry, attempts are not urgent, and each costs a
-/// server a TLS handshake.
+/// Returns the retry delay after `failures` consecutive failures, where `left` is the time until the certificate
+/// expires.
+///
+/// Before expiry, the delay is a twentieth of `left`, which allows enough attempts without overloading the servers.
+/// After expiry, the delay grows exponentially, because attempts are no longer urgent and each costs a server a TLS
+/// handshake.
 fn again(left: Duration, failures: u32) -> Duration {
     let pause = match left {
         Duration::ZERO => RETRY_PAUSE_MIN * 2_u32.saturating_pow(failures.min(16)),
@@ -321,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewal_is_tried_again_in_time_and_ever_less_often_after_the_end() {
+    fn retry_delay_shrinks_before_expiry_and_backs_off_after() {
         let at = Duration::from_secs;
         assert_eq!(again(at(2_000), 1), at(100));
         assert_eq!(again(at(5), 9), RETRY_PAUSE_MIN);

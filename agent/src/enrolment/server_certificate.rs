@@ -1,7 +1,7 @@
-//! Renews the certificate of a running server after half of its lifetime.
+//! Renews a running server's certificate after half of its lifetime.
 //!
-//! Owns: the time of renewal, and asking other servers if this one cannot sign.
-//! Never: renews by a clock that disagrees with the majority.
+//! If this server cannot sign the certificate itself, it requests the certificate from another server. Renewal is
+//! skipped while the local clock disagrees with the majority of servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,13 @@ use super::cluster_ca::ClusterCaManager;
 use super::first_certificate::request_certificate;
 use crate::role::server_discovery;
 
-/// Longest pause after a failed renewal.
+/// Maximum retry delay after a failed renewal.
 const RETRY_SECONDS_MAX: i64 = 3_600;
-/// Time before the expiry from which a failed renewal is a warning. Many clusters get their certificates from elsewhere.
+/// A failed renewal is logged as a warning only within this time before expiry, because many clusters manage their
+/// certificates externally.
 const WARN_WITHIN_SECONDS: i64 = 30 * 86_400;
-/// Time for the other servers to receive a record, before this one stops trusting the CA of their connections.
+/// Time allowed for a new CA record to replicate to the other servers before this server stops trusting the CA used by
+/// their connections.
 const REPLICATION_TIME: Duration = Duration::from_millis(500);
 
 pub(crate) struct ServerCertificateRenewal {
@@ -60,7 +62,8 @@ impl ServerCertificateRenewal {
     }
 
     async fn renew_in_time(&self, context: &TlsContext) {
-        // The end of the last attempt's certificate, and the times at which there is no other attempt.
+        // Holds the expiry time of the certificate from the last attempt, and the time range during which no retry is
+        // made.
         let mut pause = (0, 0..0);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -76,7 +79,8 @@ impl ServerCertificateRenewal {
             {
                 continue;
             }
-            // Without a valid certificate, no other clock can be read.
+            // Other servers' clocks cannot be queried without a valid certificate, so in that case renew without the
+            // clock check.
             let is_valid = (old.not_before..old.not_after).contains(&now);
             if !self.ca.server.is_clock_right().await.unwrap_or(!is_valid) {
                 continue;
@@ -113,7 +117,7 @@ impl ServerCertificateRenewal {
         }
     }
 
-    /// Asks each other server; `None` if none can sign.
+    /// Requests a certificate from each of the other servers in turn. Returns `None` if no server can sign it.
     async fn request(&self, public_key: Vec<u8>, datacenter: &str) -> Option<String> {
         let context = self.ca.tls.rpc_context()?;
         let own = self.gossip.local();

@@ -1,8 +1,8 @@
-//! The server's side of enrolment: creates join tokens, exchanges them for certificates and ACL tokens, and renews
+//! Server side of enrolment: creates join tokens, exchanges them for certificates and ACL tokens, and renews
 //! certificates.
 //!
-//! Owns: what a client must prove. Never: stores a secret; the replicated state has hashes only, and the operator has
-//! the token.
+//! This module authenticates enrolment requests. It never stores a secret: the replicated state contains only hashes,
+//! and the join token itself is held by the operator.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,11 +41,11 @@ use crate::role::server_discovery;
 
 /// Maximum number of concurrent requests; an agent with a token can retry later.
 const REQUESTS_MAX: usize = 64;
-/// Maximum number of servers in a token, and of gossip addresses sent to a new agent.
+/// Maximum number of server addresses in a join token, and of gossip addresses sent to a new agent.
 const ADDRESSES_MAX: usize = 32;
 const OTHER_AGENTS_MAX: usize = 5;
 
-/// Reason id if a server asks for its renewal here, and this one cannot sign.
+/// Reason ID returned when another server requests a renewal and this server cannot sign certificates.
 const NO_CA_KEY: &str = "join.no_ca_key";
 
 /// The enrolment service of a server.
@@ -68,11 +68,11 @@ pub(crate) struct EnrolmentService {
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct AnswerLabel {
-    /// `issued`, `renewed`, `returned` (in addition to `renewed`), or the reason id of the refusal.
+    /// One of `issued`, `renewed`, `returned` (counted in addition to `renewed`), or the reason ID of a rejection.
     result: String,
 }
 
-/// Why a request for a certificate is refused.
+/// Reason for rejecting a certificate request.
 pub(super) struct EnrolmentRefusal {
     /// Stable reason id.
     reason: String,
@@ -114,11 +114,11 @@ impl EnrolmentService {
 
     /// Sets the gossip pool, which provides the servers' addresses and the gossip key.
     pub(crate) fn attach_gossip(&self, gossip: Arc<Gossip>) {
-        // Called once, right after the start.
+        // This method is called only once during startup, so `set` cannot fail.
         let _ = self.gossip.set(gossip);
     }
 
-    /// The gossip pool, once it has been set.
+    /// Returns the gossip pool, or `None` if it has not been attached yet.
     pub(crate) fn gossip(&self) -> Option<&Arc<Gossip>> {
         self.gossip.get()
     }
@@ -206,7 +206,8 @@ impl EnrolmentService {
         })
     }
 
-    /// The servers, and some other agents: all servers may get new addresses while a machine is off, as pods do.
+    /// Returns the gossip addresses of the servers and of a few other agents. Other agents are included because all
+    /// servers may change addresses while a machine is offline, as happens with pods.
     fn gossip_addresses(&self, node: &str) -> Vec<String> {
         let mut addresses = self.server_addresses(|member, _| member.socket_address());
         let members = self
@@ -226,7 +227,7 @@ impl EnrolmentService {
         addresses
     }
 
-    /// Addresses of the live servers.
+    /// Returns the addresses of the live servers.
     fn server_addresses(
         &self,
         address: impl Fn(&GossipMember, SocketAddr) -> SocketAddr,
@@ -310,7 +311,7 @@ impl EnrolmentService {
         }
         let name = enrolment::agent_certificate_name(&request.node, self.datacenter_and_domain())
             .map_err(|cause| EnrolmentRefusal::new("join.node_name", cause.to_string()))?;
-        // Checked before the token is used up: a server that cannot sign must not waste it.
+        // Verify that this server can sign before redeeming the join token, so that the token is not wasted.
         if self.sign(&request).is_err() {
             self.store_committed_signer().await;
             self.sign(&request)?;
@@ -330,35 +331,38 @@ impl EnrolmentService {
         } else {
             acl_token = self.redeem(&request).await?;
         }
-        // This server may be a moment behind the others, and the agent would go back to an earlier CA. Without a leader,
-        // the files decide.
+        // Apply the latest CA record first, because a lagging server would move the agent back to an old CA. If there
+        // is no leader, the local files are used.
         let _ = tokio::time::timeout(self.limit / 2, self.ca.follow_record()).await;
         self.enrolled(&request, acl_token)
     }
 
-    /// `weft tls ca signer` returns when the signer is committed, which may be before this server has stored it.
+    /// Waits for the committed signer to be stored on this server. `weft tls ca signer` returns once the signer is
+    /// committed, which may be before this server has applied it.
     async fn store_committed_signer(&self) {
         let store = async {
             self.server.barrier().await?;
             self.ca.follow_record().await
         };
-        // The caller reports that the signer is still missing, and the periodic task logs the cause.
+        // Errors are ignored, because the caller reports the missing signer and the periodic task logs the cause.
         let _ = tokio::time::timeout(self.limit / 4, store).await;
     }
 
-    /// Refuses the renewal of a machine that was revoked or replaced, or whose ACL token was deleted.
+    /// Rejects a renewal if the machine was revoked or replaced, or if its ACL token was deleted.
     async fn check_membership(
         &self,
         request: &v1::EnrolRequest,
         certificate: &CertificateFields,
     ) -> Result<(), EnrolmentRefusal> {
-        // Without a leader, this server's state decides: certificates must not expire because of an outage.
+        // If there is no leader, fall back to this server's local state, so that certificates do not expire during an
+        // outage.
         let barrier = tokio::time::timeout(self.limit / 2, self.server.barrier()).await;
         let key_hash = &certificate.key_hash;
         if matches!(barrier, Ok(Ok(_)))
             && self.server.state().cluster_version() >= MACHINES_MIN_VERSION
             && let Err(refused) = self.renew_grant(request, certificate).await
-            // The write may still take effect, and the servers would rely on a grant that the certificate lacks.
+            // Reject the renewal because the failed write may still be committed. The servers would then rely on a
+            // grant that is missing from the certificate.
             && self.server.state().machine_grant(&request.node, key_hash).is_none()
             && request.uses_grants
         {
@@ -366,7 +370,8 @@ impl EnrolmentService {
         }
         let state = self.server.state();
         let node = &request.node;
-        // A renewal has recorded a successor that a restore had lost, so its time of joining no longer matters.
+        // Pass 0 as the join time. If a snapshot restore lost the record of a replacement machine, the renewal above
+        // has recreated that record.
         if let Some(refusal) = state.certificate_refusal(node, key_hash, 0) {
             let text = match refusal {
                 CertificateRefusal::Revoked => format!("the machine {node:?} was revoked"),
@@ -461,7 +466,8 @@ impl EnrolmentService {
         Ok(signed)
     }
 
-    /// Read for each request: requests are rare, and a new signer takes effect immediately.
+    /// Loads the certificate signer. It is reloaded for every request, because requests are rare and a new signer
+    /// should take effect immediately.
     fn signer(&self) -> Option<anyhow::Result<AgentCertificateSigner>> {
         let now = self.clock.wall();
         if let Some(pair) = self
@@ -479,9 +485,11 @@ impl EnrolmentService {
         Some(AgentCertificateSigner::load((certificate, key), now).map_err(Into::into))
     }
 
-    /// Uses the join token. Returns the secret of the machine's ACL token; empty: it gets none.
+    /// Redeems the join token. Returns the secret of the machine's ACL token, or an empty string if no ACL token is
+    /// issued.
     async fn redeem(&self, request: &v1::EnrolRequest) -> Result<String, EnrolmentRefusal> {
-        // The token, and the cluster version that it needs, may be only a moment old.
+        // Catch up with the leader first, because the join token and the cluster version that it requires may have only
+        // just been committed.
         let _ = tokio::time::timeout(self.limit / 4, self.server.barrier()).await;
         let state = self.server.state();
         let mut redeem = v1::JoinTokenRedeem {
@@ -519,7 +527,8 @@ impl EnrolmentService {
         Ok(secret)
     }
 
-    /// The replicated state checks this too, but the catalog is a moment behind gossip and Raft.
+    /// Returns an error if a server or an active gossip member already uses this node name. The state machine checks
+    /// this too, but the catalog lags behind gossip and Raft membership.
     fn check_name_is_free(&self, node: &str) -> Result<(), EnrolmentRefusal> {
         let members = self
             .gossip()
@@ -557,7 +566,7 @@ impl EnrolmentService {
         }
     }
 
-    /// Renews the machine's grant, and restores its ACL token if that was cleaned up.
+    /// Renews the machine's grant, and restores its ACL token if the token was garbage-collected.
     async fn renew_grant(
         &self,
         request: &v1::EnrolRequest,
@@ -585,7 +594,7 @@ impl EnrolmentService {
             tracing::info!(node.name = %request.node, "restored the ACL token of a machine that has returned");
         }
         match written {
-            // The machine may have a token from an operator instead; the caller checks that.
+            // The machine may use an operator-issued token instead, which the caller checks.
             Err(refused)
                 if ["join.agent_token", "join.revoked"].contains(&refused.reason.as_str()) =>
             {
@@ -601,7 +610,8 @@ impl EnrolmentService {
         acl_token: String,
     ) -> Result<v1::Enrolled, EnrolmentRefusal> {
         let issued = self.sign(request)?;
-        // An agent that renews has the key, or was left out when it was replaced.
+        // Send the gossip key only on first enrolment. A renewing agent either has the key already or was excluded from
+        // a key rotation.
         let gossip = self.gossip.get().filter(|_| !request.secret.is_empty());
         let key = gossip
             .and_then(|gossip| gossip.keyring())
@@ -628,7 +638,8 @@ impl EnrolmentService {
     }
 }
 
-/// A revoked machine usually still has its group's token, and must not return merely because its name has changed.
+/// Rejects a request from a data directory that belongs to a revoked machine. Such a machine usually still has its
+/// group's join token and must not be able to rejoin under a new name.
 fn check_previous_identity(
     state: &weft_catalog::CatalogState,
     request: &v1::EnrolRequest,
@@ -644,7 +655,8 @@ fn check_previous_identity(
     Err(EnrolmentRefusal::new("join.revoked", text))
 }
 
-/// The grant in a certificate, without what this cluster cannot store: it may have been restored into an earlier version.
+/// Returns the grant in a certificate, without the fields that this cluster version does not support. The cluster may
+/// have been restored to an older version since the certificate was issued.
 fn presented_grant(
     certificate: &CertificateFields,
     cluster_version: u32,
@@ -672,7 +684,7 @@ fn is_host_and_port(address: &str) -> bool {
         })
 }
 
-/// Writes a command of a request. After a failure, the agent may repeat the request with the same token.
+/// Commits a command on behalf of an enrolment request. If this fails, the agent may retry with the same token.
 pub(super) async fn write(server: &Server, command: Command) -> Result<(), EnrolmentRefusal> {
     match server.write(command).await {
         Ok(outcome) => match outcome.result {

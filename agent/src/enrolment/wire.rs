@@ -1,11 +1,11 @@
-//! Frames of the enrolment protocol: each message follows its length, 4 bytes in big-endian order.
+//! Framing for the enrolment protocol. Each message is prefixed with its length as a 4-byte big-endian integer.
 
 use std::io;
 
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Maximum length of a message, which holds CA certificates and a list of servers.
+/// Maximum message size. A message contains CA certificates and a list of servers.
 const MESSAGE_BYTES_MAX: u32 = 256 * 1024;
 
 pub(super) async fn send<S: AsyncWrite + Unpin>(
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_arrive_whole_or_not_at_all() {
+    async fn receive_rejects_truncated_and_oversized_messages() {
         let request = v1::EnrolRequest {
             node: "web-1".into(),
             ..v1::EnrolRequest::default()

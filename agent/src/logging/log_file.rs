@@ -1,6 +1,7 @@
-//! `log_file`: a log file in addition to standard output, rotated by size and age as in Consul.
+//! Writes the log to `log_file` in addition to standard output.
 //!
-//! Owns: the names of rotated files (`<name>-<nanoseconds>.<ext>`), and their number.
+//! As in Consul, the file is rotated by size and age. Rotated files are named `<name>-<nanoseconds>.<ext>`, and the
+//! oldest are deleted when there are too many.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -14,10 +15,10 @@ use weft_base::platform;
 use weft_config::runtime::LogConfig;
 use weft_proto::clock::Clock;
 
-/// File name if `log_file` is a directory.
+/// File name used if `log_file` is a directory.
 const DEFAULT_NAME: &str = "consul.log";
 
-/// Handle of the current file. Cheap to clone.
+/// Handle to the current log file. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LogFile(Arc<Mutex<RotatingFile>>);
 
@@ -33,7 +34,7 @@ struct RotatingFile {
 }
 
 impl LogFile {
-    /// Opens the configured file; `None` without one.
+    /// Opens the log file. Returns `None` if no log file is configured.
     pub(crate) fn open(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<Option<Self>> {
         let Some(configured) = &config.file else {
             return Ok(None);

@@ -1,7 +1,5 @@
-//! Lines of the log: text like Consul's, or JSON with its `@level` and `@message`.
-//!
-//! Owns: both formats, and how an event's fields are read.
-//! Never: writes a line anywhere, or decides which events are logged.
+//! Formats log events as Consul-style text lines, or as JSON with Consul's `@level` and `@message` keys. Filtering and
+//! output are handled elsewhere.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -79,7 +77,7 @@ pub(crate) fn module(target: &str) -> &str {
         return "agent";
     }
     let krate = target.split("::").next().unwrap_or(target);
-    // Users filter logs by these names, so they stay the same when code moves to another crate.
+    // Users filter logs by these names, so the names must not change when code moves to another crate.
     match krate.strip_prefix("weft_").unwrap_or(krate) {
         "agent" => "weft",
         "config" | "dns" | "http" | "local" | "mesh" => "agent",
@@ -152,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_cannot_forge_a_line() {
+    fn quoted_escapes_newlines_and_quotes_whitespace() {
         assert_eq!(quoted("plain"), "plain");
         assert_eq!(quoted("two words"), "\"two words\"");
         assert_eq!(quoted("a\nb"), "\"a\\nb\"");
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_carry_consuls_keys() {
+    fn json_line_uses_consul_keys() {
         let fields = LogFields {
             message: "became leader".into(),
             rest: vec![("raft.term".into(), "3".into())],
@@ -174,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_are_named_without_prefix() {
+    fn module_name_omits_crate_prefix() {
         assert_eq!(module("weft_server::leader::sessions"), "server");
         assert_eq!(module("weft_agent::membership"), "weft");
         assert_eq!(module("weft_mesh::reconciler"), "agent");

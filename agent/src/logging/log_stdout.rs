@@ -1,21 +1,19 @@
-//! The log on standard output, which cannot block the agent.
+//! Writes the log to standard output without letting a stalled reader block the agent.
 //!
-//! Owns: dropping lines while the output is not read, and reporting how many. Programs that start an agent for their
-//! tests often read its log up to one line and then stop reading: a write to the full pipe would block every task that
-//! logs.
-//! Never: formats a line.
+//! Test harnesses often read an agent's log up to a certain line and then stop reading. Writing to the full pipe would
+//! block every task that logs, so lines are dropped instead and the number of dropped lines is reported.
 
 use std::io::{self, Write};
 use std::time::Duration;
 
 use weft_base::platform::{self, AsFd};
 
-/// Time for the reader to make room before lines are dropped.
+/// Maximum time to wait for the reader to drain the pipe before dropping lines.
 const READER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bytes that fit into a pipe that is ready for writing (`PIPE_BUF` of Linux).
+/// Number of bytes that a writable pipe accepts without blocking (`PIPE_BUF` on Linux).
 const CHUNK_BYTES: usize = 4_096;
 
-/// A writer that drops lines that do not fit.
+/// A writer that drops lines while the output is full.
 pub(crate) struct BoundedOutput<F> {
     output: F,
     timeout: Duration,
@@ -32,7 +30,7 @@ impl<F: AsFd> BoundedOutput<F> {
         }
     }
 
-    /// Whether a write of [`CHUNK_BYTES`] would not block, now or within the reader's time.
+    /// Returns `true` if [`CHUNK_BYTES`] bytes can be written without blocking, waiting up to the reader timeout.
     fn has_room(&self) -> bool {
         // After the first dropped line, do not wait for the reader again.
         let timeout = if self.dropped_lines == 0 {
@@ -67,7 +65,7 @@ impl<F: AsFd> BoundedOutput<F> {
 }
 
 impl<F: AsFd> Write for BoundedOutput<F> {
-    /// Takes a whole line; a dropped line counts as written.
+    /// Writes one complete line. A dropped line is reported as written.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.dropped_lines > 0 {
             let note = format!(
@@ -98,11 +96,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stalled_reader_blocks_no_writer_and_gets_the_number_of_dropped_lines() {
+    fn stalled_reader_causes_lines_to_be_dropped_and_counted() {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut output = BoundedOutput::new(writer);
         output.timeout = Duration::from_millis(1);
-        // Far more than a pipe holds.
+        // Write far more than the pipe's capacity.
         for number in 0..100_000 {
             let line = format!("line {number}\n");
             output.write_all(line.as_bytes()).unwrap();
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_left_is_an_error() {
+    fn write_fails_when_reader_is_closed() {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
         let error = BoundedOutput::new(writer).write(b"line\n").unwrap_err();

@@ -1,7 +1,6 @@
-//! Streams copies of the log to clients (`/v1/agent/monitor`).
+//! Streams the log to clients of `/v1/agent/monitor`, each at its own level.
 //!
-//! Owns: the clients with their levels, and the number of lines that a slow client missed.
-//! Never: waits for a client; lines that do not fit are dropped and counted.
+//! Logging never blocks on a slow client. If a client's buffer is full, lines are dropped and counted.
 
 use std::sync::Arc;
 
@@ -15,9 +14,9 @@ use weft_proto::clock::Clock;
 
 use super::log_line::{LogFields, json_line, module, text_line};
 
-/// Maximum number of clients; each is sent every line of its level.
+/// Maximum number of monitor clients. Every matching line is copied to each client.
 const MONITORS_MAX: usize = 16;
-/// Maximum number of lines that wait for a slow client.
+/// Maximum number of lines buffered for a slow client.
 const LINES_WAITING_MAX: usize = 512;
 
 /// All clients that stream the log.
@@ -34,7 +33,7 @@ struct LogMonitor {
 }
 
 impl LogMonitors {
-    /// Adds a client. Errors: there are too many.
+    /// Adds a client. Returns an error if the client limit is reached.
     pub(crate) fn add(
         &self,
         level: Level,
@@ -57,20 +56,21 @@ impl LogMonitors {
         Ok((lines, receiver))
     }
 
-    /// The most verbose level of all clients; `None` without clients.
+    /// Returns the most verbose level requested by any client, or `None` if there are no clients.
     pub(crate) fn level(&self) -> Option<Level> {
         let mut watchers = self.watchers.lock();
         watchers.retain(|watcher| !watcher.lines.is_closed());
         watchers.iter().map(|watcher| watcher.level).max()
     }
 
-    /// Sends a line to all clients of its level. It is formatted at most once per format, and without holding the lock.
+    /// Sends a line to all clients that are subscribed to `level`. The line is formatted at most once per format,
+    /// without holding the lock.
     fn send_line(&self, level: Level, line: impl Fn(bool) -> String) {
         let wanted = self.formats_needed(level);
         let [text, json] =
             [false, true].map(|json| wanted[usize::from(json)].then(|| Bytes::from(line(json))));
         for watcher in &mut *self.watchers.lock() {
-            // A client that was added meanwhile starts with the next line.
+            // A client added since the formats were determined may miss this line.
             let made = if watcher.json { &json } else { &text };
             if level <= watcher.level
                 && let Some(line) = made
@@ -80,7 +80,7 @@ impl LogMonitors {
         }
     }
 
-    /// Whether any client needs this level as text, and as JSON.
+    /// Returns whether any client needs a line at this level, as `[text, json]`.
     fn formats_needed(&self, level: Level) -> [bool; 2] {
         let mut wanted = [false; 2];
         for watcher in &*self.watchers.lock() {
@@ -101,7 +101,7 @@ impl LogMonitor {
                 self.missed = 0;
             }
         }
-        // A closed channel belongs to a client that is about to be removed.
+        // The send also fails if the channel is closed, in which case the client is about to be removed anyway.
         if self.missed > 0 || self.lines.try_send(Ok(line.clone())).is_err() {
             self.missed += 1;
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watcher_sees_its_level_and_above() {
+    async fn monitor_receives_lines_at_or_above_requested_level() {
         let monitors = LogMonitors::default();
         assert_eq!(monitors.level(), None);
         let (_, mut lines) = monitors.add(Level::INFO, false).unwrap();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_monitor_gets_the_number_of_dropped_lines() {
+    async fn slow_monitor_is_notified_of_dropped_lines() {
         let monitors = LogMonitors::default();
         let (_, mut lines) = monitors.add(Level::INFO, true).unwrap();
         for _ in 0..LINES_WAITING_MAX + 7 {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_made_once_in_each_form_and_without_holding_anybody_up() {
+    fn line_is_formatted_once_per_format_without_holding_lock() {
         let monitors = LogMonitors::default();
         let _kept: Vec<_> = [
             (Level::INFO, true),
@@ -182,7 +182,8 @@ mod tests {
         .into();
         let made = std::cell::RefCell::new(Vec::new());
         let line = |json| {
-            // Clients may connect or disconnect, and lines may be logged meanwhile.
+            // The lock must be free during formatting, so that clients can connect or disconnect and other lines can be
+            // logged.
             assert!(!monitors.watchers.is_locked());
             made.borrow_mut().push(json);
             String::from("line\n")
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_are_bounded() {
+    fn add_fails_when_monitor_limit_is_reached() {
         let monitors = LogMonitors::default();
         let all: Vec<_> = (0..MONITORS_MAX)
             .map(|_| monitors.add(Level::INFO, false).unwrap())

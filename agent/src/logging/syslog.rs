@@ -1,7 +1,6 @@
-//! The log in the machine's syslog (`enable_syslog`).
+//! Writes the log to the local syslog daemon (`enable_syslog`).
 //!
-//! Never: blocks; a line for which the daemon has no room is dropped.
-//! Source: RFC 3164, 4.1.
+//! Writes never block: a line is dropped if the daemon's socket buffer is full. See RFC 3164, section 4.1.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -10,12 +9,13 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 use weft_base::platform::{self, UnixDatagram};
 
-/// Where the daemon listens.
+/// Path of the syslog daemon's socket.
 pub(super) const SOCKET: &str = platform::SYSLOG_SOCKET;
 
 pub(super) struct SyslogOutput {
     socket: UnixDatagram,
-    /// Each line is sent to the path, so that a restart of the daemon does not end the log.
+    /// Path of the daemon's socket. Each line is sent to this path without connecting, so that logging continues after
+    /// the daemon restarts.
     path: PathBuf,
     facility: u8,
 }
@@ -65,7 +65,7 @@ pub(super) struct SyslogLine<'a> {
 
 impl Write for SyslogLine<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // With Consul's tag, by which existing rules of the daemon select the lines.
+        // Use Consul's tag, so that existing syslog rules continue to match.
         let mut message =
             format!("<{}>consul[{}]: ", self.priority, std::process::id()).into_bytes();
         message.extend_from_slice(line.trim_ascii_end());
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_the_priority_of_its_facility_and_level() {
+    fn priority_combines_facility_and_level() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let output = SyslogOutput::new(path.clone(), 16).unwrap();

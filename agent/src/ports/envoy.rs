@@ -1,6 +1,4 @@
-//! Starts the gRPC ports, at which external Envoys get their configuration.
-//!
-//! Never: serves a request; `weft_xds` does.
+//! Opens the gRPC ports from which external Envoy proxies fetch their configuration. Requests are served by `weft_xds`.
 
 use std::io;
 use std::sync::Arc;
@@ -22,15 +20,15 @@ use weft_xds::{CertificateCheck, HandshakeObserver, XdsServer};
 use crate::settings::xds::{grpc_addresses, peering_port_envoys};
 use crate::tls::ConfiguredTls;
 
-/// Connections from the peering port that wait for their first request.
+/// Maximum number of connections from the peering port that are queued for the xDS server.
 const CONNECTIONS_WAITING_MAX: usize = 64;
-/// Minimum time between two log messages about one address that rejects the agent's certificate.
+/// Minimum interval between log messages about the same address rejecting the agent's certificate.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Binds the configured gRPC ports, and returns `None` if there are none. `role` is set on a server, which also accepts Envoys
-/// at its peering port.
+/// Binds the configured gRPC ports, or returns `None` if no port is configured. `role` is `Some` on a server, which
+/// also accepts Envoy connections on its peering port.
 ///
-/// Errors: a port is in use, or TLS is not configured.
+/// Returns an error if a port is in use or TLS is not configured.
 pub(crate) async fn bind(
     config: &RuntimeConfig,
     tls: &ConfiguredTls,
@@ -47,7 +45,7 @@ pub(crate) async fn bind(
     let on_failed_handshake = report_rejections(rejections.clone(), tls.clock());
     let mut server = match XdsServer::bind(&addresses, on_failed_handshake.clone()).await {
         Ok(server) => server,
-        // With -dev, the port is on without being configured, perhaps beside another agent.
+        // `-dev` enables the port by default, and another agent on this machine may already be using it.
         Err(why) if config.dev => {
             tracing::warn!(error = %why, "Envoy cannot connect to this agent");
             return Ok(None);
@@ -73,7 +71,8 @@ pub(crate) async fn bind(
     Ok(Some(server))
 }
 
-/// Applies the API's check for the certificates of revoked machines to the gRPC ports.
+/// Returns a check that rejects certificates of revoked machines on the gRPC ports, using the same logic as the HTTP
+/// API.
 pub(crate) fn certificate_check(api: InProcessApi) -> CertificateCheck {
     Arc::new(move |certificate| {
         let api = api.clone();
@@ -84,8 +83,8 @@ pub(crate) fn certificate_check(api: InProcessApi) -> CertificateCheck {
     })
 }
 
-/// Logs and counts the clients that reject the agent's certificate. Such an Envoy keeps running with its last configuration, so
-/// nothing else shows the fault.
+/// Returns an observer that logs and counts clients that reject the agent's certificate. Envoy keeps running with its
+/// last configuration in that case, so the failure would otherwise go unnoticed.
 fn report_rejections(rejections: Counter, clock: Arc<dyn Clock>) -> HandshakeObserver {
     let throttle = Mutex::new(LogThrottle::new(REJECTION_LOG_INTERVAL));
     Arc::new(move |peer, error| {
@@ -99,7 +98,7 @@ fn report_rejections(rejections: Counter, clock: Arc<dyn Clock>) -> HandshakeObs
     })
 }
 
-/// Whether the client has ended the handshake with an alert about the server's certificate (RFC 8446 §6.2).
+/// Returns `true` if the client aborted the handshake with an alert about the server's certificate (RFC 8446 §6.2).
 fn is_certificate_rejection(error: &io::Error) -> bool {
     matches!(
         error.get_ref().and_then(|cause| cause.downcast_ref()),
@@ -120,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_alerts_about_the_certificate_count_as_rejections() {
+    fn only_certificate_alerts_are_counted_as_rejections() {
         let rejections = Counter::default();
         let observer = report_rejections(rejections.clone(), Arc::new(SystemClock::new()));
         let alert = |alert| io::Error::other(rustls::Error::AlertReceived(alert));

@@ -1,6 +1,5 @@
-//! `ports.metrics`: the metrics for Prometheus, without a token.
-//!
-//! Never: passes a request on to the HTTP API.
+//! Serves Prometheus metrics on `ports.metrics` without requiring a token. Requests are never forwarded to the HTTP
+//! API.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,9 +15,9 @@ use crate::ports::status_server;
 
 const PATH: &str = "/metrics";
 
-/// Listens at `addresses` until `stop`.
+/// Listens on `addresses` until `stop` is cancelled.
 ///
-/// Errors: an address cannot be used.
+/// Returns an error if an address cannot be bound.
 pub(crate) async fn start(
     addresses: &[SocketAddr],
     api: InProcessApi,

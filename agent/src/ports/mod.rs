@@ -1,4 +1,4 @@
-//! The ports beside the HTTP API and DNS: for Envoys, for metrics, and for the status of a sidecar task.
+//! Listeners other than the HTTP API and DNS: Envoy xDS, metrics, and the status port of a sidecar task.
 
 pub(crate) mod envoy;
 pub(crate) mod metrics;

@@ -1,6 +1,6 @@
-//! A small HTTP server for ports that only show a status or metrics.
+//! A minimal HTTP server for status and metrics ports.
 //!
-//! Owns: the limits on connections and their time. Never: reads a request's body or token.
+//! It limits the number and duration of connections, and ignores request bodies and tokens.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const CONNECTIONS_MAX: usize = 32;
-/// Time for the one request of a connection.
+/// Timeout for a connection, which serves a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Makes the response for a path.
+/// Callback that builds the response for a request path.
 pub(crate) type StatusResponder =
     Arc<dyn Fn(String) -> BoxFuture<'static, Response<String>> + Send + Sync>;
 
-/// Never returns.
+/// Accepts and serves connections. Never returns.
 pub(crate) async fn serve(listener: TcpListener, respond: StatusResponder) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = permits.clone().acquire_owned().await {
@@ -43,6 +43,6 @@ fn answer(stream: TcpStream, respond: StatusResponder, permit: OwnedSemaphorePer
     let serving = http1::Builder::new()
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    // A failure concerns only this client.
+    // Errors are ignored, because they affect only this client.
     tokio::spawn(tokio::time::timeout(REQUEST_TIMEOUT, serving).map(move |_| drop(permit)));
 }

@@ -1,7 +1,7 @@
-//! What has to be written here so that the shared part of access control is that of the primary datacenter.
+//! Computes the writes needed to bring the replicated ACL state in sync with the primary datacenter.
 //!
-//! Owns: the comparison, and an order in which most of the changes are accepted at once.
-//! Never: reads or writes a state, or sees a secret: the rows have only hashes.
+//! Changes are ordered so that most are accepted on the first attempt. This module performs no I/O and never sees a
+//! token secret, because the rows contain only hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,10 @@ use weft_proto::v1::{
     AclTokensDelete,
 };
 
-/// The changes that make `here` equal to `primary`: new and changed rows, then deletions. `local`: the tokens that exist
-/// only in this datacenter. They stay, unless a token of the primary datacenter needs their id or secret.
+/// Returns the changes that make `here` equal to `primary`: creations and updates first, then deletions.
+///
+/// `local` contains the tokens that exist only in this datacenter. A local token is deleted only if its ID or secret
+/// conflicts with a token from the primary datacenter.
 pub(super) fn acl_changes(here: AclRows, local: &[AclToken], primary: AclRows) -> Vec<AclCommand> {
     let mut changes = ChangeList::default();
     changes.compare(here.policies, primary.policies);
@@ -20,14 +22,16 @@ pub(super) fn acl_changes(here: AclRows, local: &[AclToken], primary: AclRows) -
     changes.compare(here.auth_methods, primary.auth_methods);
     changes.compare(here.binding_rules, primary.binding_rules);
     changes.compare_tokens(here.tokens, local, primary.tokens);
-    // What refers to others was compared last, and is deleted first.
+    // Delete in reverse order, so that rows are deleted before the rows that they reference.
     changes.deletions.reverse();
     changes.writes.extend(changes.deletions);
     changes.writes
 }
 
-/// Prepares the comparison without token replication. The primary's tokens are valid here all the same, so they are copied,
-/// too; but those that were not copied, and auth methods that only this datacenter has, are left alone.
+/// Adjusts both sides of the comparison when token replication is disabled.
+///
+/// The primary's tokens are still valid in this datacenter, so they are copied anyway. Tokens that were not copied from
+/// the primary, and auth methods that exist only in this datacenter, are left unchanged.
 pub(super) fn keep_own_tokens(here: &mut AclRows, primary: &mut AclRows) {
     let ids: BTreeSet<_> = primary.tokens.iter().map(folded_id).collect();
     let secrets: BTreeSet<_> = primary
@@ -52,8 +56,8 @@ pub(super) fn keep_own_tokens(here: &mut AclRows, primary: &mut AclRows) {
     }
 }
 
-/// A row of `here` that the primary datacenter does not have, so that following it would delete it. The same secret counts as
-/// the same token.
+/// Describes a row in `here` that replication would delete because it is missing from the primary datacenter. Tokens
+/// with the same secret are considered equal.
 pub(super) fn lost_row(here: &AclRows, primary: &AclRows) -> Option<String> {
     let policies: BTreeSet<_> = primary.policies.iter().map(|one| &one.id).collect();
     let roles: BTreeSet<_> = primary.roles.iter().map(|one| &one.id).collect();
@@ -72,10 +76,10 @@ pub(super) fn lost_row(here: &AclRows, primary: &AclRows) -> Option<String> {
     policy.or(role).or(method).or(token)
 }
 
-/// A row with an id that never changes.
+/// An ACL row with an immutable ID.
 trait AclRow: Clone + PartialEq {
     fn id(&self) -> &str;
-    /// The row without what each datacenter has for itself.
+    /// Returns the row with its datacenter-specific fields cleared.
     fn content(&self) -> Self;
     fn set(self) -> Op;
     fn delete(&self) -> Op;
@@ -173,7 +177,7 @@ fn folded_id(token: &AclToken) -> String {
 /// Maximum number of tokens that one command deletes.
 const TOKENS_PER_DELETION_MAX: usize = 256;
 
-/// The token without what each datacenter has for itself.
+/// Returns the token with its datacenter-specific fields cleared.
 fn token_content(token: &AclToken) -> AclToken {
     AclToken {
         created_millis: 0,
@@ -183,7 +187,8 @@ fn token_content(token: &AclToken) -> AclToken {
     }
 }
 
-/// Whether an update can turn one token into the other. Some fields never change.
+/// Returns `true` if `known` can be updated in place to match `wanted`, which requires their immutable fields to be
+/// equal.
 fn can_become(known: &AclToken, wanted: &AclToken) -> bool {
     known.secret_hash == wanted.secret_hash
         && known.auth_method == wanted.auth_method
@@ -219,7 +224,7 @@ mod tests {
         }
     }
 
-    /// A token written as `accessor/secret/description`.
+    /// Parses a token from `accessor/secret/description`.
     fn token(text: &str) -> AclToken {
         let mut parts = text.split('/').map(str::to_owned);
         let mut next = || parts.next().unwrap();
@@ -254,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_created_before_those_that_refer_to_them_and_deleted_after() {
+    fn changes_are_ordered_by_dependency() {
         let role = |id: &str| AclRole {
             id: id.into(),
             ..AclRole::default()
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_the_primary_datacenter_lacks_are_lost() {
+    fn lost_row_finds_rows_missing_from_primary() {
         let rows = |policies: &[&str], text| AclRows {
             policies: policies.iter().map(|id| policy(id, "1", 1)).collect(),
             tokens: tokens(text),
@@ -293,7 +298,7 @@ mod tests {
         let here = rows(&["a"], "t/1/x");
         for (primary, is_lost) in [
             (rows(&["a", "b"], "t/1/x u/2/x"), false),
-            // The same secret, as both datacenters were started with it.
+            // Both datacenters were bootstrapped with the same secret, so the tokens count as equal.
             (rows(&["a"], "u/1/x"), false),
             (rows(&["a"], "t/2/x"), true),
             (rows(&["b"], "t/1/x"), true),
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_replaced_if_they_cannot_be_changed() {
+    fn token_is_recreated_when_update_is_not_possible() {
         for (here, local, primary, expected) in [
             ("a/1/x", "l/2/x", "a/1/x", ""),
             ("a/1/x", "", "a/1/y", "update a"),
@@ -322,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn without_token_replication_only_copies_are_deleted() {
+    fn only_copied_tokens_are_deleted_when_token_replication_is_off() {
         let token = |id: &str, copied| AclToken {
             accessor_id: id.into(),
             secret_hash: id.to_owned().into(),

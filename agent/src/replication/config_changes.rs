@@ -1,6 +1,5 @@
-//! What has to be written here so that the namespaces and the shared config entries are those of the primary datacenter.
-//!
-//! Owns: the comparison. Never: reads or writes a state.
+//! Computes the writes needed to bring namespaces and replicated config entries in sync with the primary datacenter.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,15 +7,16 @@ use weft_proto::v1::{
     ConfigEntry, ConfigEntryCommand, ConfigEntryVerb, Namespace, NamespaceCommand, NamespaceVerb,
 };
 
-/// Kind and name. The case of names does not matter.
+/// Returns the entry's kind and lowercased name. Names are case-insensitive.
 fn key_of(entry: &ConfigEntry) -> (String, String) {
     (entry.kind.clone(), entry.name.to_lowercase())
 }
 
-/// Refuses to delete everything because the primary datacenter is new, or has lost its data: that would take the intentions
-/// from all datacenters. `is_followed`: its list was complete before, so its last entry was deleted.
+/// Returns an error with instructions for operators if the primary datacenter has no config entries but this datacenter
+/// does. A new or wiped primary must not delete the intentions of all datacenters.
 ///
-/// Errors: what to do, for operators.
+/// The check is skipped if `is_followed` is true, which indicates that replication was already in sync and the
+/// primary's last entry was really deleted.
 pub(super) fn check_not_lost(
     here: &[ConfigEntry],
     primary: &[ConfigEntry],
@@ -31,7 +31,7 @@ pub(super) fn check_not_lost(
     ))
 }
 
-/// The changes that make `here` equal to `primary`, deletions last.
+/// Returns the changes that make `here` equal to `primary`, with deletions last.
 pub(super) fn config_changes(
     here: &[ConfigEntry],
     primary: Vec<ConfigEntry>,
@@ -43,7 +43,7 @@ pub(super) fn config_changes(
         if known.is_some_and(|known| known.json == entry.json) {
             continue;
         }
-        // The indexes are those of the primary datacenter.
+        // Copy only the content, because the entry's indexes belong to the primary datacenter.
         changes.push(command(
             ConfigEntryVerb::Set,
             entry.kind,
@@ -60,8 +60,8 @@ pub(super) fn config_changes(
     changes
 }
 
-/// The namespaces to write, and those to delete. A deletion takes the entries with it that are not shared, such as
-/// finished canaries.
+/// Returns the namespace writes and the namespace deletions. Deleting a namespace also deletes its non-replicated
+/// entries, such as finished canaries.
 pub(super) fn namespace_changes(
     here: &[Namespace],
     primary: Vec<Namespace>,
@@ -90,7 +90,7 @@ pub(super) fn namespace_changes(
     [written, deleted.collect()]
 }
 
-/// An entry of `here` that the changes replace or delete.
+/// Returns the name of an entry in `here` that `changes` would overwrite or delete.
 pub(super) fn lost_entry(here: &[ConfigEntry], changes: &[ConfigEntryCommand]) -> Option<String> {
     let known: BTreeSet<_> = here.iter().map(key_of).collect();
     let mut changed = changes.iter().filter_map(|change| change.entry.as_ref());
@@ -114,7 +114,7 @@ fn command(verb: ConfigEntryVerb, kind: String, name: String, json: String) -> C
 mod tests {
     use super::*;
 
-    /// Entries written as `name=json`, all of one kind.
+    /// Parses entries of a single kind from `name=json` pairs.
     fn entries(text: &str) -> Vec<ConfigEntry> {
         let entries = text.split_whitespace().zip(1..);
         let entry = |(entry, index): (&str, u64)| {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_primary_datacenter_deletes_nothing_unless_it_was_followed() {
+    fn empty_primary_is_rejected_unless_previously_in_sync() {
         for (here, primary, is_followed, is_accepted) in [
             ("", "", false, true),
             ("web=1", "db=1", false, true),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn only_differences_are_written() {
+    fn config_changes_contain_only_differences() {
         for (here, primary, expected) in [
             ("", "", ""),
             ("web=1 db=1", "db=1 web=1", ""),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_and_deleted_entries_are_lost() {
+    fn lost_entry_reports_overwritten_and_deleted_entries() {
         for (here, primary, expected) in [
             ("web=1", "web=1 db=1", None),
             ("web=1 db=1", "web=2 db=1", Some("service-defaults/web")),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_compared_without_their_indexes() {
+    fn namespace_comparison_ignores_indexes() {
         let rows = |rows: &[(&str, &str)], modify_index| -> Vec<Namespace> {
             let row = |&(name, description): &(&str, &str)| Namespace {
                 name: name.into(),

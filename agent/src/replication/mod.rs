@@ -1,9 +1,9 @@
-//! A secondary datacenter follows the primary one (`primary_datacenter`).
+//! Replication from the primary datacenter (`primary_datacenter`) to a secondary datacenter.
 //!
-//! Owns: the loop of the leader that fetches the namespaces, the shared config entries, access control and CA roots, and writes here what
-//! differs.
-//! Never: has more than one write in flight, or changes what belongs to this datacenter alone.
-//! Source: Consul docs, `primary_datacenter` and "ACL replication".
+//! The leader fetches namespaces, replicated config entries, ACLs and CA roots from the primary and writes the
+//! differences locally. At most one write is in flight at a time, and datacenter-local data is never modified.
+//!
+//! See the Consul docs on `primary_datacenter` and "ACL replication".
 
 mod acl_changes;
 mod config_changes;
@@ -34,23 +34,25 @@ pub(crate) use primary::PrimaryServers;
 use primary::PrimarySource;
 use progress::{ReplicationMonitor, ReplicationSubject};
 
-/// Pause before each write, so that a long list does not keep others from writing.
+/// Delay before each write, so that a long list of changes does not starve other writers.
 const WRITE_PAUSE: Duration = Duration::from_millis(2);
-/// Pause after each round. A response has all rows, so changes in quick succession are taken over together.
+/// Delay between replication rounds. Each response contains all rows, so the delay batches changes made in quick
+/// succession.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// Pauses after failures.
+/// Backoff after a failed replication round.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
-/// A cut-off that ends within this time is not sent to the primary datacenter.
+/// A revocation cut-off that expires within this time is not sent to the primary datacenter.
 const CUT_OFF_END_MARGIN_MILLIS: u64 = 60_000;
 
-/// Follows the primary datacenter while this server leads.
+/// Replicates from the primary datacenter while this server is the leader.
 pub(crate) struct PrimaryFollower {
     server: Server,
     datacenter: String,
     source: PrimarySource,
-    /// Whether policies and roles are followed (`acl.enabled`).
+    /// Whether ACL policies and roles are replicated (`acl.enabled`).
     follows_acl: bool,
-    /// Whether global tokens and auth methods that the primary datacenter lacks are deleted (`acl.enable_token_replication`).
+    /// Whether to delete global tokens and auth methods that are missing from the primary datacenter
+    /// (`acl.enable_token_replication`).
     follows_tokens: bool,
     monitor: ReplicationMonitor,
     clock: Arc<dyn Clock>,
@@ -77,7 +79,7 @@ impl PrimaryFollower {
         }
     }
 
-    /// Registers the metrics. Call it once.
+    /// Registers the metrics. Must be called only once.
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         self.monitor.register(registry);
     }
@@ -107,7 +109,8 @@ impl PrimaryFollower {
                         return;
                     }
                 }
-                // The restored rows are outdated, although the indexes of the primary datacenter have not changed.
+                // Restart replication after a snapshot restore, because the restored rows are stale even though the
+                // primary's indexes have not changed.
                 () = self.server.until_restored() => {}
                 () = self.follow_all() => {}
             }
@@ -155,14 +158,14 @@ impl PrimaryFollower {
                         logged = Some(why);
                     }
                     tokio::time::sleep(backoff.fail()).await;
-                    // Compare everything again: a part may have been written.
+                    // Start over with a full comparison, because the changes may have been partially applied.
                     index = 0;
                 }
             }
         }
     }
 
-    /// Waits for rows that are newer than `index`, and takes them over. Returns their index.
+    /// Waits for rows newer than `index`, applies them locally and returns their index.
     async fn follow_once(&self, subject: ReplicationSubject, index: u64) -> Result<u64, String> {
         let (next, rows) = self.source.rows(subject, index).await?;
         match subject {
@@ -179,7 +182,7 @@ impl PrimaryFollower {
             ReplicationSubject::ConfigEntries => self.take_over_entries(rows, index, next).await?,
             ReplicationSubject::Acl => {
                 let mut wanted = rows.acl.ok_or("the response has no rows")?;
-                // The built-in policies always exist.
+                // An initialized primary always has the built-in policies.
                 if wanted.policies.is_empty() {
                     return Err("its access control is not initialized yet".to_owned());
                 }
@@ -195,7 +198,8 @@ impl PrimaryFollower {
         Ok(next)
     }
 
-    /// Writes the namespaces and config entries that differ. `index`, `next`: of the previous rows, and of these.
+    /// Writes the namespaces and config entries that differ from the primary. `index` is the index of the previous
+    /// response, and `next` is the index of `rows`.
     async fn take_over_entries(
         &self,
         rows: v1::PrimaryRows,
@@ -209,7 +213,7 @@ impl PrimaryFollower {
             let namespaces: Vec<_> = namespaces.map(|row| v1::Namespace::clone(row)).collect();
             (state.read(&trace).shared_config_entries().rows, namespaces)
         };
-        // The index is lower if the primary was replaced by a new one.
+        // The index goes backwards if the primary datacenter was rebuilt.
         let is_followed = index > 0 && next >= index;
         check_not_lost(&here, &rows.config_entries, is_followed)?;
         let changes = config_changes(&here, rows.config_entries);
@@ -226,7 +230,8 @@ impl PrimaryFollower {
         )
         .await?;
         for change in deleted {
-            // The primary does not know the instances here. Each round tries again, and nothing else waits for it.
+            // The deletion is rejected if the namespace still has local instances, which the primary cannot see. It is
+            // retried every round and does not block other changes.
             if let Some(why) = self.write(Command::Namespace(change)).await?
                 && next != index
             {
@@ -236,8 +241,8 @@ impl PrimaryFollower {
         Ok(())
     }
 
-    /// Whether this datacenter has worked by itself so far: its mesh has a root of its own. Then `primary_datacenter` may
-    /// only be left over from a time when it had no effect.
+    /// Returns `true` if this datacenter has been running independently, meaning that its mesh has its own root CA. In
+    /// that case `primary_datacenter` may be a leftover setting that previously had no effect.
     fn is_independent(&self) -> bool {
         let state = self.server.state();
         let trace = ReadTrace::off();
@@ -252,7 +257,8 @@ impl PrimaryFollower {
             && (!self.follows_acl || has(ReplicationSubject::Acl))
     }
 
-    /// Refuses to follow while a datacenter that has worked by itself would lose something.
+    /// Returns an error if this datacenter has been running independently and replication would destroy some of its
+    /// data.
     fn keep_own(&self, lost: impl FnOnce() -> Option<String>) -> Result<(), String> {
         if self.is_independent()
             && let Some(lost) = lost()
@@ -273,12 +279,13 @@ impl PrimaryFollower {
         primary.tokens.extract_if(.., is_revoked).collect()
     }
 
-    /// Sends the cut-offs of this datacenter's revoked machines that the primary one lacks, because it was unreachable or
-    /// has been restored.
+    /// Sends any revocation cut-offs for this datacenter's machines that are missing from the primary, for example
+    /// because the primary was unreachable or restored from a snapshot.
     async fn send_cut_offs(&self, primary: &v1::MeshCa) -> Result<(), String> {
         let domain = TrustDomain::parse(&primary.trust_domain).map_err(|why| why.to_string())?;
         let state = self.server.state();
-        // The primary removes a cut-off by its own clock, and must not get it again in the last moments.
+        // Skip cut-offs that are about to expire, because the primary may already have removed them according to its
+        // own clock.
         let soon = UnixMillis(
             self.clock
                 .wall()
@@ -331,7 +338,8 @@ impl PrimaryFollower {
         self.server.follow_primary_ca(primary, signed).await
     }
 
-    /// Writes changes one after another. One that others must precede is refused first, and written after them.
+    /// Writes the changes sequentially. A change that is rejected because it depends on a later change is retried in
+    /// the next pass.
     async fn write_all(&self, mut changes: Vec<Command>) -> Result<(), String> {
         while !changes.is_empty() {
             let count = changes.len();
@@ -351,10 +359,11 @@ impl PrimaryFollower {
         Ok(())
     }
 
-    /// Writes a change. Returns the text of a refusal.
+    /// Writes a change. Returns the error message as `Ok(Some(_))` if the change is rejected.
     async fn write(&self, command: Command) -> Result<Option<String>, String> {
         if self.server.state().cluster_version().max(1) < required_cluster_version(&command) {
-            // Only a refusal, so that the changes which this version knows are still written.
+            // Report a rejection instead of an error, so that the changes supported by this cluster version are still
+            // written.
             return Ok(Some(format!(
                 "this datacenter is at an earlier cluster version: {FINALIZE_HINT}"
             )));

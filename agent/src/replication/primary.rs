@@ -1,7 +1,7 @@
-//! Calls to the primary datacenter.
+//! Requests to the primary datacenter.
 //!
-//! Owns: the requests with which its data is followed, and the relay for changes that are made there.
-//! Never: writes here, or chooses a server.
+//! This module fetches the data to replicate and relays writes that must be executed in the primary. It does not write
+//! local state or select a server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use weft_proto::v1;
 use super::progress::ReplicationSubject;
 use crate::settings::server::primary_datacenter;
 
-/// Longest wait for a change. Everything is compared at its end, too, so that a change made here by other means does not
-/// last.
+/// Maximum wait time of the blocking query. A full comparison also runs when the wait times out, which reverts any
+/// local modifications.
 const FOLLOW_WAIT: Duration = Duration::from_secs(30);
-/// Maximum size of a response: all tokens that a cluster may have.
+/// Maximum response size, large enough for the maximum number of tokens in a cluster.
 const ROWS_MAX_BYTES: usize = 256 << 20;
-/// Maximum length of an error text from the primary datacenter.
+/// Maximum length of an error message from the primary datacenter.
 const ERROR_CHARS_MAX: usize = 300;
 
 /// The servers of the primary datacenter. Cheap to clone.
@@ -42,7 +42,8 @@ pub(crate) struct PrimaryServers {
 }
 
 impl PrimaryServers {
-    /// `None`: this agent is no server, or its datacenter is the primary one.
+    /// Returns the primary datacenter's servers, or `None` if this agent is not a server or is in the primary
+    /// datacenter.
     pub(crate) fn of(config: &RuntimeConfig, datacenters: &RemoteDatacenters) -> Option<Self> {
         let name = primary_datacenter(config).filter(|_| config.server)?;
         Some(Self {
@@ -61,14 +62,14 @@ impl RequestRelay for PrimaryServers {
     }
 }
 
-/// The primary datacenter as the leader follows it, with the replication token.
+/// Client that the leader uses to replicate from the primary datacenter, authenticated with the replication token.
 pub(super) struct PrimarySource {
     pub(super) servers: PrimaryServers,
     pub(super) access: AccessControl,
 }
 
 impl PrimarySource {
-    /// The shared rows once their index is higher than `index`, or after a wait; with their index.
+    /// Fetches the replicated rows and their index, blocking until the index exceeds `index` or the wait times out.
     pub(super) async fn rows(
         &self,
         subject: ReplicationSubject,
@@ -83,7 +84,7 @@ impl PrimarySource {
             subject.name(),
             FOLLOW_WAIT.as_secs()
         );
-        // The server adds up to a sixteenth to the wait.
+        // The server adds up to 1/16 of the wait time as jitter.
         let limit = RelayTimeout::Blocking(FOLLOW_WAIT + FOLLOW_WAIT / 16);
         let response = self.call(Method::GET, &path, Bytes::new(), limit).await?;
         let index = response.headers().get("x-consul-index");
@@ -93,7 +94,7 @@ impl PrimarySource {
         Ok((index.ok_or("the response has no index")?, rows))
     }
 
-    /// Has the CA of this datacenter signed.
+    /// Requests the primary datacenter to sign this datacenter's intermediate CA.
     pub(super) async fn sign_intermediate(
         &self,
         datacenter: &str,

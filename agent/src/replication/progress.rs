@@ -1,6 +1,5 @@
-//! How far this server has followed the primary datacenter, as the API and the metrics show it.
-//!
-//! Owns: the times and errors of each subject. Never: logs.
+//! Tracks replication progress for the API and metrics, recording the last success and last error for each kind of
+//! data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +15,7 @@ use prometheus_client::registry::Registry;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-/// Data that is followed by itself.
+/// A kind of data that is replicated independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReplicationSubject {
     ConfigEntries,
@@ -25,7 +24,7 @@ pub(super) enum ReplicationSubject {
 }
 
 impl ReplicationSubject {
-    /// Its name in paths, metrics and logs.
+    /// Returns the name used in URL paths, metrics and logs.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::ConfigEntries => "config-entries",
@@ -40,7 +39,7 @@ struct SubjectLabel {
     subject: &'static str,
 }
 
-/// Progress of all subjects; empty while this server does not lead. Cheap to clone.
+/// Replication progress for each kind of data. Empty while this server is not the leader. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct ReplicationMonitor {
     clock: Arc<dyn Clock>,
@@ -72,7 +71,7 @@ impl ReplicationMonitor {
         registry.register_collector(Box::new(self.clone()));
     }
 
-    /// Everything up to `index` of the primary datacenter is here.
+    /// Records that `subject` has been replicated up to the primary datacenter's `index`.
     pub(super) fn succeeded(&self, subject: ReplicationSubject, index: u64) {
         self.change(subject, |progress, now| {
             progress.index = index;
@@ -102,14 +101,14 @@ impl ReplicationMonitor {
         change(progress, self.clock.wall().get());
     }
 
-    /// Whether this leader has had everything of a subject.
+    /// Returns `true` if `subject` has been fully replicated at least once since this server became the leader.
     pub(super) fn has_succeeded(&self, subject: ReplicationSubject) -> bool {
         let subjects = self.subjects.lock();
         let progress = subjects.get(&subject);
         progress.is_some_and(|progress| progress.last_success_millis > 0)
     }
 
-    /// This server does not lead any more.
+    /// Clears the progress. Called when this server loses leadership.
     pub(super) fn clear(&self) {
         self.subjects.lock().clear();
     }
@@ -130,7 +129,7 @@ impl Collector for ReplicationMonitor {
             gauge(0).metric_type(),
         )?;
         for progress in self.subjects() {
-            // Nothing has an age before the first success; the failures are counted.
+            // The age is undefined until the first success. Until then, only the failure counter is reported.
             if progress.last_success_millis > 0 {
                 let age = now.saturating_sub(progress.last_success_millis) / 1_000;
                 let label = [("subject", progress.subject.as_str())];

@@ -1,7 +1,6 @@
-//! The agent's role in the cluster: a server, or a client of the servers.
+//! The agent's role in the cluster, which is either server or client.
 //!
-//! Owns: what the other components need from either role.
-//! Never: starts components.
+//! Gives the other components a common interface to both roles. It does not start any components.
 
 use std::sync::Arc;
 
@@ -27,9 +26,9 @@ use crate::enrolment::EnrolmentService;
 /// Whether this agent runs a server or forwards to servers.
 #[derive(Clone)]
 pub(crate) enum AgentRole {
-    /// Replicates the state.
+    /// Server agent, which replicates the cluster state.
     Server(Server, Arc<EnrolmentService>),
-    /// Client agent: forwards to the servers.
+    /// Client agent, which forwards requests to the servers.
     Client(ClientRole),
 }
 
@@ -38,22 +37,23 @@ pub(crate) struct AgentBackends {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) operator: Arc<dyn ClusterOperator>,
     pub(crate) view: Arc<dyn CatalogView>,
-    /// Finds the permissions of tokens.
+    /// Resolves tokens to their permissions.
     pub(crate) tokens: Arc<dyn TokenDirectory>,
-    /// Forwards calls to servers; set on client agents only.
+    /// Forwards requests to the servers. Set only on client agents.
     pub(crate) relay: Option<Arc<dyn RequestRelay>>,
     /// Cached catalog views; set on client agents only.
     pub(crate) views: Option<CatalogViews>,
     /// Receives the observations of this node.
     pub(crate) observations: Arc<dyn ObservationSink>,
-    /// Observes the cluster; set on servers only.
+    /// Collects observations from the whole cluster. Set only on servers.
     pub(crate) observer: Option<Arc<dyn ClusterObserver>>,
-    /// Connects the cluster to others; set on servers only.
+    /// Manages peerings with other clusters. Set only on servers.
     pub(crate) peerings: Option<Arc<dyn PeeringOperator>>,
 }
 
 impl AgentRole {
-    /// `node`: name of this node. `acl_enabled`: for the agent's statistics.
+    /// Builds the backends for this role. `node` is this node's name, and `acl_enabled` is reported in the agent's
+    /// statistics.
     pub(crate) fn backends(
         &self,
         node: &str,
@@ -104,7 +104,7 @@ impl AgentRole {
         }
     }
 
-    /// The server role, if this is a server.
+    /// Returns the server, or `None` on a client agent.
     pub(crate) fn server(&self) -> Option<&Server> {
         match self {
             Self::Server(server, _) => Some(server),
@@ -112,12 +112,13 @@ impl AgentRole {
         }
     }
 
-    /// The clock for decisions about others, such as whether a token has expired: see [`Server::clock`].
+    /// Returns the clock to use for decisions that affect other nodes or clients, such as token expiry. See
+    /// [`Server::clock`].
     pub(crate) fn clock(&self, own: &Arc<dyn Clock>) -> Arc<dyn Clock> {
         self.server().map_or_else(|| own.clone(), Server::clock)
     }
 
-    /// Makes later calls to servers use new connections.
+    /// Forces subsequent requests to servers to use new connections.
     pub(crate) fn reconnect(&self) {
         match self {
             Self::Server(server, _) => server.reconnect(),
@@ -125,7 +126,7 @@ impl AgentRole {
         }
     }
 
-    /// The client role, if this is a client agent.
+    /// Returns the client used to reach the servers, or `None` on a server.
     pub(crate) fn client(&self) -> Option<&ServerClient> {
         match self {
             Self::Server(..) => None,
@@ -133,14 +134,14 @@ impl AgentRole {
         }
     }
 
-    /// Changes the maximum number of connections to the server port per address, for new connections.
+    /// Sets the per-address connection limit of the server port. Applies only to new connections.
     pub(crate) fn set_rpc_max_conns(&self, per_client: usize) {
         if let Self::Server(server, _) = self {
             server.set_max_conns_per_client(per_client);
         }
     }
 
-    /// One line about the role and its leader or server.
+    /// Returns a one-line description of the role, including the current leader or the server in use.
     pub(crate) fn summary(&self, gossip: &Gossip, datacenter: &str) -> String {
         let name_of = |address: String| {
             let named = server_discovery::live_servers(gossip, datacenter, |member, at| {
@@ -165,7 +166,7 @@ impl AgentRole {
         }
     }
 
-    /// Sets the gossip pool: a server forms its cluster, a client finds servers.
+    /// Attaches the gossip pool, which a server uses to form its cluster and a client agent uses to discover servers.
     pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>, datacenter: &str) {
         match self {
             Self::Server(server, enrolment) => {
@@ -177,13 +178,13 @@ impl AgentRole {
         }
     }
 
-    /// Sets the access control of this agent. A client agent reads its own rows and views with the agent's token; a
-    /// server adds the agents that depend on the default policy to the report.
+    /// Attaches this agent's access control. A client agent uses the agent token to read its own catalog rows and
+    /// views. A server records which agents rely on the default ACL policy.
     pub(crate) fn attach_access(&self, access: &AccessControl) {
         let access = access.clone();
         match self {
             Self::Client(role) => {
-                // Called once, right after the start.
+                // This method is called only once during startup, so `set` cannot fail.
                 let _ = role.access.set(access.clone());
                 let token = move || access.token(TokenSlot::Agent);
                 role.client.set_agent_token(Arc::new(token));
@@ -196,7 +197,7 @@ impl AgentRole {
         }
     }
 
-    /// Sets the HTTP API that answers forwarded calls on a server.
+    /// Attaches the HTTP API that handles forwarded requests on a server.
     pub(crate) fn attach_api(&self, inside: InProcessApi) {
         if let Self::Server(server, _) = self {
             server.attach_api(Arc::new(server_backend::ForwardedApi(inside)));
@@ -217,7 +218,7 @@ impl AgentRole {
         }
     }
 
-    /// Resolves with the reason when the role has failed and the process must end.
+    /// Waits for a fatal error in the role that requires the process to exit, and returns its reason.
     pub(crate) async fn failed(&self) -> String {
         let server = match self {
             Self::Server(server, _) => server,
@@ -233,7 +234,7 @@ impl AgentRole {
         }
     }
 
-    /// Leaves the Raft cluster permanently. A client agent is only a member of the gossip pool.
+    /// Leaves the Raft cluster permanently. This is a no-op on a client agent, which is not a Raft member.
     pub(crate) async fn leave(&self) -> Result<(), String> {
         match self {
             Self::Server(server, _) => server.leave().await.map_err(|cause| cause.to_string()),
@@ -247,7 +248,7 @@ impl AgentRole {
         }
     }
 
-    /// The Raft id of a server.
+    /// Returns the server's Raft ID, or `None` on a client agent.
     pub(crate) fn raft_id(&self) -> Option<String> {
         match self {
             Self::Server(server, _) => Some(server.raft_id().to_string()),

@@ -1,6 +1,4 @@
-//! How the server role reaches public certificate authorities.
-//!
-//! Owns: nothing but the choice of the HTTP client. Never: keeps a connection or a response.
+//! HTTP transport that servers use to reach public certificate authorities. It does not cache connections or responses.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,7 +6,7 @@ use http::{Request, Response};
 use weft_outbound::{AddressPolicy, HttpProviderClient, ProviderClient as _};
 use weft_server::AcmeTransport;
 
-/// Sends the leader's requests with the HTTP client that the agent uses for other providers.
+/// Sends the leader's ACME requests using the same HTTP client as for other external providers.
 pub(crate) struct AuthorityTransport(HttpProviderClient);
 
 impl Default for AuthorityTransport {

@@ -1,7 +1,7 @@
-//! The client role as the agent's backend: an agent that forwards to servers.
+//! Backend implementation for client agents, which forward requests to servers.
 //!
-//! Owns: converting between the types of `client` and `agent`, finding servers in the gossip pool, connecting to them.
-//! Never: chooses a server or retries; the client role does.
+//! This module converts between the `client` and `agent` types, discovers servers in the gossip pool and dials them.
+//! Server selection and retries are handled by `ServerClient`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,10 +38,10 @@ use super::server_backend::acl_status;
 use super::server_discovery;
 use crate::tls::ConfiguredTls;
 
-/// Maximum size of a message of a view stream. Parts of a view are much smaller, but a single row may be large.
+/// Maximum size of a view stream message. View chunks are usually much smaller, but a single row may be large.
 const VIEW_MESSAGE_MAX_BYTES: usize = 16 << 20;
 
-/// Creates the client role. It knows no server yet.
+/// Creates the client role with an empty server list.
 pub(crate) fn create_client_role(
     config: &RuntimeConfig,
     id: &str,
@@ -76,7 +76,7 @@ pub(crate) fn create_client_role(
     }
 }
 
-/// Whether the agent token stands in for a certificate (`auto_encrypt`).
+/// Returns `true` if the agent authenticates with its ACL token instead of a certificate (`auto_encrypt`).
 pub(crate) const fn sends_token(config: &RuntimeConfig) -> bool {
     matches!(config.tls.auto_encrypt, AutoEncryptRole::Client { .. })
 }
@@ -90,19 +90,19 @@ pub(crate) fn client_config(config: &RuntimeConfig, seed: u64) -> ClientConfig {
     }
 }
 
-/// The client role, with the gossip pool in which it finds the servers.
+/// State of a client agent, including the gossip pool used to discover servers.
 #[derive(Clone)]
 pub(crate) struct ClientRole {
     pub(crate) client: ServerClient,
     pub(crate) access: Arc<OnceLock<AccessControl>>,
     gossip: Arc<OnceLock<Arc<Gossip>>>,
-    /// The text with which a server has refused this machine as revoked.
+    /// Error message from a server that rejected this machine as revoked.
     revoked: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl ClientRole {
     pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>, datacenter: &str) {
-        // Called once, right after the start.
+        // This method is called only once during startup, so `set` cannot fail.
         let _ = self.gossip.set(gossip.clone());
         let finding = update_servers(gossip.clone(), self.client.clone(), datacenter.to_owned());
         tokio::spawn(finding);
@@ -112,7 +112,7 @@ impl ClientRole {
         self.gossip.get()
     }
 
-    /// Resolves with the reason if a server refuses this machine because it was revoked.
+    /// Waits until a server rejects this machine as revoked, and returns the error message.
     pub(crate) async fn revoked(&self) -> String {
         let mut revoked = self.revoked.subscribe();
         let why = revoked.wait_for(Option::is_some).await;
@@ -126,7 +126,7 @@ impl ClientRole {
 }
 
 struct AgentDialer {
-    /// Has the token for the greeting; `None`: none is sent.
+    /// Source of the token sent in the connection greeting, or `None` if no token is sent.
     access: Option<Arc<OnceLock<AccessControl>>>,
     transport: ServerTransport,
     greeting: v1::AgentGreeting,
@@ -174,7 +174,7 @@ impl ServerDialer for AgentDialer {
     }
 }
 
-/// Updates the role's list of servers from the gossip pool, until gossip ends.
+/// Keeps the client's server list in sync with the gossip pool until gossip stops.
 async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: String) {
     let mut events = gossip.events();
     loop {
@@ -187,7 +187,8 @@ async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: S
     }
 }
 
-/// Registers this node's services again whenever it has followed new servers into another cluster, until gossip ends.
+/// Re-registers this node's services whenever the node moves to a new cluster because the servers were replaced. Runs
+/// until gossip stops.
 pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState) {
     let mut events = gossip.events();
     let mut known = gossip.local();
@@ -200,7 +201,7 @@ pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState) {
     }
 }
 
-/// The client role as the agent's backend.
+/// Backend implementation for a client agent.
 #[derive(Clone)]
 pub(crate) struct ClientBackend {
     pub(crate) client: ServerClient,
@@ -213,7 +214,7 @@ pub(crate) struct ClientBackend {
 #[async_trait]
 impl Backend for ClientBackend {
     async fn write(&self, command: v1::stamped::Command) -> Result<v1::Outcome, WriteError> {
-        // A client agent writes nothing but registrations.
+        // The only writes that a client agent performs are registrations.
         self.register(command, "").await
     }
 
@@ -271,7 +272,8 @@ impl TokenDirectory for ClientBackend {
     ) -> Result<Option<v1::AclResolvedToken>, ReadError> {
         let resolved = self.client.resolve_token(secret_hash).await;
         let reply = resolved.map_err(|error| ReadError::Unreachable(error.to_string()))?;
-        // The permissions that this agent knows stay in force for as long as its views do.
+        // If the servers were rebuilt and not yet restored, report them as unreachable, so that cached permissions
+        // remain valid as long as the cached views.
         if reply.token.is_none() && self.views.are_foreign_to(&reply.unrestored_cluster_id) {
             return Err(ReadError::Unreachable(
                 "the servers are a new cluster that does not know it, and no snapshot was \
@@ -312,7 +314,7 @@ fn read_failed(error: RowsError) -> ReadError {
     }
 }
 
-/// Opens the view streams to the servers. They show what one of the tokens on this machine may read.
+/// Opens view streams to the servers. The views contain the data that any token on this machine is allowed to read.
 pub(crate) struct ViewStreams {
     pub(crate) client: ServerClient,
     pub(crate) access: AccessControl,
@@ -349,7 +351,8 @@ impl SubscriptionStreams for ViewStreams {
     }
 
     fn further_tokens(&self) -> Vec<Arc<str>> {
-        // An empty token for DNS is the anonymous one, which may have rights, too.
+        // An empty DNS token is included as well, because it represents the anonymous token, which may also have
+        // permissions.
         let mut tokens = self.local.service_tokens();
         tokens.extend([TokenSlot::Dns, TokenSlot::Default].map(|slot| self.access.token(slot)));
         tokens.remove(&self.agent_token());
@@ -362,11 +365,12 @@ impl SubscriptionStreams for ViewStreams {
     }
 }
 
-/// Delivers this agent's reports to the server that has requested them. It is the one that serves the views.
+/// Delivers this agent's reports to the server that requested them, which is the server that streams this agent's
+/// views.
 pub(crate) struct ClientObservations {
     client: ServerClient,
     views: CatalogViews,
-    /// Number of the stream whose server has all traffic of this node.
+    /// Number of the last view stream on which the server received a full traffic report from this node.
     informed_stream: AtomicU64,
 }
 
@@ -405,8 +409,8 @@ impl ObservationSink for ClientObservations {
     }
 }
 
-/// Operator requests are never executed here: a client agent forwards the user's HTTP call to a server instead. Only
-/// information about this agent itself is available.
+/// Operator requests are never executed on a client agent, which forwards the HTTP request to a server instead. Only
+/// information about the agent itself is available here.
 #[async_trait]
 impl ClusterOperator for ClientBackend {
     fn leader(&self) -> Option<String> {

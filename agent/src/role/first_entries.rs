@@ -1,7 +1,6 @@
-//! Writes the config entries of `config_entries.bootstrap`.
+//! Writes the config entries listed in `config_entries.bootstrap`.
 //!
-//! Owns: that each new leader tries until all of them exist.
-//! Never: changes an entry that exists.
+//! Each new leader retries until all entries exist. Existing entries are never modified.
 
 use std::time::Duration;
 
@@ -14,18 +13,19 @@ use weft_proto::v1::{ConfigEntry, ConfigEntryCommand, ConfigEntryVerb, outcome};
 use weft_raft::RaftRole;
 use weft_server::Server;
 
-/// The first pause before entries that could not be written are tried again, and the longest.
+/// Initial and maximum backoff for retrying entries that could not be written.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_mins(5));
-/// A failure is logged once the pause has grown to this; earlier ones are usual while a cluster forms.
+/// Failures are logged only once the backoff reaches this value, because early failures are normal while a cluster is
+/// forming.
 const LOGGED_PAUSE: Duration = Duration::from_secs(3);
 
-/// Runs until `stop`.
+/// Writes the entries each time this server becomes the leader, until `stop` is cancelled.
 pub(crate) async fn write_as_leader(
     server: Server,
     entries: Vec<Secret<String>>,
     stop: CancellationToken,
 ) {
-    // They were validated with the configuration.
+    // Parsing cannot fail, because the entries were validated when the configuration was loaded.
     let row = |json: &Secret<String>| {
         Some(
             ParsedConfigEntry::parse(&serde_json::from_str(json.reveal()).ok()?)
@@ -53,7 +53,8 @@ pub(crate) async fn write_as_leader(
     stop.run_until_cancelled(each_term).await;
 }
 
-/// An entry may need one that follows it, such as a splitter the protocol of its service.
+/// Writes the entries, retrying until all exist. An entry may depend on a later entry: for example, a splitter requires
+/// the protocol of its service to be set.
 async fn write_all(server: &Server, mut entries: Vec<ConfigEntry>) {
     let mut pause = PAUSES.0;
     while !entries.is_empty() {
@@ -70,7 +71,7 @@ async fn write_all(server: &Server, mut entries: Vec<ConfigEntry>) {
     }
 }
 
-/// Writes the entry unless it exists.
+/// Writes the entry unless it already exists.
 async fn create(server: &Server, entry: &ConfigEntry) -> Result<(), String> {
     let command = Command::ConfigEntry(ConfigEntryCommand {
         verb: ConfigEntryVerb::Cas.into(),

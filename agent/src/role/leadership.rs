@@ -1,7 +1,7 @@
-//! Log lines that test runners wait for when they start a server.
+//! Emits the log lines that test runners wait for when they start a server.
 //!
-//! Owns: `cluster leadership acquired`, `New leader elected` and `Synced node info`, with exactly Consul's text.
-//! Never: takes part in an election, or registers this node.
+//! The messages `cluster leadership acquired`, `New leader elected` and `Synced node info` match Consul's text exactly.
+//! This module only observes elections and node registration.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use weft_catalog::{ReadTrace, TopicSet};
 use weft_raft::{RaftId, RaftNodeStatus, RaftRole};
 use weft_server::{ReadFailure, Server};
 
-/// Logs each new leader until `stop`. Start it once the HTTP API listens: programs that wait for such a line call the
-/// API next.
+/// Logs each new leader until `stop` is cancelled. Must be started after the HTTP API is listening, because programs
+/// call the API as soon as they see these lines.
 pub(crate) async fn log_leaders(server: Server, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
@@ -51,7 +51,7 @@ async fn log_each_leader(server: &Server) {
     }
 }
 
-/// Logs once that there is a leader and that the catalog has this node, unless `stop` comes first.
+/// Logs `Synced node info` once a leader exists and this node is in the catalog, unless `stop` is cancelled first.
 pub(crate) async fn log_synced(server: Server, node: String, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
@@ -66,13 +66,13 @@ async fn until_node_is_known(server: &Server, node: &str) {
         .await
         .is_err()
     {
-        // The server role has stopped, and the agent is about to.
+        // The server role has stopped, so the agent is about to exit.
         std::future::pending::<()>().await;
     }
     loop {
         let (_, topics) = look_up(server, node);
         let change = server.hub().watch(&topics);
-        // Read again: this includes changes made before the watch existed.
+        // Check again to catch changes made before the watch was registered.
         if look_up(server, node).0 {
             return;
         }
@@ -80,7 +80,7 @@ async fn until_node_is_known(server: &Server, node: &str) {
     }
 }
 
-/// Whether the catalog has `node`, and the topics to watch for a change.
+/// Returns whether `node` is in the catalog, along with the topics to watch for changes.
 fn look_up(server: &Server, node: &str) -> (bool, TopicSet) {
     let trace = ReadTrace::on();
     let is_known = server.state().read(&trace).node(node).rows.is_some();

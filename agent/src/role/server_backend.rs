@@ -1,7 +1,6 @@
-//! The server role and the gossip pool as the agent's backends.
+//! Implements the agent's backend traits for the server role and the gossip pool.
 //!
-//! Owns: converting between the types of `server`, `gossip` and `agent`.
-//! Never: adds behaviour, which neither side would expect here.
+//! This module only converts between the `server`, `gossip` and `agent` types and must not add behaviour.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,7 +39,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tonic::body::Body;
 
-/// The in-process server role as the agent's backend.
+/// Backend implementation for a server running in this process.
 #[derive(Clone)]
 pub(crate) struct ServerBackend {
     pub(crate) server: Server,
@@ -178,7 +177,7 @@ impl ClusterObserver for ServerBackend {
     }
 }
 
-/// This server's HTTP API, for calls that client agents forward.
+/// Serves requests forwarded by client agents using this server's HTTP API.
 pub(crate) struct ForwardedApi(pub(crate) InProcessApi);
 
 impl AgentApi for ForwardedApi {
@@ -230,7 +229,7 @@ fn read_failed(failure: ReadFailure) -> ReadError {
     }
 }
 
-/// Consul's name of whether ACLs are enabled, in the agent's statistics.
+/// Returns the string that Consul uses for the ACL status in the agent's statistics.
 pub(crate) fn acl_status(enabled: bool) -> &'static str {
     if enabled { "enabled" } else { "disabled" }
 }
@@ -412,7 +411,7 @@ impl ClusterOperator for ServerBackend {
             ("last_log_term", self.server.last_log_term().to_string()),
             ("last_snapshot_term", status.snapshot_term.to_string()),
             ("fsm_pending", pending.to_string()),
-            // Same value as in the tag `raft_vsn`.
+            // This must match the `raft_vsn` gossip tag.
             ("protocol_version", "3".into()),
             ("protocol_version_min", "3".into()),
             ("protocol_version_max", "3".into()),
@@ -422,7 +421,7 @@ impl ClusterOperator for ServerBackend {
     }
 }
 
-/// Consul's name of a Raft role.
+/// Returns Consul's name for a Raft role.
 fn role_name(role: weft_raft::RaftRole) -> &'static str {
     match role {
         weft_raft::RaftRole::Learner => "Learner",
@@ -441,7 +440,7 @@ fn last_contact(leads: bool, known: bool, since: Duration) -> String {
     }
 }
 
-/// A gossip pool, as the agent's membership source.
+/// Exposes a gossip pool's membership to the agent.
 pub(crate) struct GossipMembership(pub(crate) Arc<Gossip>);
 
 #[async_trait]
@@ -475,7 +474,7 @@ impl PoolMembership for GossipMembership {
             ("health_score", metrics.health_score.get().to_string()),
             ("encrypted", self.0.keyring().is_some().to_string()),
             ("event_time", metrics.event_time.get().to_string()),
-            // One queue holds everything that waits to be sent; weft has no queries.
+            // weft uses a single queue for all outgoing broadcasts and does not support Serf queries.
             ("event_queue", metrics.notices_waiting.get().to_string()),
             ("intent_queue", "0".to_owned()),
             ("query_queue", "0".to_owned()),
@@ -503,7 +502,7 @@ impl PoolMembership for GossipMembership {
 
     async fn force_leave(&self, node: &str, prune: bool) -> Result<(), String> {
         match self.0.force_leave(node, prune).await {
-            // Not an error, as in Consul: a live member refutes its removal.
+            // As in Consul, this is not an error, because a live member simply refutes its removal.
             Err(GossipError::MemberAlive { .. }) => Ok(()),
             done => done.map_err(|cause| cause.to_string()),
         }
@@ -562,12 +561,12 @@ impl PoolMembership for GossipMembership {
     }
 }
 
-/// Gossip frames that were refused recently, by cause. Unlike the total counters, these return to 0 when the cause is
-/// gone.
+/// Collects the number of recently rejected gossip frames, by cause. Unlike the cumulative counters, these gauges
+/// return to 0 once the cause is fixed.
 #[derive(Debug)]
 struct GossipRefusals(Arc<Gossip>);
 
-/// Adds [`GossipRefusals`] to `registry`; read at each scrape.
+/// Registers the [`GossipRefusals`] collector, which is read on every scrape.
 pub(crate) fn register_refusals(registry: &mut Registry, gossip: Option<&Arc<Gossip>>) {
     if let Some(gossip) = gossip {
         registry.register_collector(Box::new(GossipRefusals(gossip.clone())));
@@ -595,7 +594,7 @@ impl Collector for GossipRefusals {
     }
 }
 
-/// Passes user events from gossip to the agent, until gossip ends.
+/// Forwards user events from gossip to the agent until gossip stops.
 pub(crate) async fn forward_user_events(gossip: Arc<Gossip>, events: UserEvents) {
     let mut received = gossip.user_events();
     drop(gossip);

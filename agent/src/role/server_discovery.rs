@@ -20,7 +20,8 @@ pub(crate) fn live_servers<T>(
     found
 }
 
-/// The servers to call. A failed one may still answer at its RPC address.
+/// Returns the servers that requests can be sent to. Failed servers are included, because they may still respond on
+/// their RPC address.
 pub(crate) fn reported_servers(gossip: &Gossip, datacenter: &str) -> ReportedServers {
     let mut servers = ReportedServers::default();
     for_each_server(gossip, datacenter, |member, address| {

@@ -1,4 +1,4 @@
-//! Settings of access control, for this agent's own decisions and for the server role.
+//! Builds the ACL settings for the agent's local authorization and for the server role.
 
 use weft_acl::AccessSettings;
 use weft_catalog::acl::AclDefaults;
@@ -7,7 +7,7 @@ use weft_config::runtime::AclDefaultPolicy;
 use weft_identity::{SealingKey, SecretFile};
 use weft_server::ServerAclConfig;
 
-/// File below the data directory that keeps tokens set through the API.
+/// File in the data directory that stores the tokens set through the API.
 const TOKENS_FILE: &str = "acl-tokens.json";
 
 pub(crate) fn access_settings(config: &RuntimeConfig, sealing: &SealingKey) -> AccessSettings {
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permissions_are_cached_for_the_shortest_configured_time() {
+    fn permission_cache_uses_shortest_configured_ttl() {
         let text =
             r#"acl { enabled = true default_policy = "deny" policy_ttl = "10s" role_ttl = "20s" }"#;
         let request = ConfigSources {

@@ -7,7 +7,7 @@ use weft_dns::{DnsListen, DnsOptions, RecursorOptions, RecursorOrder, SoaTimers,
 
 use crate::activation::ActivatedSockets;
 
-/// The sockets passed by the service manager, or else the configured addresses.
+/// Returns the DNS sockets passed by the service manager, falling back to the configured addresses.
 pub(crate) fn dns_listen(config: &RuntimeConfig, sockets: &mut ActivatedSockets) -> Vec<DnsListen> {
     let passed = sockets.dns();
     if passed.is_empty() {

@@ -1,4 +1,4 @@
-//! Settings of gossip.
+//! Gossip settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use weft_identity::SealingKey;
 use super::sealing::KeyringSealing;
 use crate::node;
 
-/// Name of the pool of all datacenters' servers, in place of a datacenter's. No datacenter has capital letters.
+/// Name used for the WAN pool in place of a datacenter name. It cannot collide with a datacenter, because datacenter
+/// names are lowercase.
 const WAN_POOL: &str = "WAN";
 
-/// Pause between state exchanges of servers of all datacenters, as in Consul.
+/// Interval between full state syncs in the WAN pool, matching Consul.
 const WAN_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Gossip with the members of this datacenter.
+/// Builds the configuration of the LAN gossip pool.
 pub(crate) fn gossip_config(
     config: &RuntimeConfig,
     id: &str,
@@ -33,7 +34,7 @@ pub(crate) fn gossip_config(
     complete(gossip, config, &config.gossip, "local", sealing)
 }
 
-/// Maximum number of members of the datacenter's pool.
+/// Returns the maximum number of members in the LAN pool.
 pub(crate) fn members_max(config: &RuntimeConfig) -> usize {
     lan_defaults(config, "").members_max
 }
@@ -47,7 +48,7 @@ fn lan_defaults(config: &RuntimeConfig, id: &str) -> GossipCoreConfig {
     )
 }
 
-/// Gossip with the servers of all datacenters; `None`: it is switched off.
+/// Builds the configuration of the WAN gossip pool. Returns `None` if WAN gossip is disabled.
 pub(crate) fn wan_gossip_config(
     config: &RuntimeConfig,
     id: &str,
@@ -85,7 +86,8 @@ fn timing(settings: &RuntimeGossipConfig) -> LanTiming {
     }
 }
 
-/// Sets what both pools have in common. `files`: their name in `serf/`, as in Consul.
+/// Applies the settings shared by the LAN and WAN pools. `files` is the base name of the pool's files in `serf/`,
+/// matching Consul.
 fn complete(
     mut gossip: GossipDriverConfig,
     config: &RuntimeConfig,

@@ -55,7 +55,7 @@ pub(crate) fn http_config(
     })
 }
 
-/// Settings of the web UI; `None`: it is disabled.
+/// Returns the web UI settings, or `None` if the UI is disabled.
 fn ui_settings(config: &RuntimeConfig) -> Option<UiSettings> {
     let ui = config.ui.clone();
     ui.enabled.then_some(UiSettings {
@@ -65,13 +65,14 @@ fn ui_settings(config: &RuntimeConfig) -> Option<UiSettings> {
     })
 }
 
-/// File by which an operator permits a second bootstrap of ACLs; only servers read it.
+/// Returns the path of the file that an operator creates to allow bootstrapping ACLs again. Only servers read this
+/// file.
 fn acl_reset_file(config: &RuntimeConfig) -> Option<std::path::PathBuf> {
     let dir = config.data_dir.as_ref().filter(|_| config.server)?;
     Some(dir.join("acl-bootstrap-reset"))
 }
 
-/// Listeners of the HTTP API: the sockets passed by the service manager, and otherwise the configured addresses.
+/// Returns the HTTP API listeners. Sockets passed by the service manager take precedence over the configured addresses.
 fn http_listen(
     config: &RuntimeConfig,
     tls: &ConfiguredTls,

@@ -37,7 +37,8 @@ pub(crate) fn local_config(
     }
 }
 
-/// The agent's tokens for registrations. They are read again for every write, because they may change.
+/// Returns a source of the agent's registration tokens. The tokens are re-read for every write, because they can change
+/// at runtime.
 pub(crate) fn registration_tokens(access: &AccessControl) -> RegistrationTokenSource {
     let access = access.clone();
     Arc::new(move || RegistrationTokens {

@@ -1,7 +1,5 @@
-//! What each component is started with, taken from the agent's configuration.
-//!
-//! Owns: one file per component, with the conversion of [`RuntimeConfig`](weft_config::RuntimeConfig) to its settings.
-//! Never: starts a component.
+//! Converts the agent's [`RuntimeConfig`](weft_config::RuntimeConfig) into the settings of each component, with one
+//! submodule per component. No component is started here.
 
 pub(crate) mod acl;
 pub(crate) mod dns;

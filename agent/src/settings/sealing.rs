@@ -1,7 +1,7 @@
-//! The key for secrets in the data directory, and which files these are.
+//! Loads the sealing key that encrypts secrets in the data directory, and lists the files that contain secrets.
 //!
-//! Owns: refusing a start with another key than before, and reporting secrets in clear text.
-//! Never: writes such a file; the component that it belongs to does.
+//! Startup fails if the key differs from the key that sealed the existing files. Unencrypted secrets are reported. The
+//! files themselves are written by the components that use them.
 
 use std::io;
 use std::path::Path;
@@ -17,27 +17,29 @@ use weft_identity::{SealingKey, SecretFile};
 
 use super::vault_sealing;
 
-/// Files with secrets, below the data directory.
+/// Files that contain secrets, relative to the data directory.
 const SECRET_FILES: [&str; 8] = [
-    // Opens the mesh CA's key in Raft's log and snapshots.
+    // This key decrypts the mesh CA's private key in the Raft log and snapshots.
     "raft/server-key.pem",
     "serf/local.keyring",
-    // The gossip keys of the pool of all datacenters.
+    // This file holds the gossip keys of the WAN pool.
     "serf/remote.keyring",
-    // Opens the leaf certificates beside it.
+    // This key decrypts the leaf certificates in the same directory.
     "leaves/sealing-key.pem",
     "acl-tokens.json",
     "auto-encrypt/agent-key.pem",
-    // Of an agent that joined with a token: the key of its certificate, the gossip key and its ACL token.
+    // These files hold an enrolled agent's private key, gossip key and ACL token.
     "identity/agent-key.pem",
     "identity/enrolled.json",
 ];
 
-/// Loads the configured key, and checks that it opens every secret in the data directory, before a component uses one.
+/// Loads the configured sealing key and verifies that it decrypts every secret in the data directory, before any
+/// component uses those secrets.
 ///
-/// With `sealing_key_vault`, the first call blocks until Vault answers.
+/// With `sealing_key_vault`, the first call blocks until Vault responds.
 ///
-/// Errors: the key cannot be used, or a secret was encrypted with another key. Nothing was changed.
+/// Returns an error, without modifying any secret, if the key is unusable or a secret was encrypted with a different
+/// key.
 pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> {
     let Some(data_dir) = &config.data_dir else {
         return Ok(SealingKey::none());
@@ -58,7 +60,7 @@ pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> 
         });
     };
     if !vault_file.exists() {
-        // A new key must not take the place of one that is lost.
+        // Before creating a Vault key, verify that no secret was encrypted with a key that has been lost.
         let checked = opening_all(file.clone().unwrap_or_default(), data_dir);
         checked
             .map_err(|error| error.context(format!("{} does not exist", vault_file.display())))?;
@@ -70,7 +72,7 @@ pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> 
     )
 }
 
-/// The keys in `sealing_key_file`.
+/// Loads the keys from `sealing_key_file`, if configured.
 pub(crate) fn key_file(config: &RuntimeConfig) -> anyhow::Result<Option<SealingKey>> {
     let paths = config
         .sealing_key_file
@@ -83,7 +85,7 @@ pub(crate) fn key_file(config: &RuntimeConfig) -> anyhow::Result<Option<SealingK
     })
 }
 
-/// Returns `key` if it opens every secret in the data directory.
+/// Returns `key` if it decrypts every secret in the data directory.
 fn opening_all(key: SealingKey, data_dir: &Path) -> anyhow::Result<SealingKey> {
     for file in secret_files(data_dir, &key) {
         let Err(error) = file.read() else {
@@ -98,8 +100,8 @@ fn opening_all(key: SealingKey, data_dir: &Path) -> anyhow::Result<SealingKey> {
     Ok(key)
 }
 
-/// Reports secrets that a copy of the data directory reveals: in a metric, and in the log if there is a key. Call it
-/// once the components have opened their files.
+/// Reports unencrypted secret files in the data directory as a metric. Also logs a warning if a sealing key is
+/// configured. Must be called after the components have opened their files.
 pub(crate) fn report_clear_text(data_dir: Option<&Path>, key: &SealingKey, metrics: &mut Registry) {
     let files = data_dir.into_iter().flat_map(|dir| secret_files(dir, key));
     let clear: Vec<SecretFile> = files.filter(SecretFile::is_clear_text).collect();
@@ -127,7 +129,7 @@ fn secret_files(data_dir: &Path, key: &SealingKey) -> impl Iterator<Item = Secre
 #[derive(Debug)]
 pub(crate) struct KeyringSealing {
     pub(crate) key: SealingKey,
-    /// The name of the keyring file, which is part of what is encrypted, as for each [`SecretFile`].
+    /// Name of the keyring file. The ciphertext is bound to this name, as with every [`SecretFile`].
     pub(crate) file_name: String,
 }
 
@@ -148,16 +150,16 @@ impl KeyringCipher for KeyringSealing {
     }
 }
 
-/// The key with which other servers can open the secrets in this cluster's archives.
+/// Loads the recovery key, which lets other servers decrypt the secrets in this cluster's snapshot archives.
 ///
-/// Errors: `recovery_key_file` cannot be used.
+/// Returns an error if `recovery_key_file` is unusable.
 pub(crate) fn recovery_key(config: &RuntimeConfig) -> anyhow::Result<Option<ServerKey>> {
     let read = |path: &std::path::Path| {
         weft_identity::files::read(path)
             .map(|pem| ServerKey::from_pem(weft_identity::Secret::new(pem).reveal()))
     };
     let Some(path) = &config.recovery_key_file else {
-        // A problem with this file is reported when a certificate is to be signed.
+        // Errors are ignored here, because they are reported when the file is used to sign a certificate.
         let signer = config.enrolment.signer.as_ref();
         return Ok(signer.and_then(|(_, key_file)| read(key_file).ok()?));
     };
@@ -182,7 +184,7 @@ mod tests {
 
     const PLANTED: &str = "planted-7";
 
-    /// A data directory and a key file, as an agent's configuration names them.
+    /// Test fixture with a data directory, a key file and an agent configuration that refers to both.
     struct TestAgent {
         _root: tempfile::TempDir,
         data_dir: PathBuf,
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_does_not_start_with_another_key_than_before() {
+    fn startup_fails_when_sealing_key_has_changed() {
         let agent = TestAgent::new();
         let missing = sealing_key(&agent.config).unwrap_err();
         assert!(
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keyring_is_a_secret_file_like_the_others() {
+    fn sealed_keyring_is_readable_as_secret_file() {
         let agent = TestAgent::new();
         let key = agent.key("a").unwrap();
         let keyring = KeyringSealing {
@@ -275,11 +277,11 @@ mod tests {
     }
 
     #[test]
-    fn secrets_in_clear_text_are_counted() {
+    fn metric_counts_unencrypted_secret_files() {
         let agent = TestAgent::new();
         let key = agent.key("a").unwrap();
         assert_eq!(agent.clear_text(&key), "weft_agent_clear_text_secrets 0");
-        // Consul left it behind.
+        // Simulate a plaintext keyring left behind by Consul.
         let left = agent.data_dir.join("serf/remote.keyring");
         std::fs::write(left, PLANTED).unwrap();
         ServerKey::load_or_create(&agent.data_dir, &key).unwrap();

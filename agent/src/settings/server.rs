@@ -29,7 +29,7 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
             runtime::BootstrapSetting::SingleServer => BootstrapMode::Alone,
             runtime::BootstrapSetting::Expect(n) => BootstrapMode::Expect(n as usize),
         },
-        // A running agent replaces it by the addresses that it knows or looks up.
+        // A running agent replaces this placeholder with the configured or discovered join addresses.
         join: Arc::default(),
         compare_states_interval: Duration::from_mins(1),
         raft_multiplier: config.raft.multiplier,
@@ -48,7 +48,8 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
         min_quorum: config.autopilot.min_quorum,
         wal_segment_bytes: config.raft.segment_size_bytes,
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
-        // Operators who have made gossip faster want fast failovers, too.
+        // Shorten the grace period if gossip is tuned for faster failure detection, because the operator then also
+        // expects faster failover.
         failure_grace: weft_server::FAILURE_GRACE.min(
             config
                 .gossip
@@ -63,7 +64,7 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
     }
 }
 
-/// The datacenter that this one follows; `None`: this is the primary one.
+/// Returns the name of the primary datacenter, or `None` if this datacenter is the primary.
 pub(crate) fn primary_datacenter(config: &RuntimeConfig) -> Option<&str> {
     let primary = config.primary_datacenter.as_str();
     (primary != config.datacenter).then_some(primary)
@@ -79,7 +80,7 @@ fn served_views(views: runtime::ServedViews) -> SubscribeLimits {
     }
 }
 
-/// Maximum number of connections to the server port per address; 0 means no limit.
+/// Returns the per-address connection limit of the server port. A configured value of 0 disables the limit.
 pub(crate) fn rpc_max_conns(config: &RuntimeConfig) -> usize {
     match config.limits.rpc_max_conns_per_client {
         0 => usize::MAX,

@@ -1,7 +1,7 @@
-//! The sealing key from Vault's transit engine: `sealing_key_vault` (ADR 54).
+//! Obtains the sealing key using Vault's transit engine (`sealing_key_vault`, ADR 54).
 //!
-//! Owns: the file with the encrypted key, and the wait for Vault at the start.
-//! Never: calls Vault once the key is known, or replaces a key that it cannot decrypt.
+//! This module stores the encrypted key in a file and waits for Vault on startup. Vault is not contacted again once the
+//! key has been decrypted. A key that cannot be decrypted is never replaced.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -17,21 +17,21 @@ use weft_proto::clock::SystemClock;
 use weft_vault::transit::{TransitKey, TransitSettings};
 use weft_vault::{VaultError, VaultFault};
 
-/// The encrypted key, in the data directory.
+/// Name of the file in the data directory that stores the encrypted key.
 pub(crate) const KEY_FILE: &str = "sealing-key.vault";
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
-/// What systemd is asked to wait beyond each attempt, in microseconds.
+/// Extension of the systemd startup timeout requested after each failed attempt, in microseconds.
 const START_EXTENSION_MICROS: u32 = 60_000_000;
 
-/// A reload reads sealed files again, and must work without Vault.
+/// The decrypted key. It is cached because a reload re-reads sealed files and must work while Vault is unavailable.
 static DECRYPTED: OnceLock<Secret<Vec<u8>>> = OnceLock::new();
 
-/// Why there is no key from Vault. Another start with the same settings will not help.
+/// A failure to obtain the key from Vault. Restarting with the same settings will not help.
 #[derive(Debug, thiserror::Error)]
 #[error("sealing.vault: sealing_key_vault: {0}")]
 pub(crate) struct VaultSealingError(String);
 
-/// `None`: the configuration names no Vault.
+/// Parses and validates the Vault settings. Returns `None` if `sealing_key_vault` is not set.
 pub(crate) fn settings(
     config: &RuntimeConfig,
 ) -> Result<Option<TransitSettings>, VaultSealingError> {
@@ -49,12 +49,12 @@ pub(crate) fn settings(
     Ok(Some(settings))
 }
 
-/// The key, if this process has it already.
+/// Returns the key if this process has already decrypted it.
 pub(crate) fn known_key() -> Option<&'static Secret<Vec<u8>>> {
     DECRYPTED.get()
 }
 
-/// Decrypts the key in `data_dir`, or creates one. Blocks for as long as Vault is away.
+/// Decrypts the key stored in `data_dir`, or creates a new key. Blocks until Vault is available.
 pub(crate) fn key(
     settings: TransitSettings,
     data_dir: &Path,
@@ -70,7 +70,7 @@ pub(crate) fn key(
         let vault = TransitKey::new(settings, Arc::new(SystemClock::new()));
         runtime.block_on(decrypt_or_create(&vault, data_dir))
     };
-    // On a thread of its own, because some callers are in a runtime and others are not.
+    // Use a separate thread, because the caller may already be inside a tokio runtime.
     let fetched = std::thread::scope(|scope| scope.spawn(fetch).join());
     let key = fetched.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     Ok(DECRYPTED.get_or_init(|| key))
@@ -89,7 +89,8 @@ async fn decrypt_or_create(
         weft_identity::files::create_directory(data_dir, 0o700).map_err(|why| failed(&why))?;
         create_once(&path, &encrypted).map_err(|why| failed(&why))?;
     }
-    // A new key is decrypted, too: a policy that only allows encryption must show before anything is sealed.
+    // Decrypt even a newly created key, so that a Vault policy that only allows encryption is detected before anything
+    // is sealed.
     let encrypted = std::fs::read_to_string(&path).map_err(|why| failed(&why))?;
     let key = until_answered(|| vault.decrypt(encrypted.trim())).await;
     let key = key.map_err(|why| {
@@ -98,7 +99,7 @@ async fn decrypt_or_create(
             why.0
         ))
     })?;
-    // With the newest version of Vault's key, so that the older ones can be retired.
+    // Re-encrypt with the latest version of Vault's transit key, so that older versions can be retired.
     let again = vault
         .encrypt(key.reveal())
         .await
@@ -115,12 +116,13 @@ async fn decrypt_or_create(
     Ok(key)
 }
 
-/// Creates a file unless it exists. The data directory is not locked yet, and a second agent must not replace the key.
+/// Creates a file unless it already exists. The data directory is not locked yet, so this prevents a second agent from
+/// overwriting the key.
 fn create_once(path: &Path, content: &str) -> std::io::Result<()> {
     let own = path.with_extension(std::process::id().to_string());
     durable_file::write_with_mode(&own, content.as_bytes(), 0o600)?;
     let linked = std::fs::hard_link(&own, path);
-    // This also syncs the directory.
+    // `durable_file::remove` also syncs the directory, which makes the new link durable.
     durable_file::remove(&own)?;
     linked.or_else(|why| {
         if why.kind() == ErrorKind::AlreadyExists {
@@ -131,7 +133,7 @@ fn create_once(path: &Path, content: &str) -> std::io::Result<()> {
     })
 }
 
-/// Repeats a request until Vault has done it, or has refused its content.
+/// Retries a request until it succeeds or Vault rejects it as invalid.
 async fn until_answered<T, F>(request: impl Fn() -> F) -> Result<T, VaultSealingError>
 where
     F: Future<Output = Result<T, VaultError>>,
@@ -148,10 +150,10 @@ where
         };
         let text = format!("waiting for the sealing key: {why} ({})", why.reason());
         if std::mem::replace(&mut shown, why.reason()) != why.reason() {
-            // The log may not be open yet.
+            // Write to stderr, because logging may not be initialized yet.
             weft_config::stderr::note!("{text}");
         }
-        // Has no effect without a service manager.
+        // This is a no-op without a service manager.
         let _ = sd_notify::notify(&[
             NotifyState::Status(&text),
             NotifyState::ExtendTimeoutUsec(START_EXTENSION_MICROS),

@@ -1,4 +1,4 @@
-//! Settings of the gRPC ports, at which Envoys connect.
+//! Settings of the gRPC ports that Envoy proxies connect to.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,8 @@ use weft_xds::{GrpcAddress, GrpcTlsSource};
 
 use crate::tls::ConfiguredTls;
 
-/// Where to listen for Envoys; empty: nowhere. On servers, [`peering_port_envoys`] has the addresses with TLS.
+/// Returns the addresses on which to accept Envoy connections, which may be empty. On servers, the TLS addresses are
+/// returned by [`peering_port_envoys`] instead.
 pub(crate) fn grpc_addresses(
     config: &RuntimeConfig,
     tls: &ConfiguredTls,
@@ -32,7 +33,8 @@ pub(crate) fn grpc_addresses(
     Ok(addresses)
 }
 
-/// How Envoys connect to the peering port of a server; `None`: they cannot.
+/// Returns the TLS configuration and addresses for accepting Envoy connections on a server's peering port, or `None` if
+/// this is not enabled.
 pub(crate) fn peering_port_envoys(
     config: &RuntimeConfig,
     tls: &ConfiguredTls,

@@ -1,6 +1,6 @@
-//! The stream between a sidecar task and its agent.
+//! The gRPC stream between a sidecar task and its agent.
 //!
-//! Owns: connecting, TLS, the token, and connecting again. Never: looks into a message.
+//! Handles connecting, TLS, authentication and reconnecting. Messages are passed through without being inspected.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use weft_proto::v1::sidecars_client::SidecarsClient;
 
 use super::bootstrap::{AgentSocket, SidecarBootstrap};
 
-/// Nomad may start a task just before it registers the proxy.
+/// Reconnect backoff. It starts short because Nomad may start a task just before registering the proxy.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_AFTER: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ const PLAN_BYTES_MAX: usize = 256 << 20;
 const MESSAGES_WAITING_MAX: usize = 16;
 
 pub(super) enum AgentEvent {
-    /// The first message must have a hello.
+    /// A new stream was opened. The first message sent on it must include a hello.
     Connected(mpsc::Sender<v1::SidecarMessage>),
     Update(v1::SidecarUpdate),
 }
@@ -61,7 +61,7 @@ impl AgentLink {
         })
     }
 
-    /// Keeps a stream open for as long as `events` has a receiver.
+    /// Keeps a stream open, reconnecting as needed, until the receiver of `events` is dropped.
     pub(super) async fn follow(self, events: mpsc::Sender<AgentEvent>) {
         let mut backoff = RECONNECT_BACKOFF;
         let mut logged = String::new();
@@ -142,7 +142,7 @@ impl AgentLink {
         let Some(tls) = &self.tls else {
             return Ok(stream);
         };
-        // With an address, no server name is sent. Only the CA is verified.
+        // Using an IP address as the server name disables SNI. Only the issuing CA is verified.
         let name = std::net::IpAddr::from([127, 0, 0, 1]).into();
         Ok(Box::new(tls.connect(name, stream).await?))
     }

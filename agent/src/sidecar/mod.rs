@@ -1,7 +1,7 @@
-//! weft's proxy in the place of Envoy, as the sidecar task of a Nomad job (ADR 53).
+//! Runs weft's proxy as the sidecar task of a Nomad job, in place of Envoy (ADR 53).
 //!
-//! Owns: the start and the stop of the process. Never: calls the HTTP API: the bootstrap file and the agent's gRPC port are
-//! all that it has.
+//! This module starts and stops the process. The sidecar uses only the bootstrap file and the agent's gRPC port, never
+//! the HTTP API.
 
 mod agent_link;
 mod bootstrap;
@@ -27,26 +27,26 @@ use self::bootstrap::{AgentSocket, SidecarBootstrap};
 use self::running::RunningSidecar;
 use self::status_ports::SidecarStatus;
 
-/// Interval at which counts are reported.
+/// Interval at which traffic counters are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Plans that wait to be applied.
+/// Maximum number of queued agent events, such as plans waiting to be applied.
 const EVENTS_WAITING_MAX: usize = 4;
 
-/// The command line of a sidecar task.
+/// Command-line options of a sidecar task.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SidecarOptions {
     /// Envoy's bootstrap file.
     pub bootstrap: PathBuf,
-    /// The directory from which a relative path of the agent's socket starts, if not the working directory.
+    /// Base directory for a relative agent socket path, if different from the working directory.
     pub task_dir: Option<PathBuf>,
     pub threads: NonZeroUsize,
-    /// How long open connections may go on after a stop signal.
+    /// Time allowed for open connections to drain after a stop signal.
     pub drain_time: Duration,
 }
 
-/// Runs the proxy until a stop signal. Blocks.
+/// Runs the proxy, blocking until a stop signal is received.
 ///
-/// Errors: the bootstrap file is not usable, or one of its ports is not free.
+/// Returns an error if the bootstrap file is invalid or a port that it lists is in use.
 pub fn run(options: &SidecarOptions, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     let path = options.bootstrap.display();
     let text = std::fs::read_to_string(&options.bootstrap)
@@ -61,12 +61,13 @@ pub fn run(options: &SidecarOptions, clock: Arc<dyn Clock>) -> anyhow::Result<()
         .enable_all()
         .build()?;
     let ended = runtime.block_on(serve(options, bootstrap, link, clock));
-    // A probe may still run.
+    // Do not wait for blocking tasks, because a probe may still be running.
     runtime.shutdown_background();
     ended
 }
 
-/// Changes to `directory` if a relative path starts there. The whole path could be too long for a socket.
+/// Changes the working directory to `directory` if needed to resolve a relative socket path. The absolute path could
+/// exceed the length limit for Unix sockets.
 fn reach_from(directory: &Path, socket: &Path) -> anyhow::Result<()> {
     if socket.is_absolute() || socket.parent().is_some_and(Path::exists) {
         return Ok(());
@@ -94,7 +95,7 @@ async fn serve(
     let (sender, mut events) = mpsc::channel(EVENTS_WAITING_MAX);
     tokio::spawn(link.follow(sender));
     let lines = Arc::<LineQueue>::default();
-    // The process ids of containers are all alike.
+    // Seed from a random UUID, because process IDs are often identical across containers.
     let (seed, _) = uuid::Uuid::parse_str(&weft_proto::ids::new_uuid())?.as_u64_pair();
     let plane = DataPlane::new(clock.clone(), seed)
         .with_threads(options.threads)

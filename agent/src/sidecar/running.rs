@@ -1,6 +1,7 @@
-//! The proxy of a sidecar task.
+//! The running proxy of a sidecar task.
 //!
-//! Owns: applying the agent's plans, and when it reports what. Without the agent, the last plan stays in force.
+//! Applies the plans received from the agent and sends reports back. If the agent is unreachable, the last plan remains
+//! in effect.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -29,11 +30,11 @@ pub(super) struct RunningSidecar {
     clock: Arc<dyn Clock>,
     started_at: Duration,
     plan: Option<ProxySnapshot>,
-    /// In the current stream; 0: the plan is from an earlier one.
+    /// Sequence number of the plan within the current stream, or 0 if the plan came from a previous stream.
     plan_number: u64,
     faults: Vec<SnapshotFault>,
     agent: Option<mpsc::Sender<v1::SidecarMessage>>,
-    /// Whether the agent lacks the latest counts or faults.
+    /// True if there are counters or faults that have not been reported to the agent yet.
     has_changes: bool,
 }
 
@@ -109,7 +110,7 @@ impl RunningSidecar {
                     detail,
                 }]);
                 self.report(None, LineBatch::default());
-                // Later reports are about the previous plan.
+                // Reset the number, because subsequent reports describe the previous plan, which is still in effect.
                 self.plan_number = 0;
             }
         }
@@ -133,7 +134,7 @@ impl RunningSidecar {
         self.faults = faults;
     }
 
-    /// Tries again what has failed, and reports the counts if they have changed.
+    /// Reapplies the plan if it had faults, and reports the counters if they have changed.
     pub(super) async fn tick(&mut self) {
         if !self.faults.is_empty() {
             self.apply().await;
@@ -146,7 +147,7 @@ impl RunningSidecar {
         }
     }
 
-    /// Writes access logs and sends spans; the other lines are for the agent.
+    /// Writes access logs and exports spans locally, and forwards the remaining lines to the agent.
     pub(super) fn take_lines(&mut self, mut batch: LineBatch) {
         let for_agent = batch.parts.extract_if(.., |(destination, _)| {
             matches!(
@@ -171,7 +172,8 @@ impl RunningSidecar {
         }
     }
 
-    /// The virtual addresses in the plan, which a restarted agent would take away.
+    /// Returns the virtual IP addresses used by the plan. They are reported on reconnect so that a restarted agent does
+    /// not remove them.
     fn addresses_in_use(&self) -> LineBatch {
         let mut lines = Vec::new();
         for upstream in self
@@ -197,7 +199,8 @@ impl RunningSidecar {
         }
     }
 
-    /// Without a stream that takes it, the lines are lost, and the rest is reported later.
+    /// Sends a report to the agent. If the stream is disconnected or full, `lines` is dropped, and the metrics and
+    /// faults are sent with a later report.
     fn report(&mut self, hello: Option<v1::SidecarHello>, lines: LineBatch) {
         let Some(permit) = self
             .agent
@@ -239,7 +242,7 @@ impl RunningSidecar {
                 id: request.id,
                 ..result.unwrap_or_default()
             });
-            // The stream may have ended.
+            // A send error is ignored, because the stream may have been closed.
             let _ = agent.blocking_send(v1::SidecarMessage {
                 probe,
                 report: report.encode().into(),

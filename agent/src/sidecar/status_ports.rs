@@ -1,4 +1,4 @@
-//! The HTTP ports of a sidecar task: whether it is ready, and its metrics.
+//! Serves the readiness and metrics endpoints of a sidecar task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::ports::status_server;
 
 const OPEN_METRICS: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
-/// Labels of the metrics themselves, which no tag may repeat.
+/// Label names used by the metrics themselves. Tags with these names are ignored.
 const OWN_LABELS: [&str; 8] = [
     "direction",
     "source",
@@ -36,7 +36,7 @@ pub(super) struct SidecarStatus {
 }
 
 impl SidecarStatus {
-    /// `tags`: become labels of all metrics.
+    /// Creates the status. `tags` are added as labels to all metrics.
     pub(super) fn new(tags: &[(String, String)]) -> Self {
         let labels = tags.iter().map(|(name, value)| {
             let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
@@ -61,7 +61,7 @@ impl SidecarStatus {
         }
     }
 
-    /// Answers requests for `paths`. Never returns.
+    /// Serves requests for `paths`. Never returns.
     pub(super) async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
@@ -81,7 +81,7 @@ impl SidecarStatus {
                     paths.join(", ")
                 ),
             ),
-            // The words are Envoy's.
+            // The response bodies match Envoy's.
             "/ready" if self.is_ready.load(Ordering::Relaxed) => {
                 (StatusCode::OK, "LIVE\n".to_owned())
             }

@@ -1,7 +1,7 @@
-//! Runs the watches of the agent's configuration.
+//! Runs the watches defined in the agent's configuration.
 //!
-//! Owns: one task per watch, and replacing them at a reload. Unchanged watches keep running.
-//! Never: opens a socket; it calls this agent's HTTP API within the process.
+//! Each watch runs in its own task and calls the HTTP API in-process, without opening a socket. On reload, changed
+//! watches are replaced and unchanged watches keep running.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::in_process_request::{get_request, send_request};
 /// Time that running handlers have to finish when the agent stops.
 const HANDLER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs the configured watches, and replaces them at a reload.
+/// Runs the configured watches and replaces them on reload.
 pub(crate) struct WatchManager {
     api: InProcessApi,
     access: AccessControl,
@@ -41,8 +41,8 @@ struct RunningWatch {
 }
 
 impl WatchManager {
-    /// Creates a manager without watches. `access` has the token for watches without one. `seed`: of the random jitter
-    /// of retries.
+    /// Creates a manager with no watches. `access` provides the default token for watches that do not set a token.
+    /// `seed` seeds the retry jitter.
     #[must_use]
     pub(crate) fn new(
         api: InProcessApi,

@@ -1,8 +1,9 @@
-//! Calls the handlers of watches.
+//! Invokes watch handlers, which are either commands or HTTP requests.
 //!
-//! Owns: the stdin, environment, time limit and output of commands, and the HTTP request.
-//! Never: decides whether the data changed.
-//! Source: Consul docs, "Watches", "Handlers".
+//! For commands, this module sets up stdin and the environment, enforces a timeout and captures the output. The caller
+//! decides whether the watched data has changed.
+//!
+//! See the Consul docs, "Watches", section "Handlers".
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use weft_local::{CheckConnector, ProcessOutcome, ProcessSpec, http_exchange, run
 
 /// Maximum bytes of a handler's output to keep for the log.
 const OUTPUT_MAX_BYTES: usize = 4_096;
-/// Time limit of a command. One that runs longer is assumed to hang, and is killed.
+/// Timeout for a handler command, after which the command is assumed to be stuck and is killed.
 pub(super) const SCRIPT_LIMIT: Duration = Duration::from_secs(60 * 60);
 
-/// Name of the handler's type, for metrics.
+/// Returns the handler's type as a metric label.
 pub(super) const fn kind(handler: &WatchHandler) -> &'static str {
     match handler {
         WatchHandler::Script(_) => "script",
@@ -24,9 +25,9 @@ pub(super) const fn kind(handler: &WatchHandler) -> &'static str {
     }
 }
 
-/// Calls the handler and returns its output.
+/// Invokes the handler and returns its output.
 ///
-/// Errors: the handler failed; the text has the reason and its output.
+/// If the handler fails, the error contains the reason and the handler's output.
 pub(super) async fn call(handler: &WatchHandler, update: &WatchUpdate) -> Result<String, String> {
     match handler {
         WatchHandler::Script(args) => script(args, update).await,
@@ -112,10 +113,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_gets_the_data_and_the_index() {
+    async fn script_handler_receives_data_and_index() {
         let printed = call(&shell("cat; echo $CONSUL_INDEX"), &update()).await;
         assert_eq!(printed.as_deref(), Ok("[{\"Node\":\"a\"}]\n7\n"));
-        // One that does not read is no failure, however much there is to read.
+        // A command that ignores stdin must not fail, regardless of the input size.
         let large = WatchUpdate {
             json: "x".repeat(1 << 20).into(),
             ..update()
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_is_kept_in_part() {
+    async fn long_handler_output_is_truncated() {
         let printed = call(&shell("yes | head -c 100000"), &update())
             .await
             .unwrap();
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_carries_the_data_and_the_index() {
+    async fn http_handler_receives_data_and_index() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

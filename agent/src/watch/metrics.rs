@@ -5,7 +5,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Labels `handler` and `outcome` of a handler run.
+/// The `handler` and `outcome` labels of a handler run.
 type HandlerRunLabels = [(&'static str, &'static str); 2];
 
 /// Metrics of watches. Clones share the same counters.

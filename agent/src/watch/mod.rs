@@ -1,8 +1,8 @@
-//! Watches of the agent's configuration: call a handler whenever the result of a blocking query changes.
+//! Watches defined in the agent's configuration, which invoke a handler whenever the result of a blocking query
+//! changes.
 //!
-//! Owns: one task per watch, and the calls of handlers.
-//! Never: stores cluster state; it is a client of this agent's HTTP API, within the process.
-//! Source: Consul docs, "Watches".
+//! Each watch runs in its own task as an in-process client of the HTTP API and stores no cluster state. See the Consul
+//! docs, "Watches".
 
 mod driver;
 mod handler;
