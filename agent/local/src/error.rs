@@ -13,7 +13,7 @@ pub enum LocalErrorKind {
     Failed,
 }
 
-/// Why an operation on the local state failed or was only partly done.
+/// Error returned when an operation on the local state fails or only partially succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LocalError {
     /// The definition is invalid. Nothing changed.
@@ -30,10 +30,10 @@ pub enum LocalError {
     /// A check refers to a service that is not registered on this agent. Nothing changed.
     #[error("ServiceID {0:?} does not exist")]
     ServiceMissing(String),
-    /// A status was reported to a check that is not a TTL check. Nothing changed.
+    /// A status update was sent to a check that is not a TTL check. Nothing changed.
     #[error("CheckID {0:?} does not have associated TTL")]
     NotTtl(String),
-    /// The agent has the maximum number of services or checks. Nothing changed.
+    /// The agent has reached its limit of services or checks. Nothing changed.
     #[error(
         "this agent already has {count} {what}, which is its limit: spread them over more hosts"
     )]
@@ -42,7 +42,7 @@ pub enum LocalError {
         what: &'static str,
         count: usize,
     },
-    /// The check may not run its command. Nothing changed.
+    /// The script check policy does not allow this check to run a command. Nothing changed.
     #[error(transparent)]
     Scripts(#[from] ScriptsRefused),
     /// The change took effect, but could not be written to disk and will be lost at the next restart.
@@ -51,7 +51,7 @@ pub enum LocalError {
 }
 
 impl LocalError {
-    /// The category of this error, which determines the HTTP status.
+    /// Returns the category of this error, which determines the HTTP status.
     #[must_use]
     pub fn kind(&self) -> LocalErrorKind {
         match self {
@@ -65,7 +65,7 @@ impl LocalError {
         }
     }
 
-    /// Stable reason id.
+    /// Returns the stable reason ID of this error.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -81,7 +81,7 @@ impl LocalError {
     }
 }
 
-/// Why the local state could not be loaded. Nothing was changed.
+/// Error returned when the local state cannot be loaded. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// A directory or file under `data_dir` cannot be read or written.

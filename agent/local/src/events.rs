@@ -1,8 +1,9 @@
-//! User events that this agent receives.
+//! User events received by this agent.
 //!
-//! Owns: the content of an event, its filters, and the last 256 events that were meant for this agent.
-//! Never: sends events to other members; the gossip pool does, through [`weft_cluster::PoolMembership`].
-//! Source: Consul HTTP API, "Event".
+//! This module encodes and filters events, and retains the last 256 events that matched this agent. Events are sent to
+//! other members by the gossip pool, through [`weft_cluster::PoolMembership`].
+//!
+//! See the Consul HTTP API, "Event".
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use weft_proto::v1;
 use super::local_state::LocalState;
 use super::registration::LocalService;
 
-/// Number of events that an agent keeps; the oldest is dropped first. The same as in Consul.
+/// Number of events that an agent retains, matching Consul. The oldest event is dropped first.
 pub const EVENTS_KEPT: usize = 256;
 /// Maximum size of a compiled filter in bytes.
 const FILTER_BYTES_MAX: usize = 1 << 20;
-/// Name of the event of [`restore_notice`].
+/// Name of the event returned by [`restore_notice`].
 const RESTORED: &str = "weft:restored";
 
-/// An event that was meant for this agent.
+/// A user event that matched this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentUserEvent {
     pub id: Uuid,
@@ -39,8 +40,8 @@ pub struct AgentUserEvent {
 }
 
 impl AgentUserEvent {
-    /// The blocking-query index of a list that ends with this event: both halves of the id, combined by XOR as in
-    /// Consul.
+    /// Returns the blocking query index for a list that ends with this event. As in Consul, the index is the XOR of the
+    /// two halves of the event ID.
     #[must_use]
     pub fn index(&self) -> u64 {
         let (high, low) = self.id.as_u64_pair();
@@ -55,7 +56,7 @@ pub enum EventFilterError {
     /// A tag filter needs a service filter.
     #[error("Cannot provide tag filter without service filter")]
     TagAlone,
-    /// Not a regular expression in RE2's syntax, or one that compiles to more than 1 MiB.
+    /// The filter is not a valid RE2 regular expression, or compiles to more than 1 MiB.
     #[error("Invalid {which} filter: {why}")]
     Pattern {
         /// `node`, `service` or `tag`.
@@ -65,7 +66,7 @@ pub enum EventFilterError {
     },
 }
 
-/// The compiled filters of an event: which agents it is meant for.
+/// The compiled filters of an event, which select the agents that receive it.
 #[derive(Debug)]
 pub struct EventAudience {
     node: Option<Regex>,
@@ -77,7 +78,8 @@ impl EventAudience {
     /// Compiles the filters of `event`.
     ///
     /// # Errors
-    /// [`EventFilterError`] if a filter is invalid.
+    ///
+    /// Returns [`EventFilterError`] if a filter is invalid.
     pub fn of(event: &v1::UserEvent) -> Result<Self, EventFilterError> {
         if !event.tag_filter.is_empty() && event.service_filter.is_empty() {
             return Err(EventFilterError::TagAlone);
@@ -89,8 +91,8 @@ impl EventAudience {
         })
     }
 
-    /// Whether the event is meant for an agent with this name and these services. The service filter matches a name or
-    /// an id, and the tag filter must match a tag of the same service.
+    /// Returns `true` if the filters match an agent with this node name and these services. The service filter matches
+    /// a service's name or ID, and the tag filter must match a tag of that same service.
     pub fn includes<'a>(
         &self,
         node: &str,
@@ -116,7 +118,7 @@ impl EventAudience {
     }
 }
 
-/// Compiles a filter, within [`FILTER_BYTES_MAX`]; `None` if it is empty.
+/// Compiles a filter with a size limit of [`FILTER_BYTES_MAX`]. Returns `None` if the filter is empty.
 fn pattern(which: &'static str, text: &str) -> Result<Option<Regex>, EventFilterError> {
     if text.is_empty() {
         return Ok(None);
@@ -132,7 +134,7 @@ fn pattern(which: &'static str, text: &str) -> Result<Option<Regex>, EventFilter
         })
 }
 
-/// The events that this agent has received. Clones share them.
+/// The events that this agent has received. Clones share the same list.
 #[derive(Clone)]
 pub struct UserEvents {
     inner: Arc<UserEventsInner>,
@@ -159,7 +161,7 @@ impl UserEvents {
         }
     }
 
-    /// Registers the metrics. Call it once.
+    /// Registers the metrics. Must be called only once.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_agent_user_events",
@@ -168,7 +170,7 @@ impl UserEvents {
         );
     }
 
-    /// Handles an event from the gossip pool: keeps it if it is meant for this agent.
+    /// Handles an event from the gossip pool, retaining it if its filters match this agent.
     pub fn receive(&self, id: [u8; 16], time: u64, body: &[u8]) {
         let id = Uuid::from_bytes(id);
         let outcome = match v1::UserEvent::decode(body) {
@@ -222,21 +224,22 @@ impl UserEvents {
         audience.includes(&node, services.iter().map(|local| &local.service))
     }
 
-    /// The kept events, in the order received.
+    /// Returns the retained events in the order they were received.
     #[must_use]
     pub fn list(&self) -> Vec<AgentUserEvent> {
         self.inner.kept.lock().iter().cloned().collect()
     }
 
-    /// Changes whenever an event is kept. To wait without missing one, subscribe first, then read the list.
+    /// Returns a receiver that is notified whenever an event is added. To avoid missing an event, subscribe before
+    /// reading the list.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.inner.changed.subscribe()
     }
 }
 
-/// The event that tells all agents that a snapshot has replaced the catalog. No node name matches its filter, so agents
-/// of earlier versions ignore it.
+/// Returns the event that notifies all agents that the catalog was restored from a snapshot. Its filter matches no node
+/// name, so older agents ignore it.
 #[must_use]
 pub fn restore_notice() -> v1::UserEvent {
     v1::UserEvent {
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_for_those_its_filters_match() {
+    fn event_filters_match_node_service_and_tag() {
         let here = [
             service("web-1", "web", &["v1", "blue"]),
             service("db", "db", &["primary"]),
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_that_cannot_work_are_named() {
+    fn invalid_filter_is_identified_in_error() {
         let refusal = |filters| EventAudience::of(&event(filters)).unwrap_err().to_string();
         assert_eq!(
             refusal(["", "", "x"]),
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_256_are_kept_and_watchers_wake() {
+    fn last_256_events_are_retained_and_watchers_notified() {
         let node = v1::Node {
             name: "n1".to_owned(),
             ..Default::default()

@@ -1,11 +1,11 @@
-//! Ids of services and checks, compared case-insensitively, as in the catalog.
+//! Case-insensitive handling of service and check IDs, matching the catalog.
 //!
-//! Owns: [`ById`], a map with case-insensitive keys, and [`same_id`].
-//! Never: changes the spelling of an id; the map's values keep it.
+//! Provides [`ById`], a map with case-insensitive keys, and [`same_id`]. The map's values preserve the original case of
+//! each ID.
 //!
-//! The catalog stores services and checks under their ids in lower case. If this agent kept two entries whose ids
-//! differ only in case, they would overwrite each other in the catalog, and removing one would remove both. So a
-//! later registration replaces the earlier one here as well.
+//! The catalog stores services and checks under lowercased IDs. Two local entries with IDs that differ only in case
+//! would overwrite each other in the catalog, and removing either would remove both. A later registration therefore
+//! replaces the earlier registration locally as well.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub(super) fn lowercase_id(id: &str) -> Cow<'_, str> {
     }
 }
 
-/// Whether two ids refer to the same service or check.
+/// Returns `true` if two IDs refer to the same service or check.
 pub(super) fn same_id(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b)
 }

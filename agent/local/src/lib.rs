@@ -1,16 +1,15 @@
 //! Local state of this agent: registered services and checks, maintenance mode, and their synchronization with the
 //! catalog.
 //!
-//! A registration is entered in the table, saved on disk, and only then confirmed to the client
-//! ([`LocalState::register_service`]). Anti-entropy (`sync`) writes it to the catalog in the background, and retries
-//! until that succeeds. If the agent restarts earlier, [`LocalState::open`] restores the registration, and the first
-//! comparison with the catalog finds it missing there. Registrations from configuration files are not saved, but read
-//! again at every start.
+//! A registration is added to the table and saved to disk before it is acknowledged to the client
+//! ([`LocalState::register_service`]). Anti-entropy (`sync`) writes it to the catalog in the background, retrying until
+//! it succeeds. If the agent restarts before then, [`LocalState::open`] restores the registration, and the first full
+//! sync adds it to the catalog. Registrations from configuration files are not saved, but are re-read on every startup.
 //!
-//! Owns: the table of registrations, its files under `data_dir`, the tasks that run checks, anti-entropy.
-//! Never: serves HTTP, authorizes requests, or depends on how the cluster replicates; it reaches the catalog through
+//! This crate also runs the checks. It does not serve HTTP or authorize requests, and accesses the catalog only through
 //! [`weft_cluster::Backend`].
-//! Source: Consul docs, "Anti-Entropy", "Health check configuration reference".
+//!
+//! See the Consul docs, "Anti-Entropy" and "Health check configuration reference".
 
 mod check;
 mod config;

@@ -1,7 +1,4 @@
-//! The checks that represent maintenance mode.
-//!
-//! Owns: their ids, names and default texts, as in Consul.
-//! Never: decides who may set them.
+//! Builds the checks that represent maintenance mode, with the same IDs, names and default messages as Consul.
 
 use weft_config::definition::CheckStatus;
 use weft_config::definition::{CheckDefinition, CheckKind, CheckThresholds};
@@ -40,7 +37,8 @@ pub(super) fn check(namespace: &str, service_id: &str, reason: &str) -> CheckDef
     }
 }
 
-/// Id of the check that [`check`] returns. Like `service_id`, it is a key: `shop/_service_maintenance:db`.
+/// Returns the ID of the check built by [`check`]. Like `service_id`, the ID includes the namespace, for example
+/// `shop/_service_maintenance:db`.
 pub(super) fn id(namespace: &str, service_id: &str) -> String {
     if service_id.is_empty() {
         return NODE_MAINTENANCE.to_owned();
@@ -50,7 +48,7 @@ pub(super) fn id(namespace: &str, service_id: &str) -> String {
     service.sibling(&short).key().into_owned()
 }
 
-/// The namespace in the id of a maintenance check; empty for `default`.
+/// Returns the namespace from a maintenance check's ID, or an empty string for the `default` namespace.
 pub(super) fn namespace_of(check_id: &str) -> &str {
     let before = check_id.split_once(SERVICE_MAINTENANCE);
     before.map_or("", |(before, _)| before.trim_end_matches('/'))

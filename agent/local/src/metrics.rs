@@ -1,6 +1,5 @@
-//! What is counted while checks run and the catalog is synchronized.
-//!
-//! Owns: [`LocalMetrics`]. Never: reads the registrations; `metrics_collector` does.
+//! Defines [`LocalMetrics`], the metrics for check runs and catalog syncs. Metrics derived from the registrations are
+//! in `metrics_collector`.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -37,9 +36,9 @@ struct SyncKindLabel {
     kind: SyncKind,
 }
 
-/// Labels `type` and `outcome` of a check run.
+/// The `type` and `outcome` labels of a check run.
 type CheckRunLabels = [(&'static str, &'static str); 2];
-/// Label `type` of a check run.
+/// The `type` label of a check run.
 type CheckTypeLabels = [(&'static str, &'static str); 1];
 
 /// Counts a check as waiting until dropped.
@@ -81,7 +80,7 @@ impl LocalMetrics {
         }
     }
 
-    /// Registers what is counted here (`weft_agent_…`).
+    /// Registers the metrics defined in this module (`weft_agent_…`).
     pub(super) fn register_counters(&self, registry: &mut Registry) {
         registry.register(
             "weft_agent_sync_duration_seconds",

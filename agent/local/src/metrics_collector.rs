@@ -1,7 +1,5 @@
-//! Metrics that are read from the registrations at each scrape.
-//!
-//! Owns: the gauges of services, checks and entries out of sync, and the totals of the registration log.
-//! Never: counts; [`super::metrics`] does.
+//! Metrics computed from the registrations on every scrape: the numbers of services, checks and out-of-sync entries,
+//! and the registration log's totals. Event counters are in [`super::metrics`].
 
 use std::fmt;
 

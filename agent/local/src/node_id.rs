@@ -1,7 +1,5 @@
-//! The id of this node, which stays the same across restarts.
-//!
-//! Owns: the file `node-id` in `data_dir`. Never: changes an id that was given out, unless the configuration sets
-//! another one.
+//! Persists this node's ID in the file `node-id` in `data_dir`. The ID is stable across restarts and changes only if
+//! the configuration sets a different ID.
 
 use std::io;
 use std::path::Path;
@@ -11,11 +9,12 @@ use super::error::OpenError;
 /// Name of the file in `data_dir`.
 const NODE_ID: &str = "node-id";
 
-/// Returns this node's id, a lower-case UUID: `configured`, else the one in `data_dir/node-id`, else a new one,
-/// which is saved there. Without `data_dir`, each start generates a new id.
+/// Returns this node's ID as a lowercase UUID. Uses `configured` if set, then the ID in `data_dir/node-id`, and
+/// otherwise generates and saves a new ID. Without `data_dir`, a new ID is generated on every startup.
 ///
-/// Errors: [`OpenError`] when the file cannot be read or written, or does not contain a UUID.
-/// Source: Consul docs, "Agent configuration reference", `node_id`.
+/// Returns [`OpenError`] if the file cannot be read or written, or does not contain a UUID.
+///
+/// See `node_id` in the Consul docs, "Agent configuration reference".
 pub fn node_id(data_dir: Option<&Path>, configured: Option<&str>) -> Result<String, OpenError> {
     let Some(dir) = data_dir else {
         return Ok(configured.map_or_else(weft_proto::ids::new_uuid, str::to_lowercase));

@@ -1,7 +1,5 @@
-//! Converts registrations and check states to the JSON objects of [`super::store`], and back at a restart.
-//!
-//! Owns: the JSON formats of saved services, checks and check states.
-//! Never: writes registrations except through the store, or decides what is registered.
+//! Defines the JSON formats of saved services, checks and check states, and converts them to and from the objects in
+//! [`super::store`]. All writes go through the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,19 +29,20 @@ pub(super) struct PersistedRegistrations {
     pub(super) states: BTreeMap<String, SavedCheckState>,
     pub(super) sidecar_ports: BTreeMap<String, u16>,
     pub(super) tags: BTreeMap<String, RegisteredTags>,
-    /// The tags that services had in Consul's catalog, at the first start in its place.
+    /// Service tags imported from Consul's catalog. Set only on the first startup after migrating from Consul.
     pub(super) inherited_tags: BTreeMap<String, Vec<String>>,
-    /// Registrations may be missing: the log was damaged or deleted, or `data_dir` is new.
+    /// True if registrations may be missing, because the log was corrupted or deleted, or `data_dir` is new.
     pub(super) lost: bool,
 }
 
 impl PersistedRegistrations {
-    /// Makes the checks critical until their next result, also those whose definition names another first status.
+    /// Marks all saved checks as critical until their next result, even if their definition specifies a different
+    /// initial status.
     pub(super) fn forget_results(&mut self, store: &RegistrationStore) {
         for (id, state) in &mut self.states {
             state.status = CheckStatus::Critical;
             "No result since the machine rebooted".clone_into(&mut state.output);
-            // Not waited for, like every change of a saved status.
+            // As with every change to a saved status, do not wait for the write.
             drop(store.remove(SavedObjectKind::State, id));
         }
     }
@@ -57,12 +56,14 @@ pub(super) struct SavedCheckState {
     pub(super) validity: SavedCheckValidity,
 }
 
-/// How long a saved status remains valid.
+/// Condition under which a saved status remains valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SavedCheckValidity {
-    /// For TTL checks: the remaining time; after a restart, the deadline on the monotonic clock.
+    /// Validity of a TTL check's status. Holds the remaining time when loaded, which is then converted to a deadline on
+    /// the monotonic clock.
     Until(Duration),
-    /// For polled checks: until the first result, if the check still has this [`check_form::fingerprint`].
+    /// Validity of a polled check's status. The status is valid until the first result, provided that the check still
+    /// has this `check_json::fingerprint`.
     SameDefinition(String),
 }
 
@@ -79,12 +80,12 @@ pub(super) fn check_object(check: &CheckDefinition) -> Value {
     json!({"Maintenance": check.kind == CheckKind::Maintenance, "Check": check_json::to_value(check)})
 }
 
-/// The saved state of a check that is not a TTL check.
+/// Builds the saved state object for a non-TTL check.
 pub(super) fn result_object(check: &CheckDefinition, status: CheckStatus, output: &str) -> Value {
     json!({"CheckID": check.id, "Status": status.as_str(), "Output": output, "Kind": check_json::fingerprint(check)})
 }
 
-/// The saved state of a TTL check.
+/// Builds the saved state object for a TTL check.
 pub(super) fn state_object(
     id: &str,
     status: CheckStatus,
@@ -94,12 +95,12 @@ pub(super) fn state_object(
     json!({"CheckID": id, "Status": status.as_str(), "Output": output, "Expires": expires.get()})
 }
 
-/// The port assigned to the sidecar of a service from a configuration file.
+/// Builds the saved object that records the port assigned to a sidecar from a configuration file.
 pub(super) fn port_object(id: &str, port: u16) -> Value {
     json!({"ServiceID": id, "Port": port})
 }
 
-/// Returns the id under which an object is saved, or why the object is invalid.
+/// Returns the ID under which an object is saved, or an error message if the object is invalid.
 pub(super) fn id_of(kind: SavedObjectKind, object: &Value) -> Result<String, String> {
     match kind {
         SavedObjectKind::Service => read_service(object).map(|service| service.service.id),
@@ -112,7 +113,7 @@ pub(super) fn id_of(kind: SavedObjectKind, object: &Value) -> Result<String, Str
     }
 }
 
-/// Parses the saved objects. Invalid ones are moved to separate files. `now` is the wall-clock time.
+/// Parses the saved objects, moving invalid objects to separate files. `now` is the wall-clock time.
 pub(super) fn read(
     root: &Path,
     store: &RegistrationStore,
@@ -132,7 +133,7 @@ pub(super) fn read(
         }
         if let Some(tags) = tags::read_inherited(&object) {
             saved.inherited_tags.extend([tags]);
-            // They are for this start only: afterwards the catalog has them.
+            // Inherited tags are needed only for this startup, because they are then written to the catalog.
             drop(store.remove(kind, &id));
             continue;
         }
@@ -143,7 +144,7 @@ pub(super) fn read(
             SavedObjectKind::Check => read_check(&object).map(|check| saved.checks.push(check)),
             SavedObjectKind::State => read_state(&object, now).map(|state| match state {
                 Some((id, state)) => drop(saved.states.insert(id, state)),
-                // Expired. Not waited for: if the removal is lost, the next start repeats it.
+                // Remove the expired state without waiting. If the removal is lost, it is repeated on the next startup.
                 None => drop(store.remove(kind, &id)),
             }),
             SavedObjectKind::SidecarPort => {
@@ -158,9 +159,9 @@ pub(super) fn read(
     saved
 }
 
-/// The services and checks in the data directory of Consul's agent that this agent would not run, each with the reason.
+/// Returns the services and checks in a Consul agent's data directory that this agent cannot run, each with the reason.
 ///
-/// Errors: the directory cannot be read.
+/// Returns an error if the directory cannot be read.
 pub fn unusable_registrations(
     root: &Path,
     scripts: ScriptCheckPolicy,
@@ -221,7 +222,7 @@ fn read_port(object: &Value) -> Result<(String, u16), String> {
     Ok((id.to_owned(), port.ok_or("its Port is invalid")?))
 }
 
-/// Returns `None` if the state has expired.
+/// Parses a saved check state. Returns `None` if the state has expired.
 fn read_state(
     object: &Value,
     now: UnixMillis,

@@ -1,6 +1,7 @@
 //! The proxies of the pods on this node.
 //!
-//! Never: saves them, or writes them to the catalog. The controller registers pods, so that their health does not depend on this agent.
+//! They are neither persisted nor written to the catalog by this agent. The controller registers pods, so that their
+//! health does not depend on the agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

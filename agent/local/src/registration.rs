@@ -1,6 +1,5 @@
-//! What is registered on this agent, as callers see it.
-//!
-//! Owns: [`LocalService`], [`LocalCheck`] and their health and totals. Never: stores them; the table does.
+//! Public types that describe this agent's registrations: [`LocalService`], [`LocalCheck`], and their health and
+//! totals. The registrations themselves are stored in the table.
 
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use weft_proto::v1;
 /// Options of a service registration.
 #[derive(Clone, Copy, Debug)]
 pub struct RegisterOptions {
-    /// Removes checks of this service that the definition does not include.
+    /// If true, removes the service's existing checks that are not in the new definition.
     pub replace_existing_checks: bool,
     pub source: RegistrationSource,
 }
@@ -18,18 +17,20 @@ pub struct RegisterOptions {
 /// A registered service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocalService {
-    /// The catalog's record of the service; its indexes are 0.
+    /// The service's catalog record, with its Raft indexes set to 0.
     pub service: v1::Service,
     /// ACL token of the registration; if empty, the agent's own token is used.
     pub token: String,
     pub source: RegistrationSource,
-    /// Registered through `Connect.SidecarService` of another service, and deregistered together with it.
+    /// True if this service was registered through another service's `Connect.SidecarService`. It is deregistered
+    /// together with that service.
     pub is_sidecar: bool,
     pub container: Option<Arc<weft_config::definition::ContainerOrigin>>,
 }
 
 impl LocalService {
-    /// Whether it stays out of the catalog: it only gives a container its identity.
+    /// Returns `true` if this service is not written to the catalog, because it exists only to give a one-off container
+    /// an identity.
     pub(crate) fn is_local_only(&self) -> bool {
         self.container
             .as_ref()
@@ -40,7 +41,7 @@ impl LocalService {
 /// A registered check and its current status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocalCheck {
-    /// The catalog's record of the check; its indexes are 0.
+    /// The check's catalog record, with its Raft indexes set to 0.
     pub record: v1::Check,
     pub definition: Arc<CheckDefinition>,
     pub source: RegistrationSource,
@@ -49,7 +50,7 @@ pub struct LocalCheck {
 /// A service's health as seen from this host (`/v1/agent/health/service/…`).
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServiceHealth {
-    /// The worst status among the checks of the service and of the node; maintenance outranks all others.
+    /// Worst status among the service's and the node's checks. Maintenance takes precedence over any other status.
     pub status: AggregateStatus,
     pub service: Arc<LocalService>,
     /// Checks of the service and of the node, sorted by id.
@@ -67,9 +68,9 @@ pub struct LocalCounts {
     pub passing: usize,
     pub warning: usize,
     pub critical: usize,
-    /// Entries that differ from the catalog, including removals that it has not applied yet.
+    /// Number of entries that are out of sync with the catalog, including pending removals.
     pub out_of_sync: usize,
-    /// Catalog entries that this agent does not remove, because it lost its saved registrations and they may be its
-    /// own.
+    /// Number of unknown catalog entries that are retained because the agent lost its saved registrations and may have
+    /// registered them.
     pub kept_unknown: usize,
 }

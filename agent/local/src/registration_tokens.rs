@@ -1,8 +1,8 @@
-//! The ACL token for each write to the catalog.
+//! Selects the ACL token for each catalog write: either the registration's token or one of the agent's tokens.
 //!
-//! Owns: which token writes an entry: that of its registration, or one of the agent's.
-//! Never: decides what a token allows; the servers do. The secrets are neither logged nor stored here.
-//! Source: Consul docs, "Agent configuration reference", `acl.tokens`.
+//! Authorization is performed by the servers. Secrets are neither logged nor stored here.
+//!
+//! See `acl.tokens` in the Consul docs, "Agent configuration reference".
 
 use std::sync::Arc;
 
@@ -13,31 +13,31 @@ use super::registration::LocalService;
 /// Returns the agent's current tokens. They may change while the agent runs.
 pub type RegistrationTokenSource = Arc<dyn Fn() -> RegistrationTokens + Send + Sync>;
 
-/// Secrets of the agent's own tokens for catalog writes; each is empty if it is not set.
+/// Secrets of the agent's tokens for catalog writes. An unset token is an empty string.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RegistrationTokens {
-    /// `acl.tokens.agent`: writes the node, its checks, and all removals.
+    /// Token used for the node, node checks and all removals (`acl.tokens.agent`).
     pub agent: Arc<str>,
-    /// `acl.tokens.config_file_service_registration`: writes services from configuration files.
+    /// Token used for services from configuration files (`acl.tokens.config_file_service_registration`).
     pub config_files: Arc<str>,
-    /// `acl.tokens.default`: writes all other services, and replaces tokens that are not set.
+    /// Token used for all other services, and as the fallback for unset tokens (`acl.tokens.default`).
     pub default: Arc<str>,
-    /// ACLs are enabled, so the catalog may hide entries from this agent.
+    /// True if ACLs are enabled, in which case the catalog may hide entries from this agent.
     pub are_required: bool,
 }
 
-/// The token of one catalog write.
+/// The token used for a catalog write.
 #[derive(Clone)]
 pub(super) struct WriteToken {
-    /// Empty: the anonymous token.
+    /// Token secret, or an empty string for the anonymous token.
     pub(super) secret: Arc<str>,
-    /// The setting that it comes from, for log messages.
+    /// Name of the setting that provided the token, for log messages.
     pub(super) setting: &'static str,
 }
 
 impl RegistrationTokens {
-    /// The token for the node record, the checks of the node, and removals. A service's own token may have been
-    /// deleted by the time the service is removed; write access to the node is enough to remove it.
+    /// Returns the token for the node record, node checks and removals. Removals use this token because a service's own
+    /// token may already have been deleted, and write access to the node is sufficient.
     pub(super) fn for_node(&self) -> WriteToken {
         self.or_default(&self.agent, "acl.tokens.agent")
     }
@@ -55,7 +55,8 @@ impl RegistrationTokens {
         }
     }
 
-    /// `token`: that of the check's definition. `service`: the one that the check belongs to; `None`: the node.
+    /// Returns the token for writing a check. `token` is the token in the check's definition. `service` is the check's
+    /// service, or `None` for a node check.
     pub(super) fn for_check(&self, token: &str, service: Option<&LocalService>) -> WriteToken {
         match service {
             _ if !token.is_empty() => registered(token),
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_token_that_is_set_writes_an_entry() {
+    fn most_specific_configured_token_is_selected() {
         let tokens = |agent: &str, files: &str, default: &str| RegistrationTokens {
             agent: agent.into(),
             config_files: files.into(),

@@ -1,7 +1,7 @@
-//! The rules for services that `weft run` supervises.
+//! Special handling for services supervised by `weft run`.
 //!
-//! Owns: the phase of the program in the output of its check, and when a critical service stays registered.
-//! Never: affects other services; they behave as in Consul.
+//! Check output is annotated when the program is starting or stopping, and a critical service remains registered while
+//! it is supervised or in maintenance. All other services behave as in Consul.
 
 use weft_config::definition::supervised::{RUN_CHECK, STARTING, STOPPING, is_drain_reason};
 use weft_config::definition::{CheckKind, CheckStatus};
@@ -11,10 +11,10 @@ use crate::table::{CheckEntry, LocalTable};
 use crate::{LocalError, LocalState, maintenance};
 
 impl LocalState {
-    /// Records that `weft run` still supervises the service: its `deregister_critical_service_after` starts again, and the TTL check of
-    /// a worker passes.
+    /// Records a heartbeat from `weft run` for the service. This resets the `deregister_critical_service_after` timer
+    /// and marks a worker's TTL check as passing.
     ///
-    /// Errors: [`LocalError::UnknownService`]; [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownService`] or [`LocalError::NotSaved`].
     pub async fn record_heartbeat(&self, id: &str) -> Result<(), LocalError> {
         let ttl_check = {
             let mut table = self.inner.table.lock();
@@ -42,7 +42,7 @@ impl LocalState {
         }
     }
 
-    /// Whether the catalog has the service and the current status of its checks.
+    /// Returns `true` if the service and all of its checks are in sync with the catalog.
     #[must_use]
     pub fn is_in_sync(&self, id: &str) -> bool {
         let table = self.inner.table.lock();
@@ -63,7 +63,8 @@ impl CheckEntry {
 }
 
 impl LocalTable {
-    /// Marks the output of a check that fails because the program is starting or stopping, so that it is not taken for an outage.
+    /// Prefixes the output of a check that fails because the program is starting or stopping, so that the failure is
+    /// not mistaken for an outage.
     pub(super) fn with_program_phase(
         &self,
         id: &str,
@@ -87,7 +88,8 @@ impl LocalTable {
         }
     }
 
-    /// Deregistering a stopped program would end an operator's maintenance mode, and it would get traffic at its next start.
+    /// Returns `true` if the check belongs to a supervised service that an operator has put into maintenance.
+    /// Deregistering the service would clear maintenance mode, so the program would receive traffic on its next start.
     pub(super) fn is_kept_for_maintenance(&self, entry: &CheckEntry) -> bool {
         entry.is_run_check()
             && self

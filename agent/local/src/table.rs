@@ -1,7 +1,6 @@
-//! The table of registered services and checks.
+//! The table of registered services and checks, including each check's status and each entry's sync state.
 //!
-//! Owns: the registrations, the status of each check, and whether each entry is in sync with the catalog.
-//! Never: awaits, performs IO, or reads a clock. `now` (monotonic) is a parameter.
+//! This module performs no I/O and reads no clock: the caller passes in the monotonic time as `now`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +32,7 @@ pub(super) const CHECKS_MAX: usize = 131_072;
 pub(super) struct ServiceEntry {
     pub(super) local: Arc<LocalService>,
     pub(super) in_sync: bool,
-    /// The catalog refused the last write. Not written again until the next full comparison.
+    /// True if the catalog rejected the last write. The entry is not retried until the next full comparison.
     pub(super) blocked: bool,
     /// Table revision of the last change. A finished write marks the entry as in sync only if it contained this
     /// revision.
@@ -49,17 +48,18 @@ pub(super) struct CheckEntry {
     pub(super) output: String,
     streak: ResultStreak,
     pub(super) critical_since: Option<Duration>,
-    /// When the check was registered; `None` once it has passed, and if its status was restored.
+    /// Time at which the check was registered. `None` once the check has passed, or if its status was restored from
+    /// disk.
     pub(super) starting_since: Option<Duration>,
-    /// When a TTL check becomes critical unless the application reports; `None` once it has expired.
+    /// Deadline at which a TTL check becomes critical unless it is updated. `None` once the TTL has expired.
     ttl_deadline: Option<Duration>,
     pub(super) in_sync: bool,
     /// See [`ServiceEntry::blocked`].
     pub(super) blocked: bool,
-    /// When new output is written to the catalog if the status does not change.
+    /// Time at which a pending output-only change is written to the catalog.
     pub(super) output_due: Option<Duration>,
     pub(super) revision: u64,
-    /// The status was restored from disk and has not been confirmed by a run yet.
+    /// True if the status was restored from disk and has not been confirmed by a run yet.
     pub(super) restored: bool,
     /// The status saved on disk for the current definition.
     pub(super) saved_status: Option<CheckStatus>,
@@ -86,7 +86,7 @@ impl CheckEntry {
             SavedCheckValidity::SameDefinition(_) => None,
         });
         let restored = saved.is_some();
-        // A status from Consul is saved again, with the definition that it belongs to.
+        // A status imported from Consul must be saved again, together with its definition's fingerprint.
         let is_inherited = saved.as_ref().is_some_and(|saved| matches!(&saved.validity, SavedCheckValidity::SameDefinition(kind) if kind == INHERITED_STATUS));
         let streak = if restored {
             ResultStreak::default()
@@ -139,11 +139,12 @@ impl DeregisteredEntry {
 pub(super) struct LocalTable {
     pub(super) node: v1::Node,
     pub(super) node_in_sync: bool,
-    /// The catalog refused the node record. Not written again until the next full comparison.
+    /// True if the catalog rejected the node record. The record is not retried until the next full comparison.
     pub(super) node_blocked: bool,
-    /// The node record is written on its own from now on, because a write with other entries was denied.
+    /// True if the node record must be written separately, because a write that combined it with other entries was
+    /// denied.
     pub(super) node_alone: bool,
-    /// A write or comparison has failed since the catalog last had all entries.
+    /// True if a write or comparison has failed since the catalog was last fully in sync.
     pub(super) has_sync_failed: bool,
     /// The agent's tokens, as of the last time that writes were planned.
     pub(super) tokens: RegistrationTokens,
@@ -153,13 +154,12 @@ pub(super) struct LocalTable {
     pub(super) deregistered_checks: ById<DeregisteredEntry>,
     /// Entries that are out of sync and not part of a write in progress.
     pub(super) unsynced: UnsyncedEntries,
-    /// Saved states of checks that were not registered again since the restart. The remaining times of TTL checks
-    /// have been converted to deadlines.
+    /// Saved states of checks that have not been re-registered since the restart. The remaining TTLs have been
+    /// converted to deadlines.
     pub(super) saved_states: ById<SavedCheckState>,
     /// Saved checks of services that are not registered yet, because the configuration files have not been read.
     pub(super) orphans: Vec<CheckDefinition>,
-    /// Ports assigned to sidecars from configuration files, including those saved before a restart, by the
-    /// sidecar's id.
+    /// Ports assigned to sidecars from configuration files, keyed by sidecar ID. Includes ports saved before a restart.
     pub(super) sidecar_ports: ById<u16>,
     /// Tags of services with `EnableTagOverride`.
     pub(super) tags: TagOverrides,
@@ -352,7 +352,7 @@ impl LocalTable {
             }
         };
         if entry.is_drain() {
-            // Alias checks and the history of changes have only the output, not the notes.
+            // Copy the notes to the output, because alias checks and the change history expose only the output.
             entry.output.clone_from(&entry.definition.notes);
         } else if entry.definition.kind == CheckKind::Maintenance {
             entry.output.clear();
@@ -415,8 +415,8 @@ impl LocalTable {
 
     /// Records the tags of services from configuration files. Must be called before the services are registered.
     ///
-    /// After a start, the services are assumed to have been registered before the restart as well, so their tags
-    /// count as written unless saved data shows otherwise.
+    /// On the first call after startup, the services are assumed to have been registered before the restart. Their tags
+    /// are therefore treated as already written, unless the saved data indicates otherwise.
     pub(super) fn expect_file_tags(&mut self, services: &[ServiceDefinition]) {
         if !self.tags.files_were_read() {
             let sidecars = services.iter().filter_map(|one| one.sidecar.as_deref());
@@ -437,15 +437,16 @@ impl LocalTable {
             return;
         };
         entry.restored = false;
-        // Below the threshold, the output is not updated either, because it would contradict the status.
+        // Until the threshold is reached, keep the old output as well, because the new output would contradict the
+        // status.
         if let Some(status) = entry.streak.step(result, &entry.definition.thresholds) {
             let output = self.with_program_phase(id, status, output);
             self.set_status(id, status, output, now, due);
         }
     }
 
-    /// Sets status and output immediately. `due`: when new output may be written to the catalog if the status is
-    /// unchanged.
+    /// Sets the status and output without applying thresholds. `due` is the time at which an output-only change may be
+    /// written to the catalog.
     pub(super) fn set_status(
         &mut self,
         id: &str,
@@ -462,7 +463,7 @@ impl LocalTable {
         if same_status && entry.output == output {
             return;
         }
-        // The first result says why a new service is critical.
+        // Sync the first output immediately, because it explains why a new service is critical.
         let is_first = entry.output.is_empty();
         self.revision = revision;
         entry.status = status;
@@ -507,8 +508,8 @@ impl LocalTable {
         Ok(ttl)
     }
 
-    /// Makes a TTL check critical if it has expired. Returns whether it did, and the time until the next call;
-    /// `None` if there is no such TTL check.
+    /// Marks a TTL check as critical if it has expired. Returns whether the check just expired, and the time until this
+    /// method should be called again. Returns `None` if there is no such TTL check.
     pub(super) fn expire_ttl(&mut self, id: &str, now: Duration) -> Option<(bool, Duration)> {
         let entry = self.checks.get_mut(id)?;
         let CheckKind::Ttl { ttl } = entry.definition.kind else {
@@ -533,7 +534,7 @@ impl LocalTable {
         }
     }
 
-    /// Number of entries that differ from the catalog.
+    /// Returns the number of entries that are out of sync with the catalog.
     pub(super) fn out_of_sync(&self) -> usize {
         usize::from(!self.node_in_sync)
             + self
@@ -546,7 +547,8 @@ impl LocalTable {
             + self.deregistered_checks.len()
     }
 
-    /// Marks checks whose delayed output update is due as out of sync. Returns when the next one is due.
+    /// Marks checks as out of sync when their delayed output update is due. Returns the time at which the next update
+    /// is due.
     pub(super) fn release_outputs(&mut self, now: Duration) -> Option<Duration> {
         while let Some(output) = self.unsynced.next_output() {
             let (due, id) = &output;
@@ -577,7 +579,7 @@ impl LocalTable {
         }
     }
 
-    /// Pairs of service id and check id where the check has been critical for longer than
+    /// Returns the service ID and check ID of each check that has been critical for longer than
     /// `deregister_critical_service_after`.
     pub(super) fn overdue_services(&self, now: Duration) -> Vec<(String, String)> {
         self.checks
@@ -598,8 +600,8 @@ impl LocalTable {
             .collect()
     }
 
-    /// The checks that an alias check mirrors: those of the node and of `service_id`, except the alias check
-    /// `own_id`.
+    /// Returns the checks that an alias check mirrors: the node's checks and the checks of `service_id`, excluding the
+    /// alias check `own_id` itself.
     pub(super) fn mirrored_checks<'a>(
         &'a self,
         service_id: &'a str,
@@ -619,12 +621,12 @@ impl LocalTable {
             })
     }
 
-    /// Revision of the last change.
+    /// Returns the revision of the last change.
     pub(super) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The catalog's record of the check; its indexes are 0.
+    /// Builds the check's catalog record, with its Raft indexes set to 0.
     pub(super) fn check_record(&self, entry: &CheckEntry) -> v1::Check {
         let definition = &entry.definition;
         let service = self
@@ -663,7 +665,7 @@ impl LocalTable {
         }
     }
 
-    /// A service with the checks of the service and of the node, and their aggregate status.
+    /// Returns a service with its checks, the node's checks and their aggregate status.
     pub(super) fn health(&self, id: &str) -> Option<ServiceHealth> {
         let service = Arc::clone(&self.services.get(id)?.local);
         let mut status = AggregateStatus::Passing;

@@ -1,11 +1,12 @@
-//! Tags of services with `EnableTagOverride`, which API clients may change directly in the catalog.
+//! Tracks the tags of services with `EnableTagOverride`, which API clients may change directly in the catalog.
 //!
-//! A registration with this agent replaces the catalog's tags. Once these have been written, different tags in the
-//! catalog are a later change, which the agent takes over instead of reverting it.
+//! Registering a service with this agent overwrites the tags in the catalog. Once the registered tags have been
+//! written, any different tags in the catalog are a later change, which the agent adopts instead of reverting.
 //!
-//! Owns: the registered tags, whether they have been written to the catalog, and their format on disk.
-//! Never: reads the catalog; anti-entropy does.
-//! Source: Consul docs, "Anti-Entropy", "Enable tag override".
+//! This module records the registered tags and whether they have been written, and defines their on-disk format. The
+//! catalog is read by anti-entropy.
+//!
+//! See the Consul docs, "Anti-Entropy", section "Enable tag override".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +16,15 @@ use weft_proto::v1;
 
 use super::ids::{ById, lowercase_id};
 
-/// `Kind` of the saved objects. They have the format of a check's state, so that older versions treat them as the
-/// state of a check that no longer exists, and delete them.
+/// `Kind` value of saved tag objects. They use the check state format, so that older versions treat them as the state
+/// of a removed check and delete them.
 const KIND: &str = "registered tags";
 
 /// The tags of one registered service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RegisteredTags {
     tags: Vec<String>,
-    /// The tags have been written to the catalog.
+    /// True if the tags have been written to the catalog.
     is_written: bool,
 }
 
@@ -31,11 +32,11 @@ pub(super) struct RegisteredTags {
 #[derive(Debug, Default)]
 pub(super) struct TagOverrides {
     services: ById<RegisteredTags>,
-    /// Ids, in lower case, of services whose entry here changed since it was saved.
+    /// Lowercased IDs of the services with unsaved changes.
     unsaved: BTreeSet<String>,
-    /// The configuration files have been read since the start.
+    /// True once the configuration files have been read after startup.
     has_files: bool,
-    /// The tags that services had in Consul's catalog, until they are registered.
+    /// Tags imported from Consul's catalog, kept until the service is registered.
     inherited: ById<Vec<String>>,
 }
 
@@ -64,15 +65,16 @@ impl TagOverrides {
         }
     }
 
-    /// Records a registration from before the restart. Its tags count as written, unless saved data shows
-    /// otherwise.
+    /// Records a registration from before the restart. Its tags are treated as already written, unless the saved data
+    /// indicates otherwise.
     pub(super) fn assume_written(&mut self, service: &v1::Service) {
         if service.enable_tag_override && !self.services.contains_key(&service.id) {
             self.put(service, true);
         }
     }
 
-    /// The tags with which a service starts in place of its registered ones. They are returned once.
+    /// Removes and returns the tags imported from Consul, which a service initially uses instead of its registered
+    /// tags.
     pub(super) fn take_inherited(&mut self, id: &str) -> Option<Vec<String>> {
         self.inherited.remove(id)
     }
@@ -84,13 +86,13 @@ impl TagOverrides {
         self.unsaved.insert(lowercase_id(&service.id).into_owned());
     }
 
-    /// Whether the registered tags have been written to the catalog, so that the catalog's current tags take
+    /// Returns `true` if the registered tags have been written to the catalog, after which the catalog's tags take
     /// precedence.
     pub(super) fn are_written(&self, id: &str) -> bool {
         self.services.get(id).is_some_and(|known| known.is_written)
     }
 
-    /// Records that the catalog has the registered service.
+    /// Records that the service's registered tags have been written to the catalog.
     pub(super) fn written(&mut self, id: &str) {
         if let Some(known) = self.services.get_mut(id).filter(|known| !known.is_written) {
             known.is_written = true;
@@ -98,17 +100,17 @@ impl TagOverrides {
         }
     }
 
-    /// The registered tags of a service.
+    /// Returns the registered tags of a service.
     pub(super) fn get(&self, id: &str) -> Option<&RegisteredTags> {
         self.services.get(id)
     }
 
-    /// Ids, in lower case, of all services with registered tags.
+    /// Returns the lowercased IDs of all services with registered tags.
     pub(super) fn service_ids(&self) -> impl Iterator<Item = &String> {
         self.services.keys()
     }
 
-    /// Returns the ids of the services whose tags changed since the last call. The caller must save them.
+    /// Returns the IDs of services with tag changes since the last call. The caller must save these changes.
     pub(super) fn take_unsaved(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.unsaved)
     }
@@ -118,7 +120,7 @@ impl TagOverrides {
         std::mem::replace(&mut self.has_files, true)
     }
 
-    /// Removes the data of a service, so that its next registration sets the tags in any case.
+    /// Removes a service's entry, so that its next registration always overwrites the tags.
     pub(super) fn forget(&mut self, id: &str) {
         if self.services.remove(id).is_some() {
             self.unsaved.insert(lowercase_id(id).into_owned());
@@ -126,12 +128,12 @@ impl TagOverrides {
     }
 }
 
-/// Id of the saved object with the tags of service `id`.
+/// Returns the store key for the tags of service `id`.
 pub(super) fn key(id: &str) -> String {
     format!("_registered_tags:{id}")
 }
 
-/// The saved object `key`.
+/// Builds the object that saves `registered` under `key`.
 pub(super) fn object(key: &str, registered: &RegisteredTags) -> Value {
     let status = if registered.is_written {
         "passing"
@@ -141,7 +143,7 @@ pub(super) fn object(key: &str, registered: &RegisteredTags) -> Value {
     json!({"CheckID": key, "Status": status, "Output": json!(registered.tags).to_string(), "Kind": KIND})
 }
 
-/// Parses a saved object into the service's id and its tags. `None` if the object is the state of a check.
+/// Parses a saved object into a service ID and its tags. Returns `None` if the object is an ordinary check state.
 pub(super) fn read(object: &Value) -> Option<(String, RegisteredTags)> {
     if object["Kind"] != KIND {
         return None;
@@ -154,7 +156,7 @@ pub(super) fn read(object: &Value) -> Option<(String, RegisteredTags)> {
     Some((id.to_owned(), registered))
 }
 
-/// As [`read`], for the tags that a service had in Consul's catalog.
+/// Like [`read`], but for tags imported from Consul's catalog.
 pub(super) fn read_inherited(object: &Value) -> Option<(String, Vec<String>)> {
     let id = object["ServiceID"]
         .as_str()

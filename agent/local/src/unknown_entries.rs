@@ -1,7 +1,5 @@
-//! Catalog entries of this node that the agent does not know.
-//!
-//! Owns: whether they may be removed. Never: removes one; anti-entropy does.
-//! Source: ADR 14 (lost registrations).
+//! Decides whether anti-entropy may remove this node's catalog entries that are not registered locally. See ADR 14
+//! (lost registrations).
 
 use std::collections::BTreeSet;
 
@@ -9,13 +7,13 @@ use weft_proto::v1;
 
 use super::ids::lowercase_id;
 
-/// Whether this agent may remove catalog entries of this node that it does not know.
+/// Policy for this node's catalog entries that are not registered locally.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum UnknownEntryPolicy {
     /// The saved registrations are complete, so unknown entries are obsolete and may be removed.
     #[default]
     Remove,
-    /// Saved registrations were lost, and there was no comparison with the catalog since.
+    /// Saved registrations were lost, and no comparison with the catalog has run since.
     KeepAll,
     /// Saved registrations were lost. These unknown entries were in the catalog at the first comparison and may
     /// belong to this agent, so they are kept until an operator decides.
@@ -58,7 +56,7 @@ impl UnknownEntryPolicy {
         }
     }
 
-    /// Number of unknown entries that are kept.
+    /// Returns the number of unknown entries that are retained.
     pub(super) fn kept_entries(&self) -> usize {
         match self {
             Self::KeepListed { services, checks } => services.len() + checks.len(),

@@ -1,22 +1,21 @@
 //! Tracks which entries must be written to the catalog, and which output updates are delayed.
 //!
-//! Owns: the ids of services and checks that changed since the last writes were planned, so that the cost of a
-//! change does not grow with the number of registrations.
-//! Never: decides whether an entry is out of sync; each entry's `in_sync` flag does.
+//! Recording the changed IDs keeps the cost of a change independent of the number of registrations. Each entry's
+//! `in_sync` flag remains the source of truth.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::ids::lowercase_id;
 
-/// Ids, in lower case, of entries that may be out of sync. Can include entries that have been removed or synced
-/// since, but is never missing one.
+/// Lowercased IDs of entries that may be out of sync. The sets may contain entries that have since been removed or
+/// synced, but never miss an out-of-sync entry.
 #[derive(Default)]
 pub(super) struct UnsyncedEntries {
     services: BTreeSet<String>,
     /// Pairs of service id and check id; the service id of a node's check is empty.
     checks: BTreeSet<(String, String)>,
-    /// Check ids by the time at which their delayed output update is due.
+    /// Check IDs, ordered by the time at which their delayed output update is due.
     outputs: BTreeSet<(Duration, String)>,
 }
 
@@ -47,7 +46,7 @@ impl UnsyncedEntries {
         &self.services
     }
 
-    /// Pairs of service id and check id.
+    /// Returns pairs of service ID and check ID.
     pub(super) fn checks(&self) -> &BTreeSet<(String, String)> {
         &self.checks
     }
@@ -66,7 +65,7 @@ impl UnsyncedEntries {
         own.take_while(|(of, _)| of == service).cloned().collect()
     }
 
-    /// The delayed output update that is due next: its time and its check's id.
+    /// Returns the due time and check ID of the next delayed output update.
     pub(super) fn next_output(&self) -> Option<(Duration, String)> {
         self.outputs.first().cloned()
     }

@@ -1,22 +1,21 @@
-//! Lets registration requests wait briefly until the catalog has the change.
+//! Lets registration requests wait briefly for their change to reach the catalog.
 //!
-//! Owns: the waiting requests of each entry, and the decision whether to wait at all.
-//! Never: makes a registration depend on the servers: if they are slow or unreachable, requests do not wait.
+//! A registration never depends on the servers. If they are slow or unreachable, requests do not wait.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// Maximum wait. If the last write took longer than this, requests do not wait.
+/// Maximum time to wait for the catalog. If the last write took longer than this, requests do not wait at all.
 const CATALOG_WAIT_MAX: Duration = Duration::from_millis(10);
 
-/// Requests that wait for one entry. They continue when this is dropped.
+/// Requests waiting for an entry to be synced. Dropping this value wakes them.
 #[derive(Debug, Default)]
 pub(super) struct CatalogWaiters(Vec<oneshot::Sender<()>>);
 
 impl CatalogWaiters {
-    /// Wakes all waiting requests: the entry is in sync, or will not be soon.
+    /// Wakes all waiting requests. Called when the entry is in sync or its write has failed.
     pub(super) fn wake_all(&mut self) {
         self.0 = Vec::new();
     }
@@ -29,16 +28,17 @@ impl CatalogWaiters {
     }
 }
 
-/// Waits until the catalog has an entry. `None`: do not wait.
+/// Handle for waiting until an entry is synced to the catalog. If it contains `None`, there is nothing to wait for.
 pub(super) struct CatalogWait(Option<oneshot::Receiver<()>>);
 
 impl CatalogWait {
-    /// Does not wait.
+    /// Returns a handle that completes immediately.
     pub(super) fn none() -> Self {
         Self(None)
     }
 
-    /// Waits up to 10 ms. Returns no result, because anti-entropy writes the entry in any case.
+    /// Waits up to 10 ms for the entry to be synced. There is no result, because anti-entropy writes the entry
+    /// regardless.
     pub(super) async fn wait_briefly(self) {
         if let Some(shown) = self.0 {
             drop(tokio::time::timeout(CATALOG_WAIT_MAX, shown).await);
@@ -46,12 +46,12 @@ impl CatalogWait {
     }
 }
 
-/// Whether the last catalog write was fast enough to wait for the next one.
+/// Tracks whether the last catalog write was fast enough for requests to wait for the next write.
 #[derive(Debug, Default)]
 pub(super) struct CatalogWriteSpeed(AtomicBool);
 
 impl CatalogWriteSpeed {
-    /// Records the duration of a write; `None` if it failed.
+    /// Records the duration of a write. `took` is `None` if the write failed.
     pub(super) fn wrote(&self, took: Option<Duration>) {
         let quick = took.is_some_and(|took| took <= CATALOG_WAIT_MAX);
         self.0.store(quick, Ordering::Relaxed);

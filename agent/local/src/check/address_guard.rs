@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use weft_outbound::CredentialSource;
 
-/// Returns why a redirect sent by the host at `from` must not be followed to `to`; `None` if it may be.
+/// Returns the reason why a redirect from the host `from` to `to` must not be followed, or `None` if the redirect is
+/// allowed.
 pub(super) fn redirect_refusal(from: IpAddr, to: IpAddr) -> Option<&'static str> {
     let from = from.to_canonical();
     let to = to.to_canonical();
@@ -17,8 +18,7 @@ pub(super) fn redirect_refusal(from: IpAddr, to: IpAddr) -> Option<&'static str>
     }
 }
 
-/// Returns why a check must not connect to `to`, which its definition names or its host name resolves to; `None` if
-/// it may.
+/// Returns the reason why a check must not connect to its target address `to`, or `None` if the connection is allowed.
 pub(super) fn target_refusal(to: IpAddr) -> Option<&'static str> {
     Some(match CredentialSource::at(to)? {
         CredentialSource::LinkLocal => {
@@ -35,7 +35,7 @@ mod tests {
     use super::{redirect_refusal, target_refusal};
 
     #[test]
-    fn redirects_do_not_lead_to_what_hands_out_credentials() {
+    fn redirects_to_metadata_link_local_and_loopback_are_rejected() {
         let cases = [
             ("10.0.0.1", "10.0.0.2", true),
             ("127.0.0.1", "127.0.0.2", true),
@@ -50,7 +50,7 @@ mod tests {
             ("10.0.0.1", "127.0.0.1", false),
             ("10.0.0.1", "0.0.0.0", false),
             ("2001:db8::1", "::1", false),
-            // A target that is link-local itself, by enable_link_local_checks.
+            // A link-local target, allowed by `enable_link_local_checks`, may redirect to itself.
             ("169.254.7.7", "169.254.7.7", true),
         ];
         for (from, to, allowed) in cases {
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_does_not_begin_where_credentials_are_handed_out() {
+    fn link_local_and_metadata_targets_are_rejected() {
         for (to, allowed) in [
             ("10.0.0.1", true),
             ("127.0.0.1", true),

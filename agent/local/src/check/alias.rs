@@ -1,9 +1,9 @@
 //! Alias checks, which mirror the health of another service or node.
 //!
-//! Owns: the status that results from a set of mirrored checks, and the task that watches them.
-//! Never: polls. The status of this agent's services is read again whenever a registration changes, that of all
-//! others when the watched rows of the catalog change.
-//! Source: Consul docs, "Health check configuration reference".
+//! An alias check never polls. A local target is re-evaluated whenever a registration changes, and a remote target
+//! whenever its catalog rows change.
+//!
+//! See the Consul docs, "Health check configuration reference".
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use weft_config::definition::{AliasCheck, CheckDefinition};
 
 use super::registry::CheckRegistry;
 
-/// Delay after an update, so that several changes in a row cause one.
+/// Delay after each update, so that a burst of changes is coalesced into a single update.
 const COALESCE: Duration = Duration::from_millis(50);
 /// Delay between attempts to subscribe to the target node's catalog data.
 const RETRY: Duration = Duration::from_secs(1);
@@ -27,8 +27,8 @@ pub(crate) struct MirroredCheck<'a> {
     pub(crate) output: &'a str,
 }
 
-/// Returns the status and output of an alias check that mirrors `rows`: the first check with the worst status
-/// decides. `missing` is an error text if the target does not exist.
+/// Returns the status and output of an alias check that mirrors `rows`, using the first check with the worst status.
+/// `missing` is an error message if the target does not exist.
 pub(crate) fn mirrored_status<'a>(
     rows: impl Iterator<Item = MirroredCheck<'a>>,
     missing: Option<String>,
@@ -155,7 +155,7 @@ fn in_catalog(
     (trace.into_topics(), verdict)
 }
 
-/// The output of an alias check whose target service is not registered.
+/// Returns the output for an alias check when its target service is not registered.
 pub(crate) fn service_not_found(service_id: &str, node: &str) -> String {
     format!("Service {service_id} could not be found on node {node}")
 }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_the_worst_is_shown() {
+    fn alias_reports_first_check_with_worst_status() {
         use CheckStatus::{Critical, Passing, Warning};
         check(&[], None, (Passing, "No checks found."));
         check(&[("a", Passing)], None, (Passing, "All checks passing."));

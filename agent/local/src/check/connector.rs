@@ -1,7 +1,5 @@
-//! Connects health checks to their targets.
-//!
-//! Owns: the effect of `enable_link_local_checks` and `enable_agent_tls_for_checks`.
-//! Never: validates redirects; [`super::address_guard`] does.
+//! Connects health checks to their targets, honouring `enable_link_local_checks` and `enable_agent_tls_for_checks`.
+//! Redirects are validated by [`super::address_guard`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,12 +22,12 @@ pub struct CheckConnector {
     /// If set, checks over TLS present the agent's certificate and trust its CA roots
     /// (`enable_agent_tls_for_checks`).
     pub agent_tls: Option<ClientTlsSource>,
-    /// The container from whose network TCP connections are opened; `None`: the agent's.
+    /// Network namespace of the container in which to open TCP connections, or `None` to use the agent's network.
     pub namespace: Option<Arc<weft_capture::NetworkNamespace>>,
 }
 
 impl CheckConnector {
-    /// Returns why a check must not connect to this address; `None` if it may.
+    /// Returns the reason why a check must not connect to this address, or `None` if the connection is allowed.
     pub(super) fn refusal(&self, to: SocketAddr) -> Option<String> {
         if self.link_local {
             return None;
@@ -57,8 +55,7 @@ impl CheckConnector {
         })
     }
 
-    /// Performs a TLS handshake with the target. `host` is the host name from its address; `protocols` are offered
-    /// by ALPN.
+    /// Performs a TLS handshake with the target. `host` is the target's hostname, and `protocols` are offered via ALPN.
     pub(super) async fn secure(
         &self,
         stream: TcpStream,

@@ -1,25 +1,24 @@
-//! Resolves host names and connects to the targets of checks.
+//! Resolves hostnames and connects to check targets.
 //!
-//! Owns: errors in the wording of Go, as in Consul's check output.
-//! Never: decides which addresses are allowed; the caller does.
+//! Error messages use Go's wording to match Consul's check output. The caller decides which addresses are allowed.
 
 use std::net::SocketAddr;
 
 use tokio::net::TcpStream;
 use weft_outbound::ConnectError;
 
-/// Returns `host` of `host:port`.
+/// Returns the host part of `host:port`.
 pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Connects to the first address of `host:port` that accepts a connection. Addresses for which `refuse` returns a
-/// reason are skipped. The error is that of the last address.
+/// Connects to the first resolved address of `host:port` that accepts a connection, skipping addresses for which
+/// `refuse` returns a reason. If all addresses fail, returns the last error.
 pub(super) async fn connect_unless_refused(
     address: &str,
     refuse: impl Fn(SocketAddr) -> Option<String>,
 ) -> Result<TcpStream, String> {
-    // As in Go, an address without a host is on this machine.
+    // As in Go, an empty host refers to localhost.
     let local = host_of(address)
         .is_empty()
         .then(|| format!("127.0.0.1{address}"));
@@ -73,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dns_timeout_is_named_with_musl_and_glibc() {
+    fn dns_timeout_is_recognized_for_musl_and_glibc() {
         let text = |cause: &str| {
             let message = format!("failed to lookup address information: {cause}");
             lookup_error_text(&std::io::Error::other(message))
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_without_a_host_is_on_this_machine_and_may_be_refused() {
+    async fn empty_host_dials_localhost_and_is_subject_to_filter() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!(":{}", listener.local_addr().unwrap().port());
         assert!(connect_unless_refused(&address, |_| None).await.is_ok());

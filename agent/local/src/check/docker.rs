@@ -1,9 +1,9 @@
-//! Runs a docker check.
+//! Runs a Docker check.
 //!
-//! Owns: the three requests to the container engine's Unix socket that execute a command in a container, and
-//! decoding its output stream.
-//! Never: connects to an engine over the network, or starts, stops or changes a container.
-//! Source: Docker Engine API, "Exec".
+//! Executes a command in a container with three requests to the engine's Unix socket, and decodes the output stream. It
+//! never connects to an engine over the network, and never starts, stops or modifies a container.
+//!
+//! See the Docker Engine API, "Exec".
 
 use std::path::{Path, PathBuf};
 
@@ -24,10 +24,10 @@ const SOCKET_DEFAULT: &str = "/var/run/docker.sock";
 /// Maximum size of a JSON response from the engine.
 const ANSWER_MAX_BYTES: usize = 1024 * 1024;
 
-/// Executes the command in the container. `docker_host` is the value of `DOCKER_HOST`, empty if unset.
+/// Executes the command in the container. `docker_host` is the value of `DOCKER_HOST`, or empty if unset.
 ///
-/// The caller cancels this future at the check's timeout. The engine cannot end a command, so a command that hangs
-/// keeps running in its container.
+/// The caller cancels this future when the check times out. The engine cannot kill a command, so a stuck command keeps
+/// running in its container.
 pub(crate) async fn run(
     check: &DockerCheck,
     docker_host: &str,
@@ -125,7 +125,7 @@ async fn answer(response: Response<Incoming>) -> Result<Value, String> {
     Err(format!("the engine returned {status}: {message}"))
 }
 
-/// Reads the output to its end. Returns `false` if there is too much of it.
+/// Reads the output until EOF. Returns `false` if the output exceeds the size limit.
 async fn read_output(
     response: Response<Incoming>,
     output: &mut OutputTail,
@@ -186,7 +186,7 @@ mod tests {
     use super::{DockerStreamDecoder, OutputTail, socket};
 
     #[test]
-    fn frames_are_read_however_they_are_cut() {
+    fn frames_are_decoded_for_any_chunk_size() {
         let stream = b"\x01\0\0\0\0\0\0\x03one\x02\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x03two";
         for chunk in 1..=stream.len() {
             let mut frames = DockerStreamDecoder::default();
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unix_sockets_are_reached() {
+    fn docker_host_must_be_unix_socket() {
         assert_eq!(socket("").unwrap().to_str(), Some("/var/run/docker.sock"));
         assert_eq!(
             socket("unix:///run/x.sock").unwrap().to_str(),

@@ -1,8 +1,7 @@
 //! Runs a gRPC health check.
 //!
-//! Owns: one call of `grpc.health.v1.Health/Check` on a new connection.
-//! Never: reuses connections or follows redirects.
-//! Source: gRPC "Health Checking Protocol"; "gRPC over HTTP2".
+//! Each run calls `grpc.health.v1.Health/Check` once on a new connection and does not follow redirects. See the gRPC
+//! documents "Health Checking Protocol" and "gRPC over HTTP2".
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -18,7 +17,7 @@ use super::connector::CheckConnector;
 use super::dial::host_of;
 
 const METHOD_PATH: &str = "/grpc.health.v1.Health/Check";
-/// Maximum size of the response. A valid one has only a few bytes.
+/// Maximum response size. A valid response is only a few bytes long.
 const ANSWER_MAX_BYTES: usize = 65_536;
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,7 +1,4 @@
-//! Runs an HTTP/2 ping check.
-//!
-//! Owns: one PING on a new HTTP/2 connection (RFC 9113 §6.7).
-//! Never: sends a request.
+//! Runs an HTTP/2 ping check, which sends a single PING frame on a new connection and no requests (RFC 9113 §6.7).
 
 use futures::FutureExt as _;
 use h2::Ping;
@@ -34,7 +31,7 @@ async fn attempt(check: &H2PingCheck, reach: &CheckConnector) -> Result<(), Stri
 
 async fn ping(stream: Box<dyn OutboundStream>) -> Result<(), String> {
     let failed = |error: h2::Error| format!("HTTP2 ping failed: {error}");
-    // h2 closes the connection once the sender is dropped, so keep it.
+    // Keep the sender alive, because h2 closes the connection when the sender is dropped.
     let (_requests, mut connection) = h2::client::handshake(stream).await.map_err(failed)?;
     let Some(mut pings) = connection.ping_pong() else {
         return Err("HTTP2 ping failed: cannot send a ping on this connection".to_owned());

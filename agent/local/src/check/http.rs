@@ -1,8 +1,9 @@
 //! Runs an HTTP check.
 //!
-//! Owns: the request, redirects, and the text of the result, as in Consul.
-//! Never: retries, or reuses connections.
-//! Source: Consul docs, "Health check configuration reference".
+//! The request, redirect handling and output format match Consul. Requests are not retried, and connections are not
+//! reused.
+//!
+//! See the Consul docs, "Health check configuration reference".
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -91,14 +92,14 @@ struct HttpCheckResponse {
     body_size: usize,
 }
 
-/// One request of a check: the first one, or one that follows a redirect.
+/// A single request made by a check, either the initial request or a request that follows a redirect.
 struct HttpCheckRequest {
     uri: Uri,
     method: Method,
     body: Bytes,
     /// Address of the host that sent the redirect; `None` for the first request.
     redirected_by: Option<IpAddr>,
-    /// The host differs from the one in the check's definition, so credentials must not be sent to it.
+    /// True if the host differs from the host in the check definition, in which case credentials must not be sent.
     is_other_host: bool,
 }
 
@@ -163,7 +164,7 @@ fn redirect(from: &Uri, response: &Response<Incoming>) -> Option<Result<Uri, Str
     (!text.is_empty()).then(next)
 }
 
-/// Sends one request. `own`: credentials from the check's URL, if they may be sent to this host.
+/// Sends a single request. `own` holds the credentials from the check's URL, if they may be sent to this host.
 async fn exchange(
     check: &HttpCheck,
     hop: &HttpCheckRequest,
@@ -276,7 +277,7 @@ async fn read(
             }
         }
     };
-    // A body that is still incomplete after `wait` does not affect the result either.
+    // A timeout is ignored, because the result depends only on the status code.
     let _ = tokio::time::timeout(wait, reading).await;
     HttpCheckResponse {
         status,

@@ -1,7 +1,5 @@
-//! URLs of HTTP checks.
-//!
-//! Owns: credentials in URLs, and resolving the relative URLs of redirects (RFC 3986 §5.2).
-//! Never: sends a request.
+//! URL helpers for HTTP checks: handling of embedded credentials, and resolution of relative redirect URLs (RFC 3986
+//! §5.2).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -45,7 +43,7 @@ pub(super) fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     matches!(uri.scheme_str(), Some("http" | "https")).then_some(uri)
 }
 
-/// Whether a URL reference has a scheme (RFC 3986 §3.1). A colon further behind belongs to a path or query.
+/// Returns `true` if a URL reference has a scheme (RFC 3986 §3.1). A colon in the path or query does not count.
 fn has_scheme(reference: &str) -> bool {
     let Some((scheme, _)) = reference.split_once(':') else {
         return false;
@@ -98,7 +96,7 @@ mod tests {
     use super::{resolve, without_password};
 
     #[test]
-    fn redirects_lead_where_a_browser_would_go() {
+    fn relative_redirects_are_resolved_per_rfc_3986() {
         let from = "http://u:p@h:80/a/b?c=d".parse().unwrap();
         for (location, wanted) in [
             ("/x?next=http://y", "http://u:p@h:80/x?next=http://y"),
@@ -122,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn no_password_is_shown() {
+    fn url_password_is_redacted() {
         for (url, shown) in [
             ("http://u:p@h/a?b=c@d", "http://u:xxxxx@h/a?b=c@d"),
             ("http://u:p:q@h", "http://u:xxxxx@h"),

@@ -1,8 +1,9 @@
-//! Health checks: one module per type, and what they share.
+//! Health checks, with one module per check type plus shared helpers.
 //!
-//! Owns: how each type of check is run, when, and how many run at a time ([`runner`]).
-//! Never: applies thresholds, stores a status, or writes to the catalog.
-//! Source: Consul docs, "Health check configuration reference".
+//! [`runner`] schedules the checks and limits their concurrency. Applying thresholds, storing statuses and writing to
+//! the catalog happen outside this module.
+//!
+//! See the Consul docs, "Health check configuration reference".
 
 mod address_guard;
 pub(crate) mod alias;

@@ -1,9 +1,9 @@
-//! Runs an `os_service` check, which reports the state of a systemd unit.
+//! Runs an `os_service` check, which reports the state of a systemd unit based on the exit code of `systemctl
+//! is-active`.
 //!
-//! Owns: the call of `systemctl is-active`, and the status that follows from its exit code.
-//! Never: uses D-Bus directly. `systemctl` is installed wherever systemd is, and finds the right bus by itself,
-//! also as root in a container's namespace. D-Bus would need a persistent connection and a parser for a second
-//! protocol.
+//! D-Bus is not used directly, because it would require a persistent connection and a parser for another protocol.
+//! `systemctl` is installed wherever systemd is and finds the correct bus by itself, even as root in a container's
+//! namespace.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use weft_config::definition::OsServiceCheck;
 use super::process::{self, ProcessOutcome};
 use super::run_result::RunResult;
 
-/// Looked up in `PATH`.
+/// Name of the `systemctl` executable, which is looked up in `PATH`.
 pub(super) const SYSTEMCTL: &str = "systemctl";
 
 /// Checks whether the unit is active. `systemctl` is the program's name or path; `permit` is released

@@ -2,7 +2,8 @@
 
 use weft_config::definition::CheckDefinition;
 
-/// Maximum bytes of output to keep for `check`. `max`: the agent's limit (`check_output_max_size`).
+/// Returns the maximum number of output bytes to keep for `check`. `max` is the agent-wide limit
+/// (`check_output_max_size`).
 pub(crate) fn output_limit(check: &CheckDefinition, max: usize) -> usize {
     check.output_max_size.map_or(max, |own| own.min(max))
 }
@@ -22,7 +23,7 @@ mod tests {
     use super::cut;
 
     #[test]
-    fn output_is_cut_at_a_character_and_marked() {
+    fn output_is_truncated_at_char_boundary_with_size_note() {
         let cases = [
             ("abc", 4, 3, "abc"),
             ("abcd", 4, 4, "abcd"),

@@ -1,14 +1,11 @@
-//! Keeps the last bytes of a command's output.
-//!
-//! Owns: the limit on kept output, and the note on how much was dropped.
-//! Never: reads the output itself.
+//! A bounded buffer that keeps the last bytes of a command's output and records how much was dropped.
 
 use std::collections::VecDeque;
 
-/// Maximum total output in bytes. A command that writes more is killed, because this is not a health report.
+/// Maximum total output in bytes. A command that writes more is assumed to be misbehaving and is killed.
 pub(crate) const TOTAL_OUTPUT_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The newest `max` bytes of an output.
+/// The last `max` bytes of a command's output.
 #[derive(Debug)]
 pub struct OutputTail {
     kept: VecDeque<u8>,
@@ -37,13 +34,13 @@ impl OutputTail {
         self.total > TOTAL_OUTPUT_MAX_BYTES
     }
 
-    /// Returns the kept output as text, at most about `max` bytes. If output was dropped, Consul's note on its size
-    /// comes first.
+    /// Returns the retained output as a string of about `max` bytes at most. If output was dropped, the string is
+    /// prefixed with Consul's truncation note.
     pub fn text(&self) -> String {
         let (front, back) = self.kept.as_slices();
         let bytes = [front, back].concat();
         let cut = self.total > bytes.len() as u64;
-        // Drop the rest of a character that was cut in two. Other invalid UTF-8 becomes U+FFFD.
+        // Skip the leading continuation bytes of a truncated character. Other invalid UTF-8 is replaced with U+FFFD.
         let torn = bytes
             .iter()
             .take(3)
@@ -73,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_bytes_are_kept() {
+    fn tail_keeps_most_recent_bytes() {
         check(4, &[], "");
         check(4, &[b"ab", b"cd"], "abcd");
         check(4, &[b"ab", b"cde"], "Captured 4 of 5 bytes\n...\nbcde");
@@ -87,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_leaves_no_trace_but_its_size() {
+    fn large_output_is_counted_without_growing_buffer() {
         let mut tail = OutputTail::new(16);
         let chunk = vec![b'y'; 1024 * 1024];
         for _ in 0..64 {

@@ -1,8 +1,7 @@
-//! Runs a process for a check or a watch, and ends everything that it started.
+//! Runs a process for a check or a watch handler in its own process group, so that its children can be killed with it.
 //!
-//! Owns: its process group, its output pipe, its time and output limits, and a permit that is held until the
-//! process has exited.
-//! Never: decides whether the process may be started, or what its exit code means.
+//! This module captures the output, enforces the time and output limits, and holds a permit until the process has
+//! exited. The caller decides whether the process may run and interprets the exit code.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -22,10 +21,10 @@ const READ_BYTES: usize = 65_536;
 /// Maximum time to wait for a killed process to exit before its result is returned.
 const REAP_WAIT: Duration = Duration::from_secs(1);
 
-/// How a process ended.
+/// Outcome of running a process.
 #[derive(Debug)]
 pub enum ProcessOutcome {
-    /// The process exited with this code; `None` if a signal ended it.
+    /// The process exited. The exit code is `None` if the process was terminated by a signal.
     Exited(Option<i32>, OutputTail),
     /// The process group was killed because the time limit was reached.
     TimedOut(OutputTail),
@@ -35,11 +34,12 @@ pub enum ProcessOutcome {
     NotStarted(io::Error),
 }
 
-/// Runs `args` with the agent's environment, empty stdin, and stdout and stderr in one pipe. Waits until the
-/// process has exited and all of its children have closed the pipe. Dropping the future kills the process group.
+/// Runs `args` with the agent's environment and an empty stdin, capturing stdout and stderr through a single pipe.
+/// Waits until the process has exited and all of its children have closed the pipe. Dropping the future kills the
+/// process group.
 ///
-/// `output_max`: maximum bytes of output to keep. `permit`: dropped once the process has exited, even if this future
-/// is dropped earlier. A process that cannot be killed, because it hangs in the kernel, keeps its permit.
+/// At most `output_max` bytes of output are kept. `permit` is dropped only once the process has exited, even if this
+/// future is dropped earlier. A process that is stuck in the kernel and cannot be killed keeps its permit.
 pub(super) async fn run<S: Send + 'static>(
     args: &[String],
     limit: Duration,
@@ -83,8 +83,7 @@ pub async fn run_process<S: Send + 'static>(job: ProcessSpec<'_>, permit: S) -> 
             async move { drop(stdin.write_all(&data).await) },
         ))
     });
-    // Variables are dropped in reverse order: `group` first, which kills the processes, then `process`, which waits
-    // for them.
+    // Variables are dropped in reverse order, so `group` kills the processes before `process` waits for them to exit.
     let mut process = ProcessWithPermit(Some((child, permit)));
     let group = group;
     let followed = follow(process.child(), &mut output, &mut tail);
@@ -122,7 +121,7 @@ fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGro
     let (reader, writer) = io::pipe()?;
     let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
     let mut command = Command::new(program);
-    // The processes that it starts can then be killed together with it.
+    // Use a new process group, so that any child processes can be killed together with the command.
     platform::in_new_process_group(command.as_std_mut());
     let child = command
         .args(rest)
@@ -140,7 +139,7 @@ fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGro
     Ok((child, reader, group))
 }
 
-/// Reads the output to its end, then waits for the exit. Returns `None` if there is too much output.
+/// Reads the output until EOF, then waits for the process to exit. Returns `None` if the output exceeds the size limit.
 async fn follow(
     child: &mut Child,
     output: &mut pipe::Receiver,
@@ -163,7 +162,7 @@ async fn kill_and_wait<S: Send + 'static>(
     mut process: ProcessWithPermit<S>,
 ) {
     drop(group);
-    // If the process is still running after this time, dropping it waits in the background.
+    // If the process is still running after the timeout, `ProcessWithPermit` waits for it in the background on drop.
     let _ = tokio::time::timeout(REAP_WAIT, process.child().wait()).await;
 }
 
@@ -185,7 +184,7 @@ impl<S: Send + 'static> Drop for ProcessWithPermit<S> {
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
-        // Without a runtime, the agent itself is shutting down.
+        // If there is no runtime, the agent is shutting down and does not need to wait.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(hold_permit_until(permit, async move {
                 child.wait().await.map(drop)
@@ -206,7 +205,8 @@ async fn hold_permit_until<S>(permit: S, gone: impl Future<Output = io::Result<(
 struct ProcessGroupGuard(Option<Pid>);
 
 impl ProcessGroupGuard {
-    /// Keeps the group running: the process exited normally, and may have left background processes intentionally.
+    /// Disarms the guard. Used when the process exited normally, because it may have left background processes running
+    /// on purpose.
     fn keep(mut self) {
         self.0 = None;
     }
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_cannot_be_killed_keeps_its_permit() {
+    async fn permit_is_held_until_process_exits() {
         let permits = Arc::new(Semaphore::new(1));
         let permit = permits.clone().try_acquire_owned().unwrap();
         let (ended, gone) = tokio::sync::oneshot::channel::<()>();
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_permit_is_released_once_a_killed_process_has_exited() {
+    async fn permit_is_released_after_killed_process_exits() {
         let args = ["/bin/sh", "-c", "sleep 600"].map(str::to_owned);
         for abandon in [false, true] {
             let permits = Arc::new(Semaphore::new(1));

@@ -1,8 +1,7 @@
-//! What the tasks of checks need from the agent's local state.
+//! Interface through which check tasks access the agent's local state.
 //!
-//! Owns: [`CheckRegistry`]. It has one implementation, but lets checks run without depending on the table of
-//! registrations, its files or its synchronization with the catalog.
-//! Never: starts or stops a check.
+//! [`CheckRegistry`] has a single implementation. The trait decouples running checks from the registration table, its
+//! persistence and the catalog sync.
 
 use std::time::Duration;
 
@@ -19,13 +18,13 @@ pub(crate) trait CheckRegistry: Send + Sync + 'static {
     /// Sets the status of a check that is not polled, without applying thresholds.
     fn set_status(&self, check: &CheckDefinition, status: CheckStatus, output: &str);
 
-    /// Makes a TTL check critical if it has expired. Returns the time until the next call; `None` if there is no
-    /// such check.
+    /// Marks a TTL check as critical if it has expired. Returns the time until this method should be called again, or
+    /// `None` if the check does not exist.
     fn expire_ttl(&self, id: &str) -> Option<Duration>;
 
-    /// Status and output of the alias check `check`, whose target is on this agent.
+    /// Returns the status and output of the alias check `check`, which targets a service or node on this agent.
     fn alias_status(&self, check: &CheckDefinition, target: &AliasCheck) -> (CheckStatus, String);
 
-    /// Changes with each change of a registration or a status.
+    /// Returns a receiver that is notified whenever a registration or a check status changes.
     fn changes(&self) -> watch::Receiver<u64>;
 }

@@ -7,8 +7,8 @@ use weft_config::definition::CheckStatus;
 pub(crate) struct RunResult {
     pub(crate) status: CheckStatus,
     pub(crate) output: String,
-    /// No response within the timeout. The status is then critical. (UDP checks do not set this: no response is
-    /// passing.)
+    /// True if the check timed out, in which case the status is critical. UDP checks never set this, because they pass
+    /// when there is no response.
     pub(crate) timed_out: bool,
 }
 
@@ -21,7 +21,7 @@ impl RunResult {
         }
     }
 
-    /// A critical result because of a timeout.
+    /// Creates a critical result for a check that timed out.
     pub(crate) fn timed_out(output: String) -> Self {
         Self {
             status: CheckStatus::Critical,
@@ -30,7 +30,7 @@ impl RunResult {
         }
     }
 
-    /// Value of the metrics label `outcome`: `passing`, `warning`, `critical` or `timeout`.
+    /// Returns the value of the `outcome` metric label: `passing`, `warning`, `critical` or `timeout`.
     pub(crate) fn outcome(&self) -> &'static str {
         if self.timed_out {
             "timeout"

@@ -1,7 +1,7 @@
-//! Runs health checks.
+//! Runs health checks, with one task per check.
 //!
-//! Owns: one task per check, its intervals and timeouts, and the limits on concurrent runs.
-//! Never: applies thresholds or stores a status; it reports results to the local state.
+//! This module enforces intervals, timeouts and concurrency limits. Results are reported to the local state, which
+//! applies thresholds and stores the status.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,17 +24,16 @@ use super::{alias, docker, grpc, h2ping, http, os_service, script, tcp, udp};
 use crate::ids::ById;
 use crate::metrics::LocalMetrics;
 
-/// Maximum number of network checks that run concurrently; others wait for a permit.
+/// Maximum number of concurrent network checks. Additional checks wait for a permit.
 const RUNS_AT_ONCE: usize = 1_024;
-/// Maximum number of processes that checks run concurrently. A separate limit, so that hanging scripts delay only
-/// other scripts.
+/// Maximum number of concurrent check processes. This limit is separate so that stuck scripts delay only other scripts.
 const PROCESSES_AT_ONCE: usize = 64;
 
-/// The agent's settings for all runs of checks.
+/// Agent-wide settings that apply to every check run.
 pub(crate) struct CheckRunSettings {
     /// Maximum bytes of output kept per check (`check_output_max_size`).
     pub(crate) output_max: usize,
-    /// Value of `DOCKER_HOST`. Empty: the engine's default socket.
+    /// Value of `DOCKER_HOST`. If empty, the engine's default socket is used.
     pub(crate) docker_host: String,
     pub(crate) connector: CheckConnector,
     pub(crate) clock: Arc<dyn Clock>,
@@ -44,11 +43,11 @@ pub(crate) struct CheckRunSettings {
 /// The running check tasks.
 pub(crate) struct CheckRunner {
     settings: Arc<CheckRunSettings>,
-    /// `None` until checks are enabled.
+    /// Runtime for the check tasks, or `None` until checks are enabled.
     runtime: Option<Handle>,
-    /// Runs the checks that probe something at an interval; `None`: `runtime` does.
+    /// Dedicated runtime for polled checks. If `None`, they run on `runtime`.
     probe_runtime: Option<Handle>,
-    /// Used by alias checks of other nodes.
+    /// Catalog access for alias checks that target other nodes.
     backend: Option<Arc<dyn Backend>>,
     permits: Arc<Semaphore>,
     process_permits: Arc<Semaphore>,
@@ -68,25 +67,26 @@ impl CheckRunner {
         }
     }
 
-    /// Allows checks to be started, on this runtime.
+    /// Enables checks and sets the runtime that they are spawned on.
     pub(crate) fn enable(&mut self, runtime: Handle, backend: Option<Arc<dyn Backend>>) {
         self.runtime = Some(runtime);
         self.backend = backend;
     }
 
-    /// Sets the runtime of the checks that probe something and are started from now on.
+    /// Sets the runtime for polled checks. Affects only checks started afterwards.
     pub(crate) fn probe_on(&mut self, runtime: Handle) {
         self.probe_runtime = Some(runtime);
     }
 
-    /// Whether a task with the same id but a different definition is running.
+    /// Returns `true` if a check with the same ID but a different definition is running.
     pub(crate) fn runs_another(&self, check: &CheckDefinition) -> bool {
         let running = self.tasks.get(&check.id);
         running.is_some_and(|(running, _)| **running != *check)
     }
 
-    /// Starts a task for `check`. Does nothing if one with the same definition is running. `offset`: delay before
-    /// the first run. `container`: that of its service, whose ports are closed from outside.
+    /// Starts a task for `check`, unless a task with the same definition is already running. `offset` is the delay
+    /// before the first run. `container` is the network of the service's container, which is needed because the
+    /// container's ports are not reachable from outside.
     pub(crate) fn start<R: CheckRegistry>(
         &mut self,
         registry: &Arc<R>,
@@ -129,7 +129,8 @@ impl CheckRunner {
                 &self.permits
             }),
         };
-        // The others depend on requests and on the catalog. If those are late, so must they be.
+        // TTL and alias checks depend on API requests and catalog updates. They run on the main runtime, so that they
+        // are delayed equally when it is overloaded.
         let probes = !matches!(check.kind, CheckKind::Ttl { .. } | CheckKind::Alias(_));
         let own = self.probe_runtime.as_ref().filter(|_| probes);
         let handle = own
@@ -182,7 +183,7 @@ impl CheckTask {
         }
     }
 
-    /// Makes the check critical when its TTL expires. Reports of the application postpone the deadline.
+    /// Marks the check as critical when its TTL expires. Each update from the application extends the deadline.
     async fn watch_ttl(&self) {
         loop {
             let Some(registry) = self.registry.upgrade() else {
@@ -218,12 +219,12 @@ impl CheckTask {
         }
     }
 
-    /// Runs the check once. `permit` is released after the run; if the run starts a process, once that has
-    /// exited.
+    /// Runs the check once. `permit` is released when the run completes or, if the check spawns a process, when that
+    /// process exits.
     async fn once(&self, permit: OwnedSemaphorePermit) -> RunResult {
         let limit = self.check.kind.time_limit();
         let output_max = output_limit(&self.check, self.settings.output_max);
-        // These types handle their timeout themselves.
+        // These check types enforce their own timeout.
         match &self.check.kind {
             CheckKind::Script(check) => {
                 return script::run(check, limit, output_max, permit).await;

@@ -1,8 +1,7 @@
-//! Runs a script check.
+//! Runs a script check, and maps exit codes to check statuses for commands on this host and in containers.
 //!
-//! Owns: the status that follows from an exit code, for commands on this host and in containers.
-//! Never: decides whether the command may run. [`ScriptCheckPolicy`](weft_config::definition::ScriptCheckPolicy) does,
-//! when the check is registered.
+//! Whether a command may run is decided by [`ScriptCheckPolicy`](weft_config::definition::ScriptCheckPolicy) when the
+//! check is registered.
 
 use std::time::Duration;
 
@@ -36,7 +35,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Exit code 0 is passing, 1 is warning; any other, or a signal (`None`), is critical.
+/// Maps an exit code to a status: 0 is passing and 1 is warning. Any other code, or termination by a signal (`None`),
+/// is critical.
 pub(super) fn status_of_exit_code(code: Option<i32>) -> CheckStatus {
     match code {
         Some(0) => CheckStatus::Passing,

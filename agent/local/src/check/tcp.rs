@@ -1,6 +1,4 @@
-//! Runs a TCP check.
-//!
-//! Owns: one connection, with a TLS handshake if the check uses TLS. Never: sends data.
+//! Runs a TCP check, which opens a connection and optionally performs a TLS handshake. No application data is sent.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -31,7 +29,7 @@ async fn connect(check: &TcpCheck, reach: &CheckConnector) -> Result<(), String>
     Ok(())
 }
 
-/// The target of a TCP check, if it is on this machine's loopback interface.
+/// Returns the target of a TCP check if it is a loopback address.
 pub(crate) fn loopback_target(check: &CheckDefinition) -> Option<SocketAddr> {
     let CheckKind::Tcp(tcp) = &check.kind else {
         return None;

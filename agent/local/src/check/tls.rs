@@ -1,8 +1,7 @@
-//! TLS connections of health checks.
+//! TLS connections for health checks.
 //!
-//! Owns: the choice between the system's CA certificates, the agent's, and none (`tls_skip_verify`).
-//! Never: reads the agent's certificates; with `enable_agent_tls_for_checks`, the caller passes a configuration
-//! with them.
+//! The target is verified against the system's or the agent's CA certificates, or not at all with `tls_skip_verify`.
+//! With `enable_agent_tls_for_checks`, the caller passes in a configuration that contains the agent's certificates.
 
 use std::sync::{Arc, OnceLock};
 

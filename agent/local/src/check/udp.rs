@@ -1,8 +1,7 @@
-//! Runs a UDP check.
+//! Runs a UDP check, which sends an empty datagram and waits for a response or an ICMP error.
 //!
-//! Owns: sending an empty datagram, and waiting for a response or an ICMP error.
-//! Never: distinguishes a healthy service that does not respond from one whose packets are dropped. No response is
-//! passing, as in Consul.
+//! As in Consul, the check passes if there is no response, so a silent healthy service cannot be distinguished from
+//! dropped packets.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use weft_config::definition::UdpCheck;
 use super::connector::CheckConnector;
 use super::dial::{go_error_text, resolve};
 
-/// Tries each resolved address until one does not return an error. `limit` applies to each address.
+/// Tries each resolved address until an attempt completes without an error. `limit` applies to each address separately.
 pub(crate) async fn run(
     check: &UdpCheck,
     limit: Duration,
@@ -41,7 +40,7 @@ async fn probe(address: &str, limit: Duration, reach: &CheckConnector) -> Result
             continue;
         }
         match tokio::time::timeout(limit, exchange(address)).await {
-            // A response, or no response within the limit.
+            // Both a response and a timeout count as success.
             Ok(Ok(())) | Err(_) => return Ok(()),
             Ok(Err(error)) => failure = format!("udp {address}: {}", go_error_text(&error)),
         }

@@ -1,8 +1,7 @@
-//! Starts and stops the tasks of checks, and records their results.
+//! Starts and stops check tasks and records their results.
 //!
-//! Owns: when the first run of a check begins, and what follows from a result: the status in the table, the saved
-//! state, and when new output is written to the catalog.
-//! Never: runs a check.
+//! This module schedules a check's first run. For each result, it updates the table and the saved state, and decides
+//! when new output is written to the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +22,15 @@ use crate::persisted::{SavedCheckValidity, result_object, state_object};
 use crate::store::{SaveReceiver, SavedObjectKind};
 use crate::table::LocalTable;
 
-/// Maximum delay of the first run of a check whose status was restored from disk.
+/// Maximum delay before the first run of a check after its status was restored from disk.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
-/// Maximum delay of the first run of a check whose definition changed: its status is still a result of the old
-/// definition.
+/// Maximum delay before the first run of a check after its definition changed. Until then, the status still reflects
+/// the old definition.
 const CHANGED_WITHIN: Duration = Duration::from_secs(1);
 
 impl LocalTable {
-    /// The network in which the checks of a service run; `None`: the agent's. A sidecar listens there.
+    /// Returns the container network in which a service's checks run, or `None` to use the agent's network. A sidecar's
+    /// checks always use the agent's network, because the sidecar listens there.
     fn container_network(
         &self,
         service: &str,
@@ -99,7 +99,7 @@ impl LocalStateInner {
             .collect()
     }
 
-    /// Drops the saved status of checks that were not registered again after a restart.
+    /// Drops the saved status of checks that were not re-registered after a restart.
     pub(super) fn forget_states(&self) {
         let mut table = self.table.lock();
         let left = std::mem::take(&mut table.saved_states);
@@ -145,8 +145,8 @@ impl LocalStateInner {
         Ok(saved.into_iter().collect())
     }
 
-    /// Changes a check's status or output, and logs and saves a new status. Does nothing if the check's definition
-    /// changed in the meantime.
+    /// Updates a check's status or output, logging and saving the status if it changed. Does nothing if the check's
+    /// definition has changed in the meantime.
     fn update(
         &self,
         check: &CheckDefinition,
@@ -169,7 +169,8 @@ impl LocalStateInner {
             && entry.saved_status != Some(entry.status)
         {
             entry.saved_status = Some(entry.status);
-            // Not waited for: if it is lost, only the status shown until the first run after a restart is affected.
+            // Do not wait for this write. Losing it only affects the status shown between a restart and the check's
+            // first run.
             drop(self.save(SavedObjectKind::State, &check.id, || {
                 result_object(check, entry.status, &entry.output)
             }));
@@ -185,8 +186,8 @@ impl LocalStateInner {
         }
     }
 
-    /// When new output may be written to the catalog if the status does not change: after 0.5 to 1.5 times
-    /// `check_update_interval`, at random.
+    /// Returns the earliest time at which an output-only change may be written to the catalog: a random 0.5 to 1.5
+    /// times `check_update_interval` from now.
     fn output_due(&self, now: Duration) -> Duration {
         let interval = self.config.check_update_interval;
         if interval.is_zero() {

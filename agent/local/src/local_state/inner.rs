@@ -1,7 +1,5 @@
-//! The state that all handles of [`super::LocalState`] share.
-//!
-//! Owns: its locks, the saved files, and the notifications of a change.
-//! Never: decides what is registered, or awaits.
+//! State shared by all [`super::LocalState`] handles: the locks, the persistent store and the change notifications. No
+//! method in this module is async.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,19 +38,19 @@ pub(crate) struct LocalStateInner {
     pub(crate) sync_needed: Notify,
     /// Wakes anti-entropy after a snapshot was restored.
     pub(crate) catalog_restored: Notify,
-    /// Set when anti-entropy starts. Never locked together with another lock.
+    /// Source of the agent's tokens, set when anti-entropy starts. This lock is never held together with another lock.
     pub(crate) token_source: Mutex<RegistrationTokenSource>,
-    /// Never locked together with another lock.
+    /// Pods on this node. This lock is never held together with another lock.
     pub(crate) pods: Mutex<Arc<crate::NodePods>>,
 }
 
 impl LocalStateInner {
-    /// A random duration below `most`.
+    /// Returns a random duration less than `most`.
     pub(crate) fn jitter(&self, most: Duration) -> Duration {
         most.mul_f64(self.rng.lock().random_range(0.0..1.0))
     }
 
-    /// The agent's tokens at this moment.
+    /// Returns the agent's current registration tokens.
     pub(crate) fn registration_tokens(&self) -> RegistrationTokens {
         let source = self.token_source.lock().clone();
         source()
@@ -71,8 +69,8 @@ impl LocalStateInner {
         Some(self.store.as_ref()?.remove(kind, id))
     }
 
-    /// Saves the changed entries of [`LocalTable::tags`]. Not waited for: a registration that is saved afterwards syncs
-    /// them as well. If other changes are lost, at most a later change of the catalog's tags is reverted.
+    /// Saves the changed entries of [`LocalTable::tags`] without waiting for the write. The next saved registration
+    /// flushes these entries too. At worst, losing the write reverts a later change to the tags in the catalog.
     pub(crate) fn save_tags(&self, table: &mut LocalTable) {
         for id in table.tags.take_unsaved() {
             let key = tags::key(&id);
@@ -85,7 +83,7 @@ impl LocalStateInner {
         }
     }
 
-    /// Drops the tags of services that were not registered again after a restart.
+    /// Drops the tags of services that were not re-registered after a restart.
     pub(super) fn forget_tags(&self) {
         let mut table = self.table.lock();
         let known = table.tags.service_ids();
@@ -118,7 +116,7 @@ impl LocalStateInner {
         self.sync_needed.notify_one();
     }
 
-    /// Returns a future that waits until the catalog has the registration, or the removal, of this service.
+    /// Returns a future that waits until this service's registration or removal has been synced to the catalog.
     pub(super) fn catalog_wait(&self, service: &str) -> CatalogWait {
         if !self.write_speed.is_quick() {
             return CatalogWait::none();

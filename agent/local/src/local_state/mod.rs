@@ -1,7 +1,6 @@
 //! Public interface of the agent's local state.
 //!
-//! Owns: the public operations, and waiting until their changes are on disk.
-//! Never: holds the table's lock across an `.await`.
+//! Operations wait until their changes are on disk. The table lock is never held across an `.await`.
 
 mod check_status;
 pub(crate) mod inner;
@@ -51,13 +50,12 @@ pub struct LocalState {
 }
 
 impl LocalState {
-    /// Loads the registrations saved in `data_dir`. Checks and the synchronization with the catalog begin with
-    /// [`Self::start`].
+    /// Loads the registrations saved in `data_dir`. Checks and catalog sync do not run until [`Self::start`] is called.
     ///
-    /// Damaged data is kept in `*.corrupt` files and logged. This agent then removes no unknown entries from the
-    /// catalog, because they may be its own (ADR 14).
+    /// Corrupt data is preserved in `*.corrupt` files and logged. In that case the agent does not remove unknown
+    /// entries from the catalog, because they may be its own lost registrations (ADR 14).
     ///
-    /// Errors: [`OpenError`] when `data_dir` cannot be used.
+    /// Returns [`OpenError`] if `data_dir` is unusable.
     pub fn open(config: LocalConfig, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let mut table = LocalTable::new(config.node.clone());
         let mut memory = UnknownEntryPolicy::Remove;
@@ -109,7 +107,7 @@ impl LocalState {
         })
     }
 
-    /// The node record that is registered in the catalog.
+    /// Returns the node record that is registered in the catalog.
     #[must_use]
     pub fn node(&self) -> v1::Node {
         self.inner.table.lock().node.clone()
@@ -128,20 +126,19 @@ impl LocalState {
         self.inner.sync_needed.notify_one();
     }
 
-    /// The metrics. [`LocalMetrics::register`] must be called once.
+    /// Returns the metrics. The caller must register them once with [`LocalMetrics::register`].
     #[must_use]
     pub fn metrics(&self) -> &LocalMetrics {
         &self.inner.metrics
     }
 
-    /// Registers or replaces a service with its checks and its sidecar. Existing checks keep their status and
-    /// output.
+    /// Registers or replaces a service with its checks and its sidecar. Existing checks keep their status and output.
     ///
-    /// Returns once the registration is saved. The catalog is updated in the background; if the last catalog write
-    /// was fast, this waits up to 10 ms for the update.
+    /// Returns once the registration is saved. The catalog is updated in the background. If the last catalog write was
+    /// fast, this method waits up to 10 ms for that update.
     ///
-    /// Errors: [`LocalError::Full`]; [`LocalError::Definition`] when no port is left for the sidecar;
-    /// [`LocalError::NotSaved`], in which case the service is registered nevertheless.
+    /// Fails with [`LocalError::Full`], or with [`LocalError::Definition`] if no sidecar port is available. On
+    /// [`LocalError::NotSaved`], the service is still registered.
     pub async fn register_service(
         &self,
         definition: ServiceDefinition,
@@ -152,18 +149,18 @@ impl LocalState {
         tokio::join!(wait_until_saved(saved), shown.wait_briefly()).0
     }
 
-    /// Deregisters a service, its checks and its sidecar, on this agent and then in the catalog.
+    /// Deregisters a service, its checks and its sidecar, first locally and then in the catalog.
     ///
-    /// Errors: [`LocalError::UnknownService`]; [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownService`] or [`LocalError::NotSaved`].
     pub async fn deregister_service(&self, id: &str) -> Result<(), LocalError> {
         let saved = self.inner.remove_service(id)?;
         let shown = self.inner.catalog_wait(id);
         tokio::join!(wait_until_saved(saved), shown.wait_briefly()).0
     }
 
-    /// Registers or replaces one check of the node or of a registered service.
+    /// Registers or replaces a check for the node or for a registered service.
     ///
-    /// Errors: [`LocalError::ServiceMissing`], [`LocalError::Full`], [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::ServiceMissing`], [`LocalError::Full`] or [`LocalError::NotSaved`].
     pub async fn register_check(
         &self,
         check: CheckDefinition,
@@ -172,20 +169,20 @@ impl LocalState {
         wait_until_saved(self.inner.put_check(&check, source)?).await
     }
 
-    /// Deregisters one check.
+    /// Deregisters a check.
     ///
-    /// Errors: [`LocalError::UnknownCheck`]; [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownCheck`] or [`LocalError::NotSaved`].
     pub async fn deregister_check(&self, id: &str) -> Result<(), LocalError> {
         wait_until_saved(self.inner.remove_check(id)?).await
     }
 
-    /// Records the status that an application reports to its TTL check, and restarts the TTL. Output above the
+    /// Records the status that an application reports for its TTL check, and resets the TTL. Output that exceeds the
     /// check's limit is truncated, with a note.
     ///
-    /// Once this returns, the report survives a crash of the agent, but not a power failure: the check would then
-    /// be critical until the next report.
+    /// Once this method returns, the update survives an agent crash but not a power failure. After a power failure, the
+    /// check would be critical until the next update.
     ///
-    /// Errors: [`LocalError::UnknownCheck`], [`LocalError::NotTtl`]; [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownCheck`], [`LocalError::NotTtl`] or [`LocalError::NotSaved`].
     pub async fn update_ttl(
         &self,
         id: &str,
@@ -195,10 +192,10 @@ impl LocalState {
         wait_until_saved(self.inner.update_ttl(id, status, output)?).await
     }
 
-    /// Replaces all registrations from configuration files, at start and at reload. Registrations that are no
-    /// longer in the files are removed; the others keep their status.
+    /// Replaces all registrations from configuration files. Called on startup and on reload. Registrations that are no
+    /// longer in the files are removed, and the remaining registrations keep their status.
     ///
-    /// Errors: one for each invalid definition; the others took effect.
+    /// Returns one error per invalid definition. Valid definitions are still applied.
     pub async fn replace_files(
         &self,
         services: Vec<ServiceDefinition>,
@@ -262,7 +259,7 @@ impl LocalState {
         }
     }
 
-    /// All registered services, by id.
+    /// Returns all registered services, keyed by ID.
     #[must_use]
     pub fn services(&self) -> BTreeMap<String, Arc<LocalService>> {
         let table = self.inner.table.lock();
@@ -284,7 +281,7 @@ impl LocalState {
         Some((local, hash))
     }
 
-    /// A service as it was registered.
+    /// Returns the service registration with this ID.
     #[must_use]
     pub fn registration(&self, id: &str) -> Option<Arc<LocalService>> {
         Some(Arc::clone(&self.inner.table.lock().services.get(id)?.local))
@@ -302,7 +299,7 @@ impl LocalState {
         }
     }
 
-    /// [`Self::services`], and those of pods.
+    /// Like [`Self::services`], but also includes the services of pods.
     #[must_use]
     pub fn services_with_pods(&self) -> BTreeMap<String, Arc<LocalService>> {
         let mut services = self.services();
@@ -310,7 +307,7 @@ impl LocalState {
         services
     }
 
-    /// Like [`Self::registration`], also for the services of pods.
+    /// Like [`Self::registration`], but also searches the services of pods.
     #[must_use]
     pub fn registration_or_pod(&self, id: &str) -> Option<Arc<LocalService>> {
         self.pods()
@@ -320,8 +317,8 @@ impl LocalState {
             .or_else(|| self.registration(id))
     }
 
-    /// The secret of the ACL token for requests in the name of a service: that of its registration or of its proxy's,
-    /// else one of the agent's. Empty: none.
+    /// Returns the ACL token secret to use for requests on behalf of a service. Prefers the token from the service's or
+    /// its proxy's registration, and falls back to the agent's tokens. Returns an empty string if there is no token.
     #[must_use]
     pub fn service_token(&self, name: &str) -> Arc<str> {
         let pods = self.pods();
@@ -337,7 +334,7 @@ impl LocalState {
             .map(|entry| &entry.local)
             .chain(pods.services.values());
         let mut found: Vec<_> = locals.filter(|local| belongs(&local.service)).collect();
-        // Registrations with a token of their own come first.
+        // Prefer registrations that have their own token.
         found.sort_by_key(|local| local.token.is_empty());
         let first = found.first();
         first.map_or(tokens.default.clone(), |local| {
@@ -345,7 +342,7 @@ impl LocalState {
         })
     }
 
-    /// The secrets of the tokens with which this node's services are registered.
+    /// Returns the token secrets used to register this node's services.
     #[must_use]
     pub fn service_tokens(&self) -> std::collections::BTreeSet<Arc<str>> {
         let pods = self.pods();
@@ -360,7 +357,8 @@ impl LocalState {
             .collect()
     }
 
-    /// The secret with which each service is written to the catalog, by the service's name. Sidecars are left out.
+    /// Returns pairs of service name and the token secret used to write that service to the catalog. Sidecars are
+    /// omitted.
     #[must_use]
     pub fn tokens_by_service(&self) -> std::collections::BTreeSet<(String, Arc<str>)> {
         let tokens = self.inner.registration_tokens();
@@ -379,13 +377,13 @@ impl LocalState {
             .collect()
     }
 
-    /// A counter that changes whenever a service is registered, changed or deregistered.
+    /// Returns a receiver that is notified whenever a service is registered, changed or deregistered.
     #[must_use]
     pub fn services_changed(&self) -> watch::Receiver<u64> {
         self.inner.services_changed.subscribe()
     }
 
-    /// All registered checks, by id.
+    /// Returns all registered checks, keyed by ID.
     #[must_use]
     pub fn checks(&self) -> BTreeMap<String, LocalCheck> {
         let table = self.inner.table.lock();
@@ -396,7 +394,7 @@ impl LocalState {
             .collect()
     }
 
-    /// For each check that was registered within `period` and has never passed, the id of its service.
+    /// Returns the service ID of each check that was registered within `period` and has never passed.
     #[must_use]
     pub fn starting_instances(&self, period: Duration) -> Vec<String> {
         let now = self.inner.clock.monotonic();
@@ -412,7 +410,7 @@ impl LocalState {
             .collect()
     }
 
-    /// The check with this id.
+    /// Returns the check with this ID.
     #[must_use]
     pub fn check(&self, id: &str) -> Option<LocalCheck> {
         let table = self.inner.table.lock();
@@ -424,14 +422,14 @@ impl LocalState {
         self.inner.rerun_critical_checks(service);
     }
 
-    /// Health of the service with this id.
+    /// Returns the health of the service with this ID.
     #[must_use]
     pub fn health_by_id(&self, id: &str) -> Option<ServiceHealth> {
         self.inner.table.lock().health(id)
     }
 
-    /// Health of all instances of a service on this agent, by id; empty if there is none. The worst of them is the
-    /// status of the service.
+    /// Returns the health of each local instance of a service, sorted by ID. The overall status of the service is the
+    /// worst status among its instances.
     #[must_use]
     pub fn health_by_name(&self, name: &str) -> Vec<ServiceHealth> {
         let table = self.inner.table.lock();
@@ -443,18 +441,18 @@ impl LocalState {
         ids.filter_map(|id| table.health(id)).collect()
     }
 
-    /// Puts the node into maintenance mode, also across restarts. An empty reason is replaced by Consul's default
-    /// text.
+    /// Puts the node into maintenance mode, which persists across restarts. An empty reason is replaced with Consul's
+    /// default message.
     ///
-    /// Errors: [`LocalError::Full`], [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::Full`] or [`LocalError::NotSaved`].
     pub async fn enable_node_maintenance(&self, reason: &str) -> Result<(), LocalError> {
         self.register_check(maintenance::check("", "", reason), RegistrationSource::Api)
             .await
     }
 
-    /// Ends the node's maintenance mode, if it is on.
+    /// Takes the node out of maintenance mode, if enabled.
     ///
-    /// Errors: [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::NotSaved`] if the change cannot be saved.
     pub async fn disable_node_maintenance(&self) -> Result<(), LocalError> {
         wait_until_saved(ignore_unknown(
             self.inner.remove_check(&maintenance::id("", "")),
@@ -462,9 +460,9 @@ impl LocalState {
         .await
     }
 
-    /// Puts a service into maintenance mode, also across restarts.
+    /// Puts a service into maintenance mode, which persists across restarts.
     ///
-    /// Errors: [`LocalError::UnknownService`], [`LocalError::Full`], [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownService`], [`LocalError::Full`] or [`LocalError::NotSaved`].
     pub async fn enable_service_maintenance(
         &self,
         id: &str,
@@ -477,9 +475,9 @@ impl LocalState {
         }
     }
 
-    /// Ends a service's maintenance mode, if it is on.
+    /// Takes a service out of maintenance mode, if enabled.
     ///
-    /// Errors: [`LocalError::UnknownService`], [`LocalError::NotSaved`].
+    /// Fails with [`LocalError::UnknownService`] or [`LocalError::NotSaved`].
     pub async fn disable_service_maintenance(&self, id: &str) -> Result<(), LocalError> {
         let check_id = maintenance::id(&self.namespace_of(id)?, id);
         wait_until_saved(ignore_unknown(self.inner.remove_check(&check_id))?).await
@@ -492,7 +490,7 @@ impl LocalState {
         namespace.ok_or_else(|| LocalError::UnknownService(service_id.to_owned()))
     }
 
-    /// The loopback address at which a TCP check of this service expects its port, if there is such a check.
+    /// Returns the loopback address targeted by a TCP check on this service's port, if there is such a check.
     #[must_use]
     pub fn checked_loopback_address(&self, service: &v1::Service) -> Option<IpAddr> {
         let table = self.inner.table.lock();
@@ -504,7 +502,7 @@ impl LocalState {
         })
     }
 
-    /// Totals of registrations, by type and status.
+    /// Returns the number of registrations by type and status.
     #[must_use]
     pub fn counts(&self) -> LocalCounts {
         let table = self.inner.table.lock();
@@ -525,14 +523,15 @@ impl LocalState {
         }
     }
 
-    /// Whether a sync has failed since the catalog last had all entries. If not, those that differ are being written.
+    /// Returns `true` if a sync has failed since the catalog was last fully in sync. If this is `false`, any
+    /// out-of-sync entries are still being written.
     #[must_use]
     pub fn has_sync_failed(&self) -> bool {
         self.inner.table.lock().has_sync_failed
     }
 
-    /// Confirms that unknown catalog entries of this node may be removed, after this agent lost its saved
-    /// registrations. The next full comparison removes them.
+    /// Allows this node's unknown catalog entries to be removed after the agent lost its saved registrations. The next
+    /// full sync removes them.
     pub fn confirm_removals(&self) {
         *self.inner.unknown_entry_policy.lock() = UnknownEntryPolicy::Remove;
         self.inner.mark_registrations_complete();
@@ -599,7 +598,8 @@ fn ignore_unknown(
     }
 }
 
-/// Hashes the service's JSON, whose keys are sorted; the record's own maps have no stable order.
+/// Hashes the service's JSON form, which has sorted keys. The record cannot be hashed directly, because its maps have
+/// no stable order.
 fn content_hash(service: &v1::Service) -> String {
     let digest = Sha256::digest(service_parse::to_value(service, "").to_string());
     hex::encode(&digest[..8])

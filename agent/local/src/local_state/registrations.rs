@@ -1,8 +1,7 @@
 //! Registers and deregisters services and checks.
 //!
-//! Owns: the consequences of a registration, in this order: the table, the saved files, the running checks, and the
-//! notification of anti-entropy.
-//! Never: awaits. Methods return receivers for callers that must wait until a change is on disk.
+//! Each operation updates the table, the saved files and the running checks in that order, and then notifies
+//! anti-entropy. The methods are synchronous and return receivers for callers that must wait until a change is on disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::store::{SaveReceiver, SavedObjectKind};
 use crate::table::{DeregisteredEntry, LocalTable};
 
 impl LocalStateInner {
-    /// Registers a service and its sidecar, if the definition has one.
+    /// Registers a service, along with its sidecar if one is defined.
     pub(super) fn put_service(
         self: &Arc<Self>,
         definition: &ServiceDefinition,
@@ -61,8 +60,8 @@ impl LocalStateInner {
             .is_some_and(|entry| entry.local.source == RegistrationSource::Api);
         let respelled = replaced_spellings(table, definition);
         if options.source == RegistrationSource::Api {
-            // A registration by API always sets the tags, even if they equal those of the last one: they may have
-            // been changed in the catalog since.
+            // An API registration always sets the tags, even if they match the previous registration, because they may
+            // since have been changed in the catalog.
             table.tags.forget(id);
         }
         let saved_checks: Vec<&str> = definition
@@ -82,7 +81,7 @@ impl LocalStateInner {
             options.replace_existing_checks,
             now,
         )?;
-        // Saved before the service, so that a saved service always has its tags on disk as well.
+        // Save the tags first, so that a saved service always has its tags on disk.
         self.save_tags(table);
         let mut waits = Vec::new();
         waits.extend(
@@ -198,7 +197,7 @@ impl LocalStateInner {
         };
         self.run_check(&table, &check.id);
         self.touch(&table);
-        // The address at which a sidecar listens depends on such checks.
+        // Notify service watchers, because a sidecar's listen address depends on loopback TCP checks.
         if crate::check::tcp::loopback_target(check).is_some() {
             self.touch_services();
         }
@@ -228,7 +227,8 @@ impl LocalStateInner {
         Ok(waits)
     }
 
-    /// Ids of services and checks from configuration files that are not in the new files.
+    /// Returns the IDs of the services and checks that came from configuration files but are missing from the new
+    /// files.
     pub(super) fn removed_from_files(
         &self,
         services: &[ServiceDefinition],
@@ -268,8 +268,8 @@ impl LocalStateInner {
     }
 }
 
-/// Former spellings of ids that a registration replaces. Saved objects are stored under the exact spelling, so the
-/// old ones must be deleted.
+/// Existing IDs that a registration replaces with IDs that differ only in case. Objects are saved under their exact ID,
+/// so the objects with the old IDs must be deleted.
 struct ReplacedIdSpellings {
     service: Option<String>,
     checks: Vec<String>,

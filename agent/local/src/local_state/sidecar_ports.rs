@@ -1,9 +1,10 @@
-//! Assigns ports to sidecars that are registered without one.
+//! Assigns ports to sidecars that are registered without a port.
 //!
-//! Owns: the choice of a port: the current one, else the previous one, else the lowest that no service on this
-//! agent has.
-//! Never: tests whether the port is free on the system. If another program uses it, the proxy's status shows that.
-//! Source: Consul docs, "Deploy sidecar services".
+//! A sidecar keeps its current or previous port if possible, and otherwise gets the lowest port not used by a service
+//! on this agent. Availability on the system is not checked: a conflict with another program shows up in the proxy's
+//! status.
+//!
+//! See the Consul docs, "Deploy sidecar services".
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ impl LocalTable {
         if let Some(port) = before.filter(|port| range.contains(port) && !taken.contains(port)) {
             return Ok(port);
         }
-        // Ports of sidecars from before a restart stay reserved: their services may be registered again soon.
+        // Ports assigned before a restart remain reserved, because their services may be re-registered soon.
         let others = self.sidecar_ports.iter();
         taken.extend(
             others
@@ -66,7 +67,7 @@ impl LocalTable {
 }
 
 impl LocalStateInner {
-    /// Returns the sidecar's definition with an assigned port, if it has none.
+    /// Returns the sidecar's definition, assigning a port if the definition does not specify a port.
     pub(super) fn with_sidecar_port(
         &self,
         table: &LocalTable,
@@ -81,8 +82,8 @@ impl LocalStateInner {
         Ok(sidecar::on_port(sidecar, port, self.config.bind))
     }
 
-    /// Saves the assigned port of a sidecar from a configuration file, so that it stays the same after a restart.
-    /// Sidecars registered by API are saved completely, including the port.
+    /// Saves the port assigned to a sidecar from a configuration file, so that the port is stable across restarts.
+    /// Sidecars registered through the API are already saved with their port.
     pub(super) fn save_sidecar_port(
         &self,
         table: &mut LocalTable,
@@ -106,13 +107,13 @@ impl LocalStateInner {
         self.delete_saved(SavedObjectKind::SidecarPort, id)
     }
 
-    /// Releases the ports of sidecars that were not registered again after a restart.
+    /// Releases the ports of sidecars that were not re-registered after a restart.
     pub(super) fn forget_ports(&self) {
         let mut table = self.table.lock();
         let ids: Vec<String> = table.sidecar_ports.keys().cloned().collect();
         for id in ids {
             if !table.services.contains_key(&id) {
-                // Not waited for: if the removal is lost, the port is only reserved until the next start.
+                // Do not wait for this write. If it is lost, the port merely remains reserved until the next startup.
                 drop(self.forget_port(&mut table, &id));
             }
         }

@@ -1,9 +1,8 @@
-//! A marker file that shows that the saved registrations are complete.
+//! The marker file `data_dir/local-store`, which indicates that the saved registrations are complete.
 //!
-//! Owns: `data_dir/local-store`. It is created once this agent and the catalog are in sync, and deleted before lost
-//! registrations are replaced. Without it, catalog entries that this agent does not know are kept, over any number
-//! of restarts, because they may be its own (ADR 14).
-//! Never: decides whether registrations were lost.
+//! The marker is created once this agent is in sync with the catalog, and deleted before a damaged store is rewritten.
+//! While it is absent, unknown catalog entries are retained across restarts, because they may be this agent's lost
+//! registrations (ADR 14). The caller decides whether registrations were lost.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +11,7 @@ use std::path::Path;
 /// File name of the marker.
 const MARK: &str = "local-store";
 
-/// Whether the saved registrations are known to be complete.
+/// Returns `true` if the saved registrations are known to be complete.
 pub(crate) fn is_set(root: &Path) -> bool {
     root.join(MARK).exists()
 }
@@ -22,9 +21,10 @@ pub(crate) fn set(root: &Path) -> io::Result<()> {
     weft_base::durable_file::write(&root.join(MARK), b"1\n")
 }
 
-/// Records that registrations were lost, until [`set`] is called, also across restarts.
+/// Records that registrations were lost. This state persists across restarts until [`set`] is called.
 ///
-/// Errors: the marker cannot be deleted. A later start would then remove the lost registrations from the catalog.
+/// Returns an error if the marker cannot be deleted, because a later startup would then remove the lost registrations
+/// from the catalog.
 pub(crate) fn remove(root: &Path) -> io::Result<()> {
     match fs::remove_file(root.join(MARK)) {
         Ok(()) => File::open(root)?.sync_all(),

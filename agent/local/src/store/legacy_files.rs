@@ -1,10 +1,8 @@
-//! Migrates registrations of older versions, and of Consul, which saved one file per service, check and check
-//! state.
+//! Migrates registrations saved by older versions and by Consul, which use one file per service, check and check state.
 //!
-//! Owns: reading `services/`, `checks/` and `checks/state/` in `data_dir` once, and moving them to
-//! `registrations/before-N/`. An older version that is started again finds no files, treats its registrations as
-//! lost, and so removes nothing from the catalog (ADR 14).
-//! Never: writes these files.
+//! The directories `services/`, `checks/` and `checks/state/` in `data_dir` are read once and then moved to
+//! `registrations/before-N/`. Files in this format are never written. After a rollback, the older version finds no
+//! files and treats its registrations as lost, so it removes nothing from the catalog (ADR 14).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -28,13 +26,14 @@ const DIRS: [(SavedObjectKind, &str); 3] = [
 #[derive(Default)]
 pub(crate) struct LegacyRegistrations {
     pub(crate) objects: BTreeMap<SavedObjectKey, String>,
-    /// The services and checks that cannot be read, each with its file and the reason. The files are kept.
+    /// Error messages for the services and checks that could not be read, including the file path. The files are
+    /// preserved.
     pub(crate) unreadable: Vec<String>,
-    /// `services/` or `checks/` is missing, so registrations may be lost.
+    /// True if `services/` or `checks/` is missing, so registrations may have been lost.
     pub(super) incomplete: bool,
 }
 
-/// Reads the old files; `None` if neither directory exists.
+/// Reads the legacy files. Returns `None` if neither `services/` nor `checks/` exists.
 pub(crate) fn read(
     root: &Path,
     id_of: SavedObjectIdParser,
@@ -64,7 +63,8 @@ pub(crate) fn read(
             match read {
                 Ok((id, object)) => {
                     let key = (kind, id);
-                    // Consul leaves the state of a former TTL check behind.
+                    // Prefer the inherited status, because Consul does not delete the state file of a check that used
+                    // to be a TTL check.
                     if object["Kind"] == INHERITED_STATUS || !found.objects.contains_key(&key) {
                         found.objects.insert(key, object.to_string());
                     }
@@ -79,7 +79,7 @@ pub(crate) fn read(
     Ok(Some(found))
 }
 
-/// Moves the directories into the first free `before-N` of `dir`.
+/// Moves the legacy directories to `dir/before-N`, using the first unused `N`.
 pub(super) fn move_away(root: &Path, dir: &Path) -> io::Result<()> {
     let free = (1_u32..)
         .map(|n| dir.join(format!("before-{n}")))
@@ -111,7 +111,7 @@ fn read_file(path: &Path) -> Result<Value, String> {
     unseal(&fs::read(path).map_err(|error| error.to_string())?)
 }
 
-/// Parses a file and verifies its checksum. Files written by Consul have none.
+/// Parses a file and verifies its checksum. Files written by Consul have no checksum.
 fn unseal(bytes: &[u8]) -> Result<Value, String> {
     let mut object: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     let Value::Object(map) = &mut object else {
@@ -124,7 +124,8 @@ fn unseal(bytes: &[u8]) -> Result<Value, String> {
     }
 }
 
-/// Consul saves the definition of a check apart from its names, and the expiry of a status in seconds.
+/// Converts an object from Consul's format, which stores a check's definition separately from its ID and name, and
+/// stores expiry times in seconds.
 fn from_consul(mut object: Value) -> Value {
     if let Some(seconds) = object["Expires"].as_u64() {
         object["Expires"] = seconds.saturating_mul(1_000).into();
@@ -144,7 +145,8 @@ fn from_consul(mut object: Value) -> Value {
     object
 }
 
-/// Consul accepts a check with several types, and runs the first of them in this order.
+/// Removes all but one check type from a definition. Consul accepts a check with several types and runs only the first,
+/// in the order listed below.
 fn keep_first_type(definition: &mut Value) {
     let is_set = |name: &&str| match &definition[*name] {
         Value::String(text) => !text.is_empty(),
@@ -166,7 +168,7 @@ fn keep_first_type(definition: &mut Value) {
     }
 }
 
-/// Checksum of an object without its `Sum` member. Keys are sorted, so the text is canonical.
+/// Computes the checksum of an object without its `Sum` field. Keys are sorted, so the serialization is canonical.
 pub(super) fn checksum(object: &Value) -> String {
     hex::encode(&Sha256::digest(object.to_string())[..16])
 }

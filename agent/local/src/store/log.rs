@@ -1,11 +1,11 @@
-//! The registration log: a file to which every change is appended.
+//! The append-only registration log, `registrations/log`.
 //!
-//! Owns: `registrations/log` and the offsets of its live records; appending, syncing, compaction and recovery.
-//! Never: decides who waits for a write, or interprets the saved objects.
+//! This module handles appending, syncing, compaction and recovery, and tracks the offsets of live records. It does not
+//! interpret the saved objects.
 //!
-//! The space after the last record is filled with zeros in advance, so that a sync writes only data and needs no
-//! journal commit of the file system. When this space is used up, the live objects are written to a new file, which
-//! is synced and renamed over the old one. So there is always one complete log.
+//! The space after the last record is preallocated with zeros, so that a sync writes only data and needs no file system
+//! journal commit. When that space is exhausted, the live objects are written to a new file, which is synced and
+//! renamed over the old file. A complete log therefore exists at all times.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -19,7 +19,8 @@ use super::record::{
 };
 use super::saved_object::{SavedObjectKey, SavedObjectKind};
 
-/// Minimum space to reserve for changes; more if the live objects are large (twice their size).
+/// Minimum space to preallocate for new records. If twice the size of the live objects is larger, that size is used
+/// instead.
 pub(super) const ROOM_MIN_BYTES: u64 = 1024 * 1024;
 /// Size of each write while a new file is created.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -29,7 +30,7 @@ const ASIDE: &str = "log.new";
 /// Name under which a damaged log is kept.
 const DAMAGED: &str = "log.corrupt";
 
-/// A change of one object: its new JSON text, or `None` if it is removed.
+/// A change to an object: its key and its new JSON, or `None` to remove the object.
 pub(super) type RegistrationChange<'a> = (&'a SavedObjectKey, Option<&'a str>);
 
 /// The registration log, open for writing.
@@ -44,9 +45,9 @@ pub(super) struct RegistrationLog {
     capacity: u64,
     live: BTreeMap<SavedObjectKey, RecordOffset>,
     live_bytes: u64,
-    /// A write or sync failed, so the file's content is unknown. A new file is written before the next change.
+    /// True if a write or sync failed, leaving the file's content unknown. The log is rewritten before the next change.
     needs_rewrite: bool,
-    /// No later record confirms yet that the last one is durable.
+    /// True if the last record is not yet followed by a marker record confirming that it is durable.
     needs_end_mark: bool,
 }
 
@@ -56,11 +57,11 @@ struct RecordOffset {
     len: usize,
 }
 
-/// The content of the log at start.
+/// Contents of the log on startup.
 #[derive(Default)]
 pub(super) struct RegistrationLogContents {
     pub(super) objects: BTreeMap<SavedObjectKey, String>,
-    /// Number of places where acknowledged data cannot be read.
+    /// Number of corrupt regions that contained acknowledged data.
     pub(super) damaged: usize,
     /// Set if the file is intact, so that new records can be appended to it.
     pub(super) clean: Option<IntactLog>,
@@ -75,10 +76,10 @@ pub(super) struct IntactLog {
     live: BTreeMap<SavedObjectKey, RecordOffset>,
 }
 
-/// Reads the log in `dir`. If it is damaged, a copy is kept as `log.corrupt`, and the readable objects are
+/// Reads the log in `dir`. If the log is corrupt, a copy is kept as `log.corrupt` and the readable objects are
 /// returned.
 ///
-/// Errors: the file cannot be read, or was written by a newer version.
+/// Returns an error if the file cannot be read or was written by a newer version.
 pub(super) fn read(dir: &Path) -> io::Result<RegistrationLogContents> {
     let path = dir.join(LOG);
     let bytes = match fs::read(&path) {
@@ -122,7 +123,7 @@ fn scan(salt: ChecksumSalt, bytes: &[u8], path: &Path) -> RegistrationLogContent
             file.offset = from,
             "the last write of registrations was incomplete; it had not been acknowledged and is dropped"
         );
-        // Records after the incomplete one belong to the same unfinished write.
+        // Discard the records after the torn record, because they belong to the same unfinished write.
         read_to = *from as u64;
     }
     let mut live: BTreeMap<SavedObjectKey, (RecordOffset, &str)> = BTreeMap::new();
@@ -172,7 +173,7 @@ fn records(
             end = at;
             continue;
         }
-        // The normal end of the log: only the zeros written in advance follow.
+        // Only preallocated zeros remain, so this is the normal end of the log.
         if at == end && bytes[at..].iter().all(|byte| *byte == 0) {
             break;
         }
@@ -184,7 +185,8 @@ fn records(
     (records, bad)
 }
 
-/// Keeps a damaged log as `log.corrupt` and logs the damage. The log itself remains until a new one replaces it.
+/// Preserves a corrupt log as `log.corrupt` and logs an error. The original file remains in place until it is
+/// rewritten.
 fn keep_damaged(dir: &Path, places: usize, good: usize) {
     let log = dir.join(LOG);
     let kept = dir.join(DAMAGED);
@@ -201,7 +203,8 @@ fn keep_damaged(dir: &Path, places: usize, good: usize) {
 }
 
 impl RegistrationLog {
-    /// Opens the log for writing. If `clean` is given, continues in that file; otherwise creates a new one with `objects`.
+    /// Opens the log for writing. If `clean` is given, appends to the existing file. Otherwise creates a new file
+    /// containing `objects`.
     pub(super) fn begin(
         dir: &Path,
         clean: Option<IntactLog>,
@@ -221,7 +224,7 @@ impl RegistrationLog {
             .read(true)
             .write(true)
             .open(dir.join(LOG))?;
-        // If only the process crashed, the last records may not be on disk yet.
+        // Sync now, because after a process crash the last records may not have reached the disk yet.
         file.sync_data()?;
         Ok(Self {
             dir: dir.to_owned(),
@@ -237,9 +240,10 @@ impl RegistrationLog {
         })
     }
 
-    /// Appends these changes, in order. If `durable`, they survive a power failure once this returns.
+    /// Appends the changes in order. If `durable` is true, they survive a power failure once this method returns.
     ///
-    /// Errors: either all or none of the changes were written. The next call writes a new file, which settles it.
+    /// After an error, either all or none of the changes were written. The next call resolves the uncertainty by
+    /// rewriting the log.
     pub(super) fn append(
         &mut self,
         changes: &[RegistrationChange<'_>],
@@ -320,13 +324,14 @@ impl RegistrationLog {
         self.live_bytes -= old.map_or(0, |old| old.len as u64);
     }
 
-    /// Whether the end of the log should be marked as durable.
+    /// Returns `true` if a durability marker should be appended to the log.
     pub(super) fn wants_mark(&self) -> bool {
         self.needs_end_mark && !self.needs_rewrite
     }
 
-    /// Appends a record that confirms that all earlier ones are durable. This distinguishes later damage of the
-    /// last record from a write that was cut short. Not synced; a write error affects only the next change.
+    /// Appends a marker record confirming that all earlier records are durable. This lets recovery distinguish
+    /// corruption of the last record from a torn write. The marker is not synced, and a write error only affects the
+    /// next change.
     pub(super) fn mark(&mut self) {
         self.needs_end_mark = false;
         let record = RegistrationRecord {
@@ -344,7 +349,7 @@ impl RegistrationLog {
         }
     }
 
-    /// Writes the live objects to a new file with space for at least `more` bytes, and continues there.
+    /// Writes the live objects to a new file with at least `more` bytes of free space, and switches to that file.
     fn compact(&mut self, more: u64) -> io::Result<()> {
         let bodies = self
             .live
@@ -358,7 +363,7 @@ impl RegistrationLog {
             "compacted the saved registrations"
         );
         *self = new_log;
-        // The new file has replaced the old one, even if syncing the directory fails.
+        // The new file is already in place, even if syncing the directory fails.
         let synced = self.sync_dir();
         self.needs_rewrite = synced.is_err();
         synced
@@ -384,7 +389,7 @@ impl RegistrationLog {
             .write(true)
             .create(true)
             .truncate(true)
-            // Registrations may hold tokens.
+            // The file is private because registrations may contain tokens.
             .open(dir.join(ASIDE))?;
         // A random UUID gives 16 unpredictable bytes.
         let mut salt = [0; 16];
@@ -430,7 +435,8 @@ impl RegistrationLog {
     }
 
     fn zero(&mut self, room: u64) -> io::Result<()> {
-        // Not on the heap: the allocator would reuse the buffer for small objects, which keep all its pages resident.
+        // Use a static buffer, because the allocator would reuse a heap buffer for small objects and keep all of its
+        // pages resident.
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let mut at = self.end;
         let end = self.end + room;

@@ -1,10 +1,10 @@
-//! Saves services, checks and check states on disk, so that they survive a restart.
+//! Saves services, checks and check states to disk, so that they survive a restart.
 //!
-//! Owns: `data_dir/registrations/` (mode 0600) and the only thread that writes there. Changes that arrive during a
-//! sync are written together by the next one; a newer change of an object replaces one that has not been written
-//! yet.
-//! Never: interprets definitions; it stores JSON objects with checksums.
-//! Source: docs/adr/0014-one-registration-log.md.
+//! A single thread writes to `data_dir/registrations/` (mode 0600). Changes that arrive during a sync are batched into
+//! the next write, and a newer change to an object replaces a pending change. The store handles checksummed JSON
+//! objects and does not interpret them.
+//!
+//! See docs/adr/0014-one-registration-log.md.
 
 pub(super) mod completeness_marker;
 #[cfg(any(test, fuzzing))]
@@ -63,14 +63,14 @@ struct RegistrationStoreShared {
 
 #[derive(Default)]
 struct PendingChanges {
-    /// At most one change per object, so the number of registrations limits the size.
+    /// Pending changes, with at most one per object. The size is therefore bounded by the number of registrations.
     pending: BTreeMap<SavedObjectKey, PendingChange>,
     closed: bool,
 }
 
 #[derive(Default)]
 struct PendingChange {
-    /// New JSON text; `None` removes the object.
+    /// New JSON content, or `None` to remove the object.
     content: Option<String>,
     waiters: Vec<oneshot::Sender<Result<(), String>>>,
 }
@@ -79,15 +79,15 @@ struct PendingChange {
 #[derive(Default)]
 pub(super) struct StoredRegistrations {
     pub(super) objects: BTreeMap<SavedObjectKey, Value>,
-    /// Number of damaged places and files, which were set aside.
+    /// Number of corrupt log regions and files that were quarantined.
     pub(super) corrupt: usize,
-    /// There was no saved data, or part of it was missing, so registrations may be lost.
+    /// True if the saved data was entirely or partly missing, so registrations may have been lost.
     pub(super) is_incomplete: bool,
 }
 
 impl RegistrationStore {
-    /// Reads the saved data, migrates files of older versions, and starts the writer thread. `sealing` encrypts the
-    /// objects, because they may have tokens.
+    /// Reads the saved data, migrates files from older versions and starts the writer thread. Objects are encrypted
+    /// with `sealing`, because they may contain tokens.
     pub(super) fn open(
         root: &Path,
         id_of: SavedObjectIdParser,
@@ -98,7 +98,7 @@ impl RegistrationStore {
             path: dir.clone(),
             cause,
         };
-        // Registrations may hold tokens.
+        // The directory is private because registrations may contain tokens.
         let mut builder = platform::private_dir();
         builder.recursive(true);
         builder.create(&dir).map_err(failed)?;
@@ -155,12 +155,12 @@ impl RegistrationStore {
             "a saved registration cannot be used and was set aside; register it again"
         );
         if outcome.is_ok() {
-            // Not waited for: if the removal is lost, the next start repeats it.
+            // Do not wait for the removal. If it is lost, it is repeated on the next startup.
             drop(self.remove(kind, id));
         }
     }
 
-    /// Total numbers of written changes and of disk syncs.
+    /// Returns the total number of written changes and the total number of disk syncs.
     pub(super) fn written(&self) -> (u64, u64) {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (of(&self.shared.changes), of(&self.shared.syncs))
@@ -188,7 +188,7 @@ impl Drop for RegistrationStore {
     }
 }
 
-/// The result of a change that cannot be saved.
+/// Returns a receiver that immediately yields the error `why`.
 fn refused(why: String) -> SaveReceiver {
     let (waiter, saved) = oneshot::channel();
     // Cannot fail: the receiver is returned below.
@@ -222,8 +222,8 @@ fn open_log(
                 "a saved registration cannot be read; register it again"
             );
         }
-        // If both exist, either an earlier migration was interrupted, or an older version has run since. In the
-        // second case its removals are not known.
+        // If both the log and legacy files exist, either a migration was interrupted or an older version has run since.
+        // In the latter case, any deregistrations made by that version are unknown.
         found.is_incomplete = if read.present {
             earlier.objects.iter().any(newer)
         } else {
@@ -233,7 +233,7 @@ fn open_log(
         read.clean = None;
     }
     if found.corrupt > 0 || found.is_incomplete {
-        // Must happen before the new log is written, because that no longer shows that data was lost.
+        // Remove the marker before writing the new log, because the new log will show no sign of the data loss.
         completeness_marker::remove(root)?;
     }
     let stored = match read.clean {
@@ -267,7 +267,7 @@ impl RegistrationStoreWriter {
         }
     }
 
-    /// Waits for changes; `None` once the store is closed and all changes are written.
+    /// Waits for the next batch of changes. Returns `None` once the store is closed and all changes are written.
     fn next_round(&mut self) -> Option<BTreeMap<SavedObjectKey, PendingChange>> {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.queue.lock();
@@ -281,7 +281,7 @@ impl RegistrationStoreWriter {
                 self.log.mark();
             }
         }
-        // Take all pending changes, so that none is delayed indefinitely by others.
+        // Take all pending changes at once, so that no change can be starved.
         Some(std::mem::take(&mut queue.pending))
     }
 
@@ -303,7 +303,7 @@ impl RegistrationStoreWriter {
             .syncs
             .fetch_add(u64::from(durable), Ordering::Relaxed);
         for waiter in round.into_values().flat_map(|change| change.waiters) {
-            // Fails if the caller no longer waits for the result.
+            // The send fails only if the caller is no longer waiting for the result.
             let _ = waiter.send(verdict.clone());
         }
     }

@@ -1,23 +1,24 @@
-//! Binary format of the registration log.
-//!
-//! Owns: the layout, its version, and the checksum of every record.
-//! Never: reads or writes files, or interprets the saved objects.
+//! Binary format of the registration log: its layout, version and record checksums. This module performs no I/O and
+//! does not interpret the saved objects.
 //!
 //! ```text
 //! header (64 B)       magic(8) version(4) crc(4) salt(16), zeros
 //! record (8-aligned)  tag(4) crc(4) synced(8) id_len(4) body_len(4) kind(1) verb(1) zeros(6)
 //!                     id, body, zeros to 8
 //! ```
-//! All numbers are little-endian. The checksum (CRC32C) also covers the salt and the record's own offset, so that
-//! no registered text can be mistaken for a record. `synced` is the offset below which everything was durable when
-//! the record was written: an invalid record below the `synced` of a valid one is damage, any other is a write that
-//! was cut short by a power failure.
+//!
+//! All numbers are little-endian. The checksum (CRC32C) also covers the salt and the record's offset, so that
+//! user-supplied data cannot be mistaken for a record.
+//!
+//! `synced` is the offset up to which the log was durable when the record was written. An invalid record below the
+//! `synced` offset of a valid record indicates corruption. Any other invalid record is a torn write caused by a power
+//! failure.
 
 use super::saved_object::SavedObjectKind;
 
 /// Format version in the header.
 pub(super) const VERSION: u32 = 1;
-/// Size of the header in bytes; the offset of the first record.
+/// Size of the header in bytes, which is also the offset of the first record.
 pub(super) const FILE_HEADER_BYTES: u64 = 64;
 /// Maximum size of an object's JSON text.
 pub(super) const BODY_MAX_BYTES: usize = 4 * 1024 * 1024;
@@ -32,11 +33,11 @@ const ALIGN: usize = 8;
 pub(super) enum RecordOperation {
     Put,
     Remove,
-    /// Changes no object; written only for its `synced`.
+    /// A marker that changes no object and only records the `synced` offset.
     Mark,
 }
 
-/// One record. Its text is borrowed from the bytes of the file.
+/// A log record. Its strings borrow from the file contents.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RegistrationRecord<'a> {
     pub(super) kind: SavedObjectKind,
@@ -46,14 +47,14 @@ pub(super) struct RegistrationRecord<'a> {
     pub(super) body: &'a str,
 }
 
-/// Why a file cannot be read as a registration log.
+/// Error returned when a file does not have a valid registration log header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogHeaderError {
     Damaged,
     Version(u32),
 }
 
-/// Random value of a file that is part of all its checksums.
+/// Random per-file value that is included in every record checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChecksumSalt(pub(super) [u8; 16]);
 
@@ -114,8 +115,8 @@ impl ChecksumSalt {
         out[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Decodes the record at `offset` of the whole `file`, and returns it with its size. `None` if there is no
-    /// valid record.
+    /// Decodes the record at `offset` in `file` and returns it with its size. Returns `None` if there is no valid
+    /// record at that offset.
     pub(super) fn decode(
         self,
         file: &[u8],
@@ -165,12 +166,12 @@ impl ChecksumSalt {
     }
 }
 
-/// Size of an encoded record in bytes.
+/// Returns the size of an encoded record in bytes.
 pub(super) fn size(id_len: usize, body_len: usize) -> usize {
     (FIXED + id_len + body_len).next_multiple_of(ALIGN)
 }
 
-/// The next offset at which a record may begin.
+/// Returns the next aligned offset at which a record may begin.
 pub(super) fn next_place(offset: usize) -> usize {
     (offset + 1).next_multiple_of(ALIGN)
 }
@@ -186,7 +187,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(word)
 }
 
-/// Reads a length; `None` if it exceeds the maximum.
+/// Reads a length field. Returns `None` if the length exceeds the maximum.
 fn len_at(bytes: &[u8], at: usize) -> Option<usize> {
     let len = usize::try_from(u32_at(bytes, at)).ok()?;
     (len <= BODY_MAX_BYTES).then_some(len)
@@ -236,7 +237,7 @@ mod tests {
     const SALT: ChecksumSalt = ChecksumSalt([7; 16]);
 
     #[test]
-    fn a_header_survives_the_round_trip_and_no_flipped_bit_does() {
+    fn header_round_trips_and_detects_bit_flips() {
         let header = SALT.header();
         assert_eq!(ChecksumSalt::read(&header), Ok(SALT));
         for bit in 0..header.len() * 8 {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_belongs_to_one_file_and_one_offset() {
+    fn record_is_rejected_with_wrong_salt_offset_or_corruption() {
         let record = RegistrationRecord {
             kind: SavedObjectKind::Check,
             verb: RecordOperation::Put,

@@ -1,7 +1,7 @@
-//! Saved objects as the log contains them: JSON, or its encrypted form if there is a sealing key.
+//! Encodes objects for storage in the log.
 //!
-//! Owns: the encrypted form, a JSON string with the sealed object in base64.
-//! Never: changes the log.
+//! Without a sealing key, an object is stored as plain JSON. With a key, it is encrypted and stored as a base64-encoded
+//! JSON string.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,10 +35,10 @@ pub(super) fn encode_all(
     stored.collect()
 }
 
-/// Replaces each stored form by the object. Returns whether the objects must be stored again, because some are in clear
-/// text or were encrypted with an earlier key.
+/// Decodes the stored objects in place. Returns `true` if they must be rewritten because some are unencrypted or were
+/// encrypted with an older key.
 ///
-/// Errors: an object was encrypted with another key.
+/// Returns an error if an object was encrypted with an unknown key.
 pub(super) fn decode_all(
     key: &SealingKey,
     objects: &mut BTreeMap<SavedObjectKey, String>,

@@ -1,4 +1,5 @@
-//! Recovery of saved registrations after a restart, a power failure, damage, and an older version.
+//! Tests recovery of saved registrations after a restart, a power failure, corruption, and a migration from an older
+//! version.
 
 use std::fs;
 use std::fs::{File, OpenOptions};
@@ -26,7 +27,7 @@ fn put(store: &RegistrationStore, id: &str, n: u32) {
     saved(store.save(SavedObjectKind::Service, id, &json!({"A": n})));
 }
 
-/// `web=1` for each service found.
+/// Formats each stored object as `id=value`, for example `web=1`.
 fn services(found: &StoredRegistrations) -> Vec<String> {
     let entries = found.objects.iter();
     entries
@@ -38,7 +39,7 @@ fn log_of(dir: &Path) -> PathBuf {
     dir.join("registrations/log")
 }
 
-/// Offset of the last occurrence of `text` in the log.
+/// Returns the offset of the last occurrence of `text` in the log.
 fn place_of(bytes: &[u8], text: &str) -> usize {
     let found = bytes
         .windows(text.len())
@@ -58,7 +59,7 @@ fn change_byte(dir: &Path, at: usize) {
 }
 
 #[test]
-fn saved_objects_are_loaded_again_and_have_mode_0600() {
+fn objects_survive_reopen_and_log_has_mode_0600() {
     let dir = tempfile::tempdir().unwrap();
     let (store, found) = open(dir.path());
     assert!(found.is_incomplete, "there was nothing");
@@ -83,7 +84,7 @@ fn saved_objects_are_loaded_again_and_have_mode_0600() {
 }
 
 #[test]
-fn the_log_is_compacted_when_its_room_is_used_up() {
+fn log_is_compacted_when_preallocated_space_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     let padding = "x".repeat(100_000);
@@ -99,7 +100,7 @@ fn the_log_is_compacted_when_its_room_is_used_up() {
     drop(store);
     let (store, found) = open(dir.path());
     assert_eq!(services(&found), ["early=7", "s0=57", "s1=58", "s2=59"]);
-    // An object larger than the reserved space.
+    // Save an object that is larger than the preallocated space.
     let big = json!({"A": 1, "B": "y".repeat(3_000_000)});
     saved(store.save(SavedObjectKind::Service, "big", &big));
     drop(store);
@@ -107,14 +108,14 @@ fn the_log_is_compacted_when_its_room_is_used_up() {
 }
 
 #[test]
-fn a_write_that_was_cut_short_is_dropped_and_what_it_replaced_stays() {
+fn torn_write_is_dropped_and_previous_value_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
     put(&store, "web", 2);
     drop(store);
     let whole = fs::read(log_of(dir.path())).unwrap();
-    // After a power failure, the record is missing that confirms the last one as durable.
+    // Simulate a power failure, which also loses the marker confirming that the last record is durable.
     let at = place_of(&whole, r#"{"A":2}"#);
     for cut in 0..7 {
         let mut torn = whole.clone();
@@ -131,7 +132,7 @@ fn a_write_that_was_cut_short_is_dropped_and_what_it_replaced_stays() {
 }
 
 #[test]
-fn damage_is_reported_and_loses_only_the_damaged_records() {
+fn corruption_is_reported_and_loses_only_affected_records() {
     for hit in [1, 2, 3] {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(dir.path());
@@ -158,7 +159,7 @@ fn damage_is_reported_and_loses_only_the_damaged_records() {
 }
 
 #[test]
-fn a_file_that_is_no_log_is_kept_and_a_later_builds_is_refused() {
+fn invalid_log_is_quarantined_and_newer_format_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     for bytes in [&b""[..], b"{}", &[0; 200]] {
@@ -182,7 +183,7 @@ fn a_file_that_is_no_log_is_kept_and_a_later_builds_is_refused() {
 }
 
 #[test]
-fn the_mark_goes_before_the_damage_is_made_good() {
+fn completeness_marker_is_removed_when_log_is_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
@@ -197,7 +198,7 @@ fn the_mark_goes_before_the_damage_is_made_good() {
 }
 
 #[test]
-fn a_lost_log_is_reported() {
+fn missing_log_is_reported_as_incomplete() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
@@ -208,11 +209,11 @@ fn a_lost_log_is_reported() {
 }
 
 #[test]
-fn a_failed_write_is_reported_and_the_next_one_rewrites_the_log() {
+fn failed_write_is_reported_and_later_writes_succeed() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
-    // Prevent the creation of a new log, so that only the space in the current one is left.
+    // Block the creation of a new log file, so that only the space in the current log is available.
     let aside = dir.path().join("registrations/log.new");
     fs::create_dir(&aside).unwrap();
     let big = json!({"A": 2, "B": "x".repeat(2_000_000)});
@@ -235,7 +236,7 @@ fn a_failed_write_is_reported_and_the_next_one_rewrites_the_log() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_written_to_the_same_file() {
+fn log_switches_to_new_file_after_failed_write() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = RegistrationLog::begin(dir.path(), None, &BTreeMap::new()).unwrap();
     let key = |id: &str| (SavedObjectKind::Service, id.to_owned());
@@ -257,7 +258,7 @@ fn after_a_failed_sync_nothing_is_written_to_the_same_file() {
 }
 
 #[test]
-fn with_a_sealing_key_the_log_has_no_tokens() {
+fn sealed_log_contains_no_plaintext_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     let key = |letter: &str| {
@@ -288,7 +289,7 @@ fn with_a_sealing_key_the_log_has_no_tokens() {
     }
 }
 
-/// Writes a file as older versions did.
+/// Writes a file in the legacy format.
 fn write_earlier(root: &Path, place: &str, object: Value) {
     let mut object = object;
     let sum = legacy_files::checksum(&object);
@@ -298,7 +299,7 @@ fn write_earlier(root: &Path, place: &str, object: Value) {
 }
 
 #[test]
-fn the_files_of_an_earlier_build_are_taken_over_once() {
+fn legacy_files_are_migrated_once() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     write_earlier(root, "services/ab", json!({"ID": "web", "A": 1}));
@@ -319,20 +320,20 @@ fn the_files_of_an_earlier_build_are_taken_over_once() {
 }
 
 #[test]
-fn an_interrupted_migration_is_finished_and_a_downgrade_is_reported() {
+fn interrupted_migration_resumes_and_downgrade_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     write_earlier(root, "services/ab", json!({"ID": "web", "A": 1}));
     fs::create_dir(root.join("checks")).unwrap();
     drop(open(root));
-    // An interrupted migration: the log is written, but the old directories have not been moved yet.
+    // Simulate an interrupted migration: the log has been written, but the legacy directories have not been moved yet.
     let before = root.join("registrations/before-1");
     fs::rename(before.join("services"), root.join("services")).unwrap();
     let (store, found) = open(root);
     assert_eq!(services(&found), ["web=1"]);
     assert!(!found.is_incomplete && !root.join("services").exists());
     drop(store);
-    // An older version has run again in between, so its files are newer.
+    // Simulate a rollback to an older version, which leaves legacy files that are newer than the log.
     write_earlier(root, "services/ab", json!({"ID": "web", "A": 5}));
     let (_store, found) = open(root);
     assert_eq!(services(&found), ["web=5"]);
@@ -340,7 +341,7 @@ fn an_interrupted_migration_is_finished_and_a_downgrade_is_reported() {
 }
 
 #[test]
-fn damaged_files_of_an_earlier_build_are_kept_and_reported() {
+fn corrupt_legacy_files_are_preserved_and_reported() {
     for damage in [
         &b"{\"ID\":\"x\",\"Sum\":\"00\"}"[..],
         b"",

@@ -1,9 +1,10 @@
-//! Compares this agent's registrations with the catalog.
+//! Compares this agent's registrations with the catalog's rows for this node, and marks differing entries as out of
+//! sync. [`super::plan`] plans the resulting writes.
 //!
-//! Owns: the comparison with the catalog's rows of this node, which marks entries as out of sync; [`super::plan`]
-//! plans the resulting writes. Ids are compared case-insensitively, as in the catalog ([`crate::ids`]).
-//! Never: awaits, reads a clock, or writes. It receives the catalog's rows as parameters.
-//! Source: Consul docs, "Anti-Entropy"; ADR 14 (lost registrations).
+//! IDs are compared case-insensitively, as in the catalog ([`crate::ids`]). This module performs no I/O and reads no
+//! clock: the caller passes in the catalog's rows.
+//!
+//! See the Consul docs, "Anti-Entropy", and ADR 14 (lost registrations).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use crate::registration::LocalService;
 use crate::table::{DeregisteredEntry, LocalTable};
 use crate::unknown_entries::UnknownEntryPolicy;
 
-/// The service that every server registers for itself. The agent must not remove it.
+/// Name of the service that every server registers for itself. The agent must not remove this service.
 const SERVER_SERVICE: &str = "consul";
-/// The check that the leader maintains from gossip. The agent must not remove it.
+/// ID of the check that the leader maintains based on gossip. The agent must not remove this check.
 const GOSSIP_CHECK: &str = "serfHealth";
 
 /// The catalog's rows of this node.
@@ -28,10 +29,11 @@ pub(crate) struct CatalogNodeRows {
     pub(crate) checks: ById<Arc<v1::Check>>,
 }
 
-/// Full comparison: updates the `in_sync` flag of every entry, and marks unknown catalog entries for removal.
+/// Runs a full comparison, which updates the `in_sync` flag of every entry and marks unknown catalog entries for
+/// removal.
 ///
-/// If the catalog has this node's name with a different node id, the rows belong to another machine, which may
-/// still be running. They are then neither compared nor removed.
+/// If the catalog has this node's name with a different node ID, the rows belong to another machine that may still be
+/// running. Those rows are neither compared nor removed.
 pub(crate) fn compare(
     table: &mut LocalTable,
     remote: &CatalogNodeRows,
@@ -83,7 +85,7 @@ pub(crate) fn compare(
     mark_unknown(table, remote, memory);
 }
 
-/// Whether the catalog has this node's name with the id of another machine.
+/// Returns `true` if this node's name is registered in the catalog with a different node ID.
 pub(crate) fn is_other_machine(table: &LocalTable, remote: &CatalogNodeRows) -> bool {
     remote
         .node
@@ -156,7 +158,8 @@ fn unknown_services(table: &LocalTable, remote: &CatalogNodeRows) -> BTreeSet<St
     remote.services.keys().filter(unknown).cloned().collect()
 }
 
-/// Catalog checks that this agent does not know, except those of the server's own service and of gossip.
+/// Returns the catalog checks that are not registered locally, excluding the gossip check and the checks of the
+/// `consul` service.
 fn unknown_checks(table: &LocalTable, remote: &CatalogNodeRows) -> Vec<Arc<v1::Check>> {
     let unknown = |check: &&Arc<v1::Check>| {
         let of_server = same_id(&check.service_id, SERVER_SERVICE)
@@ -169,7 +172,7 @@ fn unknown_checks(table: &LocalTable, remote: &CatalogNodeRows) -> Vec<Arc<v1::C
     remote.checks.values().filter(unknown).cloned().collect()
 }
 
-/// Takes over tags that were changed in the catalog after the registration was written (`EnableTagOverride`).
+/// Adopts tags that were changed in the catalog after the registration was written (`EnableTagOverride`).
 fn adopt_tags(table: &mut LocalTable, remote: &CatalogNodeRows) {
     let mut changed = Vec::new();
     let all = table.services.iter();
@@ -198,8 +201,8 @@ fn adopt_tags(table: &mut LocalTable, remote: &CatalogNodeRows) {
     }
 }
 
-/// Whether a service to be written may have tags that were changed in the catalog. A full comparison must then run
-/// first, because the write would undo the change.
+/// Returns `true` if an unsynced service's tags may have been changed in the catalog. A full comparison must run first
+/// in that case, because writing the service would revert the change.
 pub(crate) fn needs_tag_comparison(table: &LocalTable) -> bool {
     let mut dirty = table.unsynced.services().iter();
     dirty.any(|id| table.tags.are_written(id))
@@ -226,12 +229,13 @@ fn same_service(ours: &v1::Service, theirs: &v1::Service) -> bool {
     bare(ours) == bare(theirs)
 }
 
-/// Compares two check records. With `output_waits`, output is ignored, because its delayed update is not due yet.
+/// Returns `true` if two check records are equal. If `output_waits` is true, the output is ignored because a delayed
+/// output update is pending.
 fn same_check(ours: &v1::Check, theirs: &v1::Check, output_waits: bool) -> bool {
     let bare = |check: &v1::Check| v1::Check {
         create_index: 0,
         modify_index: 0,
-        // Ignored, because the two sides may differ in letter case.
+        // Ignore the node name, because the local and catalog values may differ in case.
         node: String::new(),
         output: if output_waits {
             String::new()

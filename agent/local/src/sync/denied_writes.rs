@@ -1,7 +1,5 @@
-//! Catalog writes that were denied for lack of a permission, or because their namespace does not exist.
-//!
-//! Owns: which denials have been logged, and the delay until the next attempt.
-//! Never: sends a write.
+//! Tracks catalog writes that were denied because of a missing permission or namespace, in order to deduplicate log
+//! messages and back off retries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,17 +12,18 @@ use super::plan::WrittenEntries;
 use crate::registration_tokens::WriteToken;
 use crate::table::LocalTable;
 
-/// Delay before the first retry. Short, because a new cluster creates its first tokens soon after it has a leader.
+/// Delay before the first retry. It is short because a new cluster creates its first tokens soon after electing a
+/// leader.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// Maximum number of denials to remember. Beyond it, some may be logged again.
+/// Maximum number of denials to remember. Beyond this limit, a denial may be logged more than once.
 const LOGGED_MAX: usize = 1_024;
 
-/// The denials since the last time that all entries could be written.
+/// Denials recorded since all entries were last written successfully.
 pub(super) struct DeniedWrites {
-    /// Explanations by the servers, which name the permission and the resource.
+    /// Error messages that have already been logged. Each names the permission and the resource.
     logged: BTreeSet<String>,
-    /// Delays between the attempts, which grow up to the interval of full comparisons: it may
-    /// take days until a permission is granted, and the attempts must not load the servers.
+    /// Retry backoff, which grows up to the full comparison interval. Granting a permission may take days, and retries
+    /// must not overload the servers.
     pub(super) backoff: Backoff,
 }
 
@@ -42,7 +41,7 @@ impl DeniedWrites {
         self.logged.is_empty()
     }
 
-    /// Returns whether the explanation is new.
+    /// Records an error message and returns `true` if it has not been seen before.
     pub(super) fn remember(&mut self, error: &str) -> bool {
         if self.logged.contains(error) {
             return false;
@@ -53,7 +52,7 @@ impl DeniedWrites {
         self.logged.insert(error.to_owned())
     }
 
-    /// Logs a denial, unless the same one was logged before.
+    /// Logs a denial, unless an identical denial has already been logged.
     pub(super) fn log(
         &mut self,
         table: &LocalTable,
@@ -75,7 +74,7 @@ impl DeniedWrites {
     }
 }
 
-/// The command that creates a token with the missing permission.
+/// Returns a hint with the command that creates a token with the missing permission.
 fn help(table: &LocalTable, sent: &WrittenEntries) -> String {
     let services = sent.services();
     let entries = services.iter().filter_map(|id| table.services.get(id));

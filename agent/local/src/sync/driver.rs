@@ -1,8 +1,8 @@
-//! Tasks that keep the catalog in sync with this agent, and that deregister services which stay critical.
+//! Background tasks that keep the catalog in sync with this agent and deregister services that remain critical.
 //!
-//! Owns: when a full comparison runs, how writes are sent, and the delays after failures. A change is sent
-//! immediately, in parallel with earlier writes; only a full comparison waits until no write is in progress.
-//! Never: decides what to write; [`super::compare`] and [`super::plan`] do.
+//! This module schedules full comparisons, sends writes and backs off after failures. Changes are sent immediately and
+//! concurrently, whereas a full comparison waits until no write is in flight. [`super::compare`] and [`super::plan`]
+//! decide what to write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use crate::unknown_entries::UnknownEntryPolicy;
 
 /// Maximum delay before the retry of a failed sync, as in Consul.
 const RETRY_MAX: Duration = Duration::from_secs(15);
-/// Delay before the first retry of a failed sync. Short, so that a sync succeeds within 3 s after the servers
+/// Delay before the first retry of a failed sync. It is short so that a sync succeeds within 3 s after the servers
 /// recover.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-/// Time for each node of the cluster over which the agents spread their comparisons after a restore.
+/// Per-node width of the window over which agents spread their full comparisons after a snapshot restore.
 const RESTORE_DELAY_PER_NODE: Duration = Duration::from_millis(5);
-/// Interval at which the agent's tokens are read again while writes are denied.
+/// Interval for re-reading the agent's tokens while writes are being denied.
 const TOKENS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between searches for services to deregister (`deregister_critical_service_after`).
 const REAP_EVERY: Duration = Duration::from_secs(30);
-/// Maximum cluster size in which the full comparison runs every `sync_interval`. In larger ones it runs less often.
+/// Largest cluster size for which the full comparison runs every `sync_interval`. Larger clusters compare less often.
 const SCALE_NODES: usize = 128;
 
-/// Handle to the running checks and anti-entropy. They stop when it is dropped.
+/// Handle to the check and anti-entropy tasks. Dropping the handle stops the tasks.
 pub struct LocalStateTasks {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
@@ -69,14 +69,14 @@ impl Drop for LocalStateTasks {
 }
 
 impl LocalState {
-    /// Runs the checks that probe something on `runtime`, where no other work delays them. Call it before
+    /// Runs polled checks on a dedicated `runtime`, so that other work cannot delay them. Must be called before
     /// [`Self::start`].
     pub fn probe_on(&self, runtime: tokio::runtime::Handle) {
         self.inner.runners.lock().probe_on(runtime);
     }
 
-    /// Starts checks and anti-entropy on the current tokio runtime. `tokens`: the agent's tokens, for registrations
-    /// without one.
+    /// Starts checks and anti-entropy on the current tokio runtime. `tokens` provides the agent's tokens for
+    /// registrations that have no token of their own.
     #[must_use]
     pub fn start(
         &self,
@@ -96,7 +96,8 @@ impl LocalState {
         }
     }
 
-    /// Brings the next full comparison forward: the catalog has this node's entries as they were in a snapshot, or is a new one.
+    /// Schedules an early full comparison. Used when the catalog was restored from a snapshot or belongs to a new
+    /// cluster.
     pub fn compare_after_restore(&self) {
         self.inner.catalog_restored.notify_one();
     }
@@ -146,7 +147,7 @@ struct AntiEntropyDriver {
     /// Unfinished rounds by number. A round is a set of writes that were planned together.
     rounds: BTreeMap<u64, CatalogSyncRound>,
     round: u64,
-    /// A write failed. Nothing is sent until an entry changes or the next full comparison is due.
+    /// True after a failed write. No writes are sent until an entry changes or the next full comparison is due.
     failing: bool,
     denied: DeniedWrites,
 }
@@ -167,13 +168,13 @@ struct FinishedCatalogWrite {
     result: Result<v1::Outcome, WriteError>,
 }
 
-/// What follows from the result of a write.
+/// Action to take after a write completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteConsequence {
-    /// The entries are in sync, or are written again at once in another way.
+    /// The entries are in sync, or will be resent immediately in smaller batches.
     Continue,
     Retry,
-    /// The token lacks a permission, or the namespace does not exist. Retried less and less often.
+    /// The token lacks a permission or the namespace does not exist, so the write is retried with a long backoff.
     RetryWhenPermitted,
 }
 
@@ -206,7 +207,7 @@ impl AntiEntropyDriver {
                 _ = stopped.wait_for(|stop| *stop) => break,
                 Some(finished) = self.writes_in_progress.next() => {
                     self.handle_finished_write(finished);
-                    // Handle all writes that have finished by now before planning the next ones.
+                    // Process all completed writes before planning new writes.
                     while let Some(Some(finished)) = self.writes_in_progress.next().now_or_never() {
                         self.handle_finished_write(finished);
                     }
@@ -221,13 +222,14 @@ impl AntiEntropyDriver {
                 () = tokio::time::sleep(due.saturating_sub(now)) => {}
             }
         }
-        // Do not abort writes on shutdown: wait for those in progress, whose duration is limited.
+        // On shutdown, wait for in-flight writes instead of aborting them. Their duration is bounded.
         while let Some(finished) = self.writes_in_progress.next().await {
             self.handle_finished_write(finished);
         }
     }
 
-    /// Runs a full comparison if one is due, and starts the pending writes. Returns when to call this again.
+    /// Runs a full comparison if it is due, and starts the pending writes. Returns the time at which to call this
+    /// method again.
     async fn send(&mut self) -> Duration {
         let now = self.local.clock.monotonic();
         self.update_tokens(now);
@@ -235,7 +237,7 @@ impl AntiEntropyDriver {
         let mut kind = SyncKind::Partial;
         let wants_tags = || compare::needs_tag_comparison(&self.local.table.lock());
         if now >= self.next_full || !self.failing && wants_tags() {
-            // A comparison must see the results of all writes, so it waits until none is in progress.
+            // A comparison must see the results of all writes, so wait until no write is in flight.
             if self.entries_in_progress.writes() > 0 {
                 return now + RETRY_MAX;
             }
@@ -250,7 +252,7 @@ impl AntiEntropyDriver {
             }
         }
         let due = output_due.map_or(self.next_full, |due| due.min(self.next_full));
-        // Plan many writes together instead of one for each that finishes.
+        // Wait until enough write slots are free, so that writes are planned in batches.
         if self.failing || self.entries_in_progress.writes() > WRITES_AT_ONCE / 2 {
             return due;
         }
@@ -272,7 +274,7 @@ impl AntiEntropyDriver {
         due
     }
 
-    /// Reads the agent's tokens. If they have changed, denied writes are retried at once.
+    /// Re-reads the agent's tokens. If they have changed, denied writes are retried immediately.
     fn update_tokens(&mut self, now: Duration) {
         let tokens = self.local.registration_tokens();
         let mut table = self.local.table.lock();
@@ -321,7 +323,6 @@ impl AntiEntropyDriver {
         self.writes_in_progress.push(Box::pin(sending));
     }
 
-    /// Handles a finished write.
     fn handle_finished_write(&mut self, finished: FinishedCatalogWrite) {
         let FinishedCatalogWrite {
             round: number,
@@ -356,7 +357,7 @@ impl AntiEntropyDriver {
         }
     }
 
-    /// Updates the entries of a finished write.
+    /// Applies the result of a completed write to its entries and returns the action to take next.
     fn judge(
         &mut self,
         sent: &WrittenEntries,
@@ -373,7 +374,7 @@ impl AntiEntropyDriver {
             }
             Ok(Some(Verdict::Refusal(refusal))) => {
                 self.local.metrics.refused();
-                // Like a permission, a namespace may be missing for days.
+                // Treat a missing namespace like a missing permission, because it may take days to be fixed.
                 let lacks_namespace = refusal.reason == "namespace.unknown";
                 if !lacks_namespace || self.denied.remember(&refusal.message) {
                     tracing::warn!(reason = %refusal.reason, error = %refusal.message, entries = ?sent.entries, "the catalog refused a registration of this agent");
@@ -391,7 +392,7 @@ impl AntiEntropyDriver {
                 self.local.save_tags(&mut table);
                 WriteConsequence::Continue
             }
-            // The token may be allowed to write some of the entries.
+            // Split the write, because the token may be allowed to write some of the entries.
             Err(WriteError::Denied(_)) if sent.has_node_and_others() => {
                 table.node_alone = true;
                 plan::reschedule_unsynced(&mut table, sent);
@@ -429,15 +430,15 @@ impl AntiEntropyDriver {
         }
     }
 
-    /// Schedules a full comparison as the retry, with a delay that doubles at each failure.
+    /// Schedules a full comparison to retry a failed sync, with exponential backoff.
     fn failed(&mut self) {
         if self.compare_soon(self.backoff.pause()) {
             self.backoff.fail();
         }
     }
 
-    /// Schedules a full comparison after `delay`, with jitter, unless one is due soon anyway: writes that fail together
-    /// cause one retry. Returns whether it did.
+    /// Schedules a full comparison after `delay` plus jitter, and returns `true`. Returns `false` if a comparison is
+    /// already due soon, so that writes that fail together cause a single retry.
     fn compare_soon(&mut self, delay: Duration) -> bool {
         let now = self.local.clock.monotonic();
         let is_later = self.next_full > now + delay * 2;
@@ -454,7 +455,8 @@ impl AntiEntropyDriver {
 
     async fn compare(&mut self) -> bool {
         if let Err(error) = self.backend.barrier(ReadConsistency::Default).await {
-            // After a start, the first attempt comes before the agent has joined.
+            // Do not warn on the first failure, because the first attempt after startup runs before the agent has
+            // joined.
             if self.backoff.pause() == RETRY_MIN {
                 tracing::info!(%error, "waiting for a server to compare this agent's registrations with");
             } else {
@@ -466,7 +468,8 @@ impl AntiEntropyDriver {
         let mut table = self.local.table.lock();
         let remote = read_catalog_rows(&*self.backend, &table.node.name);
         let mut memory = self.local.unknown_entry_policy.lock();
-        // If the agent's token may not read the node, its entries only seem to be missing.
+        // If the agent's token cannot read the node, the node's entries are hidden by ACLs and may not actually be
+        // missing.
         let is_hidden = table.tokens.are_required && remote.node.is_none();
         let was_lost = *memory == UnknownEntryPolicy::KeepAll;
         if compare::is_other_machine(&table, &remote) {
@@ -510,7 +513,7 @@ impl CatalogSyncRound {
     }
 }
 
-/// The catalog's current rows of `node`.
+/// Returns the catalog's current rows for `node`.
 fn read_catalog_rows(backend: &dyn Backend, node: &str) -> CatalogNodeRows {
     let state = backend.state();
     let trace = ReadTrace::off();
@@ -532,8 +535,8 @@ fn read_catalog_rows(backend: &dyn Backend, node: &str) -> CatalogNodeRows {
     }
 }
 
-/// Factor by which the time between full comparisons grows with the cluster: 1 up to 128 nodes, plus 1 for each
-/// doubling. This limits the load on the servers.
+/// Returns the factor that scales the full comparison interval with the cluster size, to limit server load. The factor
+/// is 1 for up to 128 nodes and increases by 1 each time the cluster size doubles.
 fn sync_interval_factor(nodes: usize) -> u32 {
     let times = nodes.div_ceil(SCALE_NODES).max(1);
     1 + times.next_power_of_two().trailing_zeros()
@@ -544,7 +547,7 @@ mod tests {
     use super::sync_interval_factor;
 
     #[test]
-    fn the_full_sync_slows_with_each_doubling() {
+    fn sync_interval_factor_grows_with_cluster_size() {
         for (nodes, expected) in [
             (0, 1),
             (1, 1),

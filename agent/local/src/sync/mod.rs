@@ -1,9 +1,10 @@
-//! Anti-entropy: keeps the catalog in agreement with what is registered on this agent.
+//! Anti-entropy keeps the catalog in sync with this agent's registrations.
 //!
-//! Owns: the comparison with the catalog ([`compare`]), the writes that follow from it ([`plan`]), the task that sends
-//! them ([`driver`]), and what follows if the servers deny one ([`denied_writes`]).
-//! Never: changes what is registered, except for services that stay critical for too long.
-//! Source: Consul docs, "Anti-Entropy".
+//! [`compare`] finds the differences, [`plan`] turns them into writes, [`driver`] sends the writes, and
+//! [`denied_writes`] tracks writes that the servers deny. Local registrations are not added or removed, except that
+//! services are deregistered after being critical for too long.
+//!
+//! See the Consul docs, "Anti-Entropy".
 
 pub(crate) mod compare;
 mod denied_writes;

@@ -1,9 +1,9 @@
-//! Plans the catalog writes for changed entries. Several writes may be in progress at the same time.
+//! Plans the catalog writes for changed entries. Several writes may be in flight concurrently.
 //!
-//! Owns: which entries are written next, which must wait for writes in progress, and how the result of a write
-//! affects its entries.
-//! Never: awaits, reads a clock, or sends. It returns commands.
-//! Source: Consul docs, "Anti-Entropy"; ADR 14.
+//! This module decides which entries to write next and which must wait for an in-flight write, and applies write
+//! results to the entries. It only returns commands, and performs no I/O and reads no clock.
+//!
+//! See the Consul docs, "Anti-Entropy", and ADR 14.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(crate) const WRITES_AT_ONCE: usize = 128;
 /// Maximum number of checks per command, which limits the size of a Raft log entry.
 pub(crate) const CHECKS_PER_COMMAND: usize = 64;
 
-/// A catalog write and the entries it updates. All of them are written with the same token.
+/// A catalog write and the entries that it updates. All entries in a write use the same token.
 pub(crate) struct PlannedCatalogWrite {
     pub(crate) command: Command,
     pub(crate) token: WriteToken,
@@ -32,28 +32,28 @@ pub(crate) struct WrittenEntries {
     pub(crate) entries: Vec<WrittenEntry>,
     /// The node record, if the write contains it.
     node: Option<Box<v1::Node>>,
-    /// Ids, in lower case, of the services to which the write's checks belong.
+    /// Lowercased IDs of the services that own the checks in this write.
     check_services: BTreeSet<String>,
 }
 
 impl WrittenEntries {
-    /// Whether the write contains the node record together with other entries.
+    /// Returns `true` if the write contains the node record and at least one other entry.
     pub(crate) fn has_node_and_others(&self) -> bool {
         self.node.is_some() && self.entries.len() > 1
     }
 
-    /// Whether the write contains the node record and nothing else.
+    /// Returns `true` if the write contains only the node record.
     pub(crate) fn is_node_only(&self) -> bool {
         self.node.is_some() && self.entries.len() == 1
     }
 
-    /// Whether the write contains several checks without their service, which need not belong together.
+    /// Returns `true` if the write consists only of multiple checks, which may belong to different services.
     pub(crate) fn is_batch_of_checks(&self) -> bool {
         let is_check = |entry: &WrittenEntry| matches!(entry, WrittenEntry::Check(..));
         self.entries.len() > 1 && self.entries.iter().all(is_check)
     }
 
-    /// Ids, in lower case, of all services that the write affects.
+    /// Returns the lowercased IDs of all services affected by the write.
     pub(crate) fn services(&self) -> BTreeSet<String> {
         let own = self.entries.iter().filter_map(|carried| match carried {
             WrittenEntry::Service(id, _) | WrittenEntry::RemovedService(id, _) => {
@@ -64,7 +64,7 @@ impl WrittenEntries {
         own.chain(self.check_services.iter().cloned()).collect()
     }
 
-    /// Ids, in lower case, of all checks that the write affects.
+    /// Returns the lowercased IDs of all checks affected by the write.
     fn checks(&self) -> impl Iterator<Item = String> {
         self.entries.iter().filter_map(|carried| match carried {
             WrittenEntry::Check(id, _) | WrittenEntry::RemovedCheck(id, _) => {
@@ -87,18 +87,18 @@ pub(crate) enum WrittenEntry {
     RemovedCheck(String, u64),
 }
 
-/// Services and checks in the writes in progress. Concurrent writes may be applied in any order, so a later write
-/// of the same service or check must wait.
+/// Services and checks that have a write in flight. Concurrent writes may be applied in any order, so a later write to
+/// the same service or check must wait.
 #[derive(Default)]
 pub(crate) struct EntriesInProgress {
-    /// Number of writes in progress by service, including writes of its checks. Ids are in lower case.
+    /// Number of in-flight writes per lowercased service ID, including writes to the service's checks.
     services: BTreeMap<String, usize>,
     checks: BTreeSet<String>,
     writes: usize,
 }
 
 impl EntriesInProgress {
-    /// Number of writes in progress.
+    /// Returns the number of in-flight writes.
     pub(crate) fn writes(&self) -> usize {
         self.writes
     }
@@ -136,11 +136,11 @@ impl EntriesInProgress {
     }
 }
 
-/// Plans up to `most` writes. A service and its checks are written by one command. The writes count as in progress
-/// in `busy` until they are released there. `batch_checks` allows checks of several services in one command.
+/// Plans up to `most` writes. A service and its checks are written in a single command. The writes are tracked in
+/// `busy` until the caller releases them. If `batch_checks` is true, a command may contain checks of several services.
 ///
-/// While the node record is out of sync, every write with the same token contains it, and no further writes are
-/// planned until these have finished: otherwise an older node record could be applied last.
+/// While the node record is out of sync, it is included in every write that uses the node's token, and no further
+/// writes are planned until those writes complete. This prevents an older node record from being applied last.
 pub(crate) fn plan(
     table: &mut LocalTable,
     busy: &mut EntriesInProgress,
@@ -167,14 +167,14 @@ pub(crate) fn plan(
     next.writes
 }
 
-/// How a write relates to a node record that may be out of sync.
+/// Whether a write includes the node record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NodePart {
-    /// The write contains it.
+    /// The write includes the node record.
     Included,
-    /// The catalog has it, or has refused it.
+    /// The node record is omitted, because it is already in sync or was rejected by the catalog.
     LeftOut,
-    /// It must be written first, because it needs another token.
+    /// The node record must be written separately first, because it requires a different token.
     Awaited,
 }
 
@@ -291,7 +291,7 @@ impl CatalogWritePlanner<'_> {
         }
     }
 
-    /// Whether the check exists, belongs to this service, and must be written.
+    /// Returns `true` if the check exists, belongs to this service and needs to be written.
     fn wants_check(&self, (service, id): &(String, String)) -> bool {
         let entry = self.table.checks.get(id);
         entry.is_some_and(|entry| {
@@ -302,7 +302,7 @@ impl CatalogWritePlanner<'_> {
         })
     }
 
-    /// The token for an existing check.
+    /// Returns the token for writing an existing check.
     fn check_token(&self, (service, id): &(String, String)) -> WriteToken {
         let service = self.table.services.get(service);
         let own = self.table.checks.get(id);
@@ -389,7 +389,7 @@ fn register(
     }
 }
 
-/// Marks the entries of an applied write as in sync, except those that changed since it was sent.
+/// Marks the entries of an applied write as in sync, unless they have changed since the write was sent.
 pub(crate) fn confirm(table: &mut LocalTable, sent: &WrittenEntries) {
     for carried in &sent.entries {
         match carried {
@@ -428,7 +428,7 @@ pub(crate) fn confirm(table: &mut LocalTable, sent: &WrittenEntries) {
     reschedule_unsynced(table, sent);
 }
 
-/// Schedules those entries of a finished write that are still out of sync to be written again.
+/// Requeues the entries of a completed write that are still out of sync.
 pub(crate) fn reschedule_unsynced(table: &mut LocalTable, sent: &WrittenEntries) {
     for carried in &sent.entries {
         match carried {
@@ -450,7 +450,7 @@ pub(crate) fn reschedule_unsynced(table: &mut LocalTable, sent: &WrittenEntries)
     }
 }
 
-/// Wakes callers that wait for these entries: the write failed and will be retried later.
+/// Wakes the callers waiting for these entries after a failed write, which will be retried later.
 pub(crate) fn wake_waiters(table: &mut LocalTable, sent: &WrittenEntries) {
     for carried in &sent.entries {
         match carried {
@@ -469,13 +469,13 @@ pub(crate) fn wake_waiters(table: &mut LocalTable, sent: &WrittenEntries) {
     }
 }
 
-/// Excludes the entries of a refused write from further writes until the next full comparison.
+/// Excludes the entries of a rejected write from further writes until the next full comparison.
 pub(crate) fn block(table: &mut LocalTable, sent: &WrittenEntries) {
     wake_waiters(table, sent);
     for carried in &sent.entries {
         match carried {
-            // The write may have been refused because the node was deregistered, so the next write registers it
-            // again, unless the node record itself was refused.
+            // Block the node record only if it was rejected on its own. A combined write may have failed because the
+            // node was deregistered, so the next write should register the node again.
             WrittenEntry::Node => table.node_blocked = sent.entries.len() == 1,
             WrittenEntry::Service(id, _) => {
                 if let Some(entry) = table.services.get_mut(id) {

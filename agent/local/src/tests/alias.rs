@@ -24,7 +24,7 @@ async fn becomes(local: &LocalState, status: &str, output: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_alias_follows_a_service_of_this_host() {
+async fn alias_check_mirrors_local_service() {
     let local = open(None);
     local.start_checks(None);
     let proxy =
@@ -50,7 +50,7 @@ async fn an_alias_follows_a_service_of_this_host() {
         .await
         .unwrap();
     becomes(&local, "passing", "All checks passing.").await;
-    // The node's checks count as well.
+    // The alias also mirrors node checks.
     let disk = check(json!({"Name": "disk", "TTL": "1h"}));
     local
         .register_check(disk, RegistrationSource::Api)
@@ -73,7 +73,7 @@ async fn an_alias_follows_a_service_of_this_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_alias_of_the_node_is_not_held_by_itself() {
+async fn node_level_alias_check_ignores_own_status() {
     let local = open(None);
     local.start_checks(None);
     let mirror = check(json!({"Name": "mirror", "AliasService": "web"}));
@@ -135,7 +135,7 @@ async fn follows(cluster: &Arc<Cluster>, body: serde_json::Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_alias_follows_a_service_of_another_node() {
+async fn alias_check_mirrors_service_on_other_node() {
     let cluster = Cluster::new();
     cluster.apply(elsewhere("passing"));
     let named = json!({"Name": "mirror", "AliasNode": "vm-8", "AliasService": "db"});

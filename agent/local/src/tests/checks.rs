@@ -1,4 +1,4 @@
-//! Checks against real servers on loopback, and their timing.
+//! Tests health checks and their timing against real servers on loopback.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::CheckConnector;
 use crate::RegisterOptions;
 use crate::check::{http, tcp};
 
-/// Starts a server that sends the next of `answers` on each connection, and repeats the last one. Returns its
-/// address and the received requests.
+/// Starts a server that sends the next entry of `answers` on each connection, repeating the last entry. Returns the
+/// server's address and a receiver for the requests.
 async fn target(answers: Vec<String>) -> (String, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -74,7 +74,7 @@ async fn run_http(value: Value, output_max: usize) -> (CheckStatus, String) {
 }
 
 #[tokio::test]
-async fn http_statuses_decide_the_health_and_the_output() {
+async fn http_status_code_determines_check_status_and_output() {
     let cases = [
         ("200 OK", CheckStatus::Passing),
         ("204 No Content", CheckStatus::Passing),
@@ -101,7 +101,7 @@ async fn http_statuses_decide_the_health_and_the_output() {
 }
 
 #[tokio::test]
-async fn http_requests_have_the_configured_and_the_default_headers() {
+async fn http_check_sends_configured_and_default_headers() {
     let (address, mut requests) = target(vec![answer("200 OK", "", "")]).await;
     run_http(json!({"HTTP": format!("http://{address}")}), 10).await;
     let plain = requests.recv().await.unwrap().to_lowercase();
@@ -196,7 +196,7 @@ async fn http_redirects_are_followed_unless_disabled() {
 }
 
 #[tokio::test]
-async fn credentials_of_the_url_are_sent_to_its_host_alone() {
+async fn url_credentials_are_not_sent_to_other_hosts() {
     let hop = |to: String| answer("302 Found", &format!("Location: {to}\r\n"), "");
     let (other, mut seen) = target(vec![answer("200 OK", "", "")]).await;
     let port = other.rsplit_once(':').unwrap().1;
@@ -237,7 +237,7 @@ async fn credentials_of_the_url_are_sent_to_its_host_alone() {
 }
 
 #[tokio::test]
-async fn a_status_counts_though_the_body_never_ends() {
+async fn http_check_passes_when_body_never_ends() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/events", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -256,7 +256,7 @@ async fn a_status_counts_though_the_body_never_ends() {
 }
 
 #[tokio::test]
-async fn http_output_is_cut_and_failures_are_reported() {
+async fn http_output_is_truncated_and_errors_are_reported() {
     let (address, _requests) = target(vec![answer("200 OK", "", &"x".repeat(100))]).await;
     let (_, output) = run_http(json!({"HTTP": format!("http://{address}/")}), 7).await;
     assert!(
@@ -280,7 +280,7 @@ async fn http_output_is_cut_and_failures_are_reported() {
             .0,
         CheckStatus::Critical
     );
-    // A server without TLS.
+    // Connect with HTTPS to a server that does not support TLS.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -300,7 +300,7 @@ async fn http_output_is_cut_and_failures_are_reported() {
 }
 
 #[tokio::test]
-async fn a_check_with_a_changed_target_runs_soon() {
+async fn check_runs_soon_after_target_changes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let local = open(None);
     local.start_checks(None);
@@ -329,7 +329,7 @@ async fn a_check_with_a_changed_target_runs_soon() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn redirects_do_not_lead_to_what_hands_out_credentials() {
+fn http_check_does_not_follow_redirects_to_metadata_services() {
     weft_harness::machines::with_only_loopback(follow_redirects_to_metadata_services);
 }
 
@@ -360,7 +360,7 @@ async fn follow_redirects_to_metadata_services() {
 }
 
 #[tokio::test]
-async fn a_redirect_to_another_host_drops_the_credentials() {
+async fn cross_host_redirect_drops_credential_headers() {
     let (other, mut seen) = target(vec![answer("200 OK", "", "")]).await;
     let port = other.rsplit_once(':').unwrap().1;
     let hop = |to: String| answer("307 Temporary Redirect", &format!("Location: {to}\r\n"), "");
@@ -423,7 +423,7 @@ async fn probes_run_while_the_main_runtime_is_busy() {
     local.start_checks(None);
     let web = json!({"Name": "web", "Check": {"TCP": address, "Interval": "1s"}});
     local.register_service(service(web), API).await.unwrap();
-    // Blocks the only thread of the test's runtime.
+    // Block the test runtime's only thread.
     let passes = (0..6_000).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
         local.counts().passing == 1
@@ -433,7 +433,7 @@ async fn probes_run_while_the_main_runtime_is_busy() {
 }
 
 #[tokio::test]
-async fn polled_checks_run_and_end_with_their_registration() {
+async fn polled_checks_run_until_deregistered() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (http, mut requests) = target(vec![answer("200 OK", "", "fine")]).await;
@@ -471,7 +471,7 @@ async fn polled_checks_run_and_end_with_their_registration() {
 }
 
 #[tokio::test]
-async fn a_target_that_does_not_answer_is_critical_after_the_timeout() {
+async fn unresponsive_target_is_critical_after_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let local = open(None);
@@ -492,7 +492,7 @@ async fn a_target_that_does_not_answer_is_critical_after_the_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ttl_checks_expire_unless_reported_to() {
+async fn ttl_check_expires_unless_updated() {
     let local = open(None);
     local.start_checks(None);
     local
@@ -537,7 +537,7 @@ async fn ttl_checks_expire_unless_reported_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn registering_again_keeps_status_and_output() {
+async fn reregistration_keeps_check_status_and_output() {
     let local = open(None);
     let web = |port: u16| {
         service(
@@ -578,7 +578,7 @@ async fn registering_again_keeps_status_and_output() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn maintenance_outranks_everything() {
+async fn maintenance_takes_precedence_over_check_status() {
     let local = open(None);
     for name in ["web", "db"] {
         local
@@ -649,7 +649,7 @@ async fn services_critical_for_too_long_are_deregistered() {
 }
 
 #[test]
-fn stand_alone_checks_take_their_name_as_id() {
+fn standalone_check_id_defaults_to_name() {
     let parse = |value: Value| {
         CheckDefinition::parse(&value, weft_config::definition::UnknownKeys::Refuse).unwrap()
     };

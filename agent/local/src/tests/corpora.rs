@@ -1,11 +1,11 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the corpus collected by the fuzz targets in `fuzz/`.
 
 #[path = "../../../../fuzz/checks/replay.rs"]
 #[allow(unreachable_pub, reason = "other crates have it at their root")]
 mod replay;
 
 #[test]
-fn registration_logs() {
+fn registration_log_fuzz_corpus_passes() {
     replay::replay("registration_log", |bytes| {
         let folder = tempfile::tempdir().unwrap();
         crate::fuzz_checks::registration_log(bytes, folder.path());

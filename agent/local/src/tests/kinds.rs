@@ -32,7 +32,7 @@ fn kind(value: Value) -> CheckKind {
 type Body =
     StreamBody<futures::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, hyper::Error>>>>;
 
-/// A gRPC response: a message, then trailers.
+/// Builds a gRPC response with a message followed by trailers.
 fn message(bytes: &'static [u8], status: &'static str) -> Response<Body> {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static(status));
@@ -43,7 +43,7 @@ fn message(bytes: &'static [u8], status: &'static str) -> Response<Body> {
     Response::new(StreamBody::new(futures::stream::iter(frames)))
 }
 
-/// A gRPC response without a message.
+/// Builds a trailers-only gRPC response.
 fn refusal(status: &'static str, words: &'static str) -> Response<Body> {
     let mut response = Response::new(StreamBody::new(futures::stream::iter(Vec::new())));
     let headers = response.headers_mut();
@@ -65,7 +65,7 @@ fn health_answer(request: &Request<Incoming>, body: &[u8]) -> Response<Body> {
     }
 }
 
-/// A server of the gRPC health checking protocol, without TLS.
+/// Starts a plaintext server that implements the gRPC health checking protocol.
 async fn health_server() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -93,7 +93,7 @@ async fn run_grpc(target: &str) -> (CheckStatus, String) {
 }
 
 #[tokio::test]
-async fn grpc_checks_use_the_health_protocol() {
+async fn grpc_check_maps_health_response_to_status() {
     let at = health_server().await;
     let reported = |service: &str, what: &str| format!("gRPC check {at}{service}: {what}");
     let cases = [
@@ -125,7 +125,7 @@ async fn grpc_checks_use_the_health_protocol() {
     }
 }
 
-/// A server that sends `words` on each connection and closes it.
+/// Starts a server that sends `words` on each connection and then closes the connection.
 async fn server_that_sends_and_closes(words: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -139,7 +139,7 @@ async fn server_that_sends_and_closes(words: &'static [u8]) -> String {
 }
 
 #[tokio::test]
-async fn targets_with_another_protocol_are_critical() {
+async fn grpc_and_h2ping_checks_fail_on_non_http2_targets() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closed = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -158,7 +158,7 @@ async fn targets_with_another_protocol_are_critical() {
                 .await
                 .unwrap();
         assert_eq!(status, CheckStatus::Critical, "{output}");
-        // With TLS, which is the default of h2ping checks.
+        // Repeat with TLS, which is the default for h2ping checks.
         let CheckKind::H2Ping(ping) = kind(json!({"H2PING": at, "TLSSkipVerify": true})) else {
             panic!("not an h2ping check")
         };
@@ -175,7 +175,7 @@ async fn targets_with_another_protocol_are_critical() {
 }
 
 #[tokio::test]
-async fn h2ping_waits_for_the_answer_to_its_ping() {
+async fn h2ping_check_waits_for_ping_ack() {
     let at = health_server().await;
     let CheckKind::H2Ping(ping) = kind(json!({"H2PING": at, "H2PingUseTLS": false})) else {
         panic!("not an h2ping check")
@@ -184,7 +184,7 @@ async fn h2ping_waits_for_the_answer_to_its_ping() {
         h2ping::run(&ping, &CheckConnector::default()).await,
         (CheckStatus::Passing, "HTTP2 ping was successful".to_owned())
     );
-    // A server that acknowledges the settings but never a ping.
+    // This server sends its SETTINGS frame but never acknowledges a ping.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -214,7 +214,7 @@ async fn run_udp(address: &str, limit: Duration) -> (CheckStatus, String) {
 }
 
 #[tokio::test]
-async fn udp_checks_pass_on_an_answer_and_on_silence() {
+async fn udp_check_passes_on_response_or_timeout() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let at = socket.local_addr().unwrap().to_string();
     let success = (CheckStatus::Passing, format!("UDP connect {at}: Success"));
@@ -244,7 +244,7 @@ async fn udp_checks_pass_on_an_answer_and_on_silence() {
 
 type Requests = Arc<Mutex<Vec<(String, String)>>>;
 
-/// A container engine that runs one command, which writes `output` and exits with `code`.
+/// Starts a fake container engine that simulates a command writing `output` and exiting with `code`.
 fn engine(socket: &std::path::Path, output: Vec<u8>, code: i64) -> Requests {
     let listener = UnixListener::bind(socket).unwrap();
     let seen: Requests = Arc::default();
@@ -292,7 +292,7 @@ async fn run_docker(container: &str, socket: &std::path::Path) -> (CheckStatus, 
 }
 
 #[tokio::test]
-async fn docker_checks_run_a_command_in_the_container() {
+async fn docker_check_executes_command_in_container() {
     let dir = tempfile::tempdir().unwrap();
     let printed = b"\x01\0\0\0\0\0\0\x05fine \x02\0\0\0\0\0\0\x04here".to_vec();
     let cases = [
@@ -329,7 +329,7 @@ async fn docker_checks_run_a_command_in_the_container() {
 }
 
 #[tokio::test]
-async fn a_container_that_floods_output_is_critical_and_leaves_its_tail() {
+async fn docker_check_is_critical_when_output_exceeds_limit() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("s");
     let mut flood = vec![1, 0, 0, 0];
@@ -383,7 +383,7 @@ async fn os_service_checks_run_systemctl() {
 }
 
 #[tokio::test]
-async fn the_body_of_an_answer_is_not_kept_beyond_the_limit() {
+async fn endless_http_body_is_truncated_to_output_limit() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -406,7 +406,8 @@ async fn the_body_of_an_answer_is_not_kept_beyond_the_limit() {
     );
 }
 
-/// A server that sends its whole response and closes immediately, so that the client sees both at the same time.
+/// Starts a server that sends its response and closes immediately, so that the client sees the response and EOF
+/// together.
 async fn server_that_closes_after_its_response(response: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap().to_string();
@@ -430,18 +431,18 @@ async fn server_that_closes_after_its_response(response: Vec<u8>) -> String {
     at
 }
 
-/// A frame of HTTP/2 (RFC 9113 §4.1).
+/// Encodes an HTTP/2 frame (RFC 9113 §4.1).
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     let length = u8::try_from(payload.len()).unwrap();
     [&[0, 0, length, kind, flags, 0, 0, 0, stream], payload].concat()
 }
 
 #[tokio::test]
-async fn an_answer_that_comes_with_the_end_of_the_connection_counts() {
+async fn response_followed_by_immediate_close_is_accepted() {
     let settings = [frame(4, 0, 0, b""), frame(4, 1, 0, b"")].concat();
     let answer = [
         settings.clone(),
-        // `:status 200`, a message, and `grpc-status: 0` as a literal.
+        // These frames encode `:status 200`, a message, and a literal `grpc-status: 0` trailer.
         frame(1, 4, 1, b"\x88"),
         frame(0, 0, 1, b"\0\0\0\0\x02\x08\x01"),
         frame(1, 5, 1, b"\0\x0bgrpc-status\x010"),
@@ -457,7 +458,7 @@ async fn an_answer_that_comes_with_the_end_of_the_connection_counts() {
     let at = server_that_closes_after_its_response(answer[..2].concat()).await;
     assert_eq!(run_grpc(&at).await.0, CheckStatus::Critical);
 
-    // The payload of pings sent by the h2 crate.
+    // This is the payload that the h2 crate uses for its pings.
     let pong = frame(6, 1, 0, &[0x3b, 0x7c, 0xdb, 0x7a, 0x0b, 0x87, 0x16, 0xb4]);
     let at = server_that_closes_after_its_response([settings, pong].concat()).await;
     let CheckKind::H2Ping(ping) = kind(json!({"H2PING": at, "H2PingUseTLS": false})) else {
@@ -471,7 +472,7 @@ async fn an_answer_that_comes_with_the_end_of_the_connection_counts() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn checks_do_not_begin_at_link_local_addresses_unless_allowed() {
+fn link_local_targets_are_rejected_unless_enabled() {
     weft_harness::machines::with_only_loopback(check_link_local_targets);
 }
 

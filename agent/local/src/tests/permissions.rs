@@ -1,4 +1,4 @@
-//! Anti-entropy with ACLs: which token writes an entry, and what happens if it may not.
+//! Tests anti-entropy with ACLs: which token is used for each entry, and how denied writes are handled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn permit(cluster: &Cluster, permissions: &[(&str, &[&'static str])]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_entry_is_written_with_the_token_for_it() {
+async fn each_entry_is_written_with_matching_token() {
     let cluster = Cluster::new();
     let local = open(None);
     permit(
@@ -69,7 +69,7 @@ async fn every_entry_is_written_with_the_token_for_it() {
     assert_eq!(cluster.service_ids(), ["api", "file", "web"]);
     assert_eq!(cluster.checks().len(), 5);
 
-    // The service's own token may be gone when the service is.
+    // Deregistration must work even if the service's own token has been deleted.
     permit(&cluster, &[("agent", &[NODE])]);
     local.deregister_service("web").await.unwrap();
     until("web is gone", || cluster.service_ids() == ["api", "file"]).await;
@@ -77,7 +77,7 @@ async fn every_entry_is_written_with_the_token_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_denied_service_keeps_no_other_out_and_is_retried_until_it_may_be_written() {
+async fn denied_service_is_retried_without_blocking_other_services() {
     let cluster = Cluster::new();
     let local = open(None);
     permit(&cluster, &[("agent", &[NODE]), ("default", &["a", "c"])]);
@@ -105,7 +105,7 @@ async fn a_denied_service_keeps_no_other_out_and_is_retried_until_it_may_be_writ
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_without_its_namespace_is_retried_rarely_until_that_exists() {
+async fn service_in_missing_namespace_is_retried_with_backoff() {
     let cluster = Cluster::new();
     let local = open(None);
     let version = weft_catalog::CLUSTER_VERSION_MAX;
@@ -134,7 +134,7 @@ async fn a_service_without_its_namespace_is_retried_rarely_until_that_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_token_of_the_agent_is_used_at_once() {
+async fn updated_agent_token_is_used_immediately() {
     let cluster = Cluster::new();
     let local = open(None);
     permit(&cluster, &[("agent", &[NODE]), ("default", &["web"])]);
@@ -156,12 +156,12 @@ async fn a_new_token_of_the_agent_is_used_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_that_an_agent_may_not_read_yet_are_not_taken_for_lost_ones() {
+async fn unknown_entries_are_kept_when_initially_hidden_by_acls() {
     let cluster = Cluster::new();
     let dir = tempfile::tempdir().unwrap();
     cluster.register_elsewhere(foreign("web"), None);
     cluster.is_hidden.store(true, Ordering::Relaxed);
-    // The agent has lost its data directory, and `web` may be its own.
+    // The agent has lost its data directory, so `web` may be one of its lost registrations.
     let local = open(Some(dir.path()));
     let _running = local.start(cluster.clone(), source(tokens("", "", "")));
     tokio::time::sleep(Duration::from_secs(300)).await;
@@ -172,7 +172,7 @@ async fn entries_that_an_agent_may_not_read_yet_are_not_taken_for_lost_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_needs_no_write_access_to_a_node_that_is_in_the_catalog() {
+async fn service_syncs_without_node_permission_when_node_exists() {
     let cluster = Cluster::new();
     let local = open(None);
     let known = v1::Node {
@@ -198,7 +198,7 @@ async fn a_service_needs_no_write_access_to_a_node_that_is_in_the_catalog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_for_a_service_use_the_token_of_its_registration_or_its_proxys() {
+async fn service_token_prefers_service_or_proxy_registration() {
     let local = open(None);
     for body in [
         json!({"Name": "web", "Token": "own"}),

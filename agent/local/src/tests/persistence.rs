@@ -14,7 +14,7 @@ use crate::store::{RegistrationStore, SavedObjectKind};
 use crate::{LocalError, NODE_MAINTENANCE, SERVICE_MAINTENANCE, node_id};
 
 #[tokio::test(start_paused = true)]
-async fn registrations_ttl_state_and_maintenance_survive() {
+async fn registrations_ttl_state_and_maintenance_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     let web = json!({"ID": "web-1", "Name": "web", "Token": "t", "Checks": [{"TTL": "1h"}, {"HTTP": "http://127.0.0.1:9/", "Interval": "10s"}]});
@@ -47,7 +47,7 @@ async fn registrations_ttl_state_and_maintenance_survive() {
     let hash = local.service("web-1").unwrap().1;
     let checks = local.checks();
     drop(local);
-    // An expired state of `disk`, written directly because the test's wall clock restarts with each instance.
+    // Write an expired state for `disk` directly, because the test's wall clock resets with each instance.
     let (store, _) =
         RegistrationStore::open(dir.path(), persisted::id_of, &SealingKey::none()).unwrap();
     let expired = persisted::state_object("disk", CheckStatus::Passing, "fine", UnixMillis(1));
@@ -90,7 +90,7 @@ async fn registrations_ttl_state_and_maintenance_survive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_maintenance_check_is_in_the_namespace_of_its_service() {
+async fn maintenance_check_uses_service_namespace() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     for (body, id) in [
@@ -116,7 +116,7 @@ async fn a_maintenance_check_is_in_the_namespace_of_its_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_define_services_that_are_not_saved_and_win() {
+async fn file_services_override_api_services_and_are_not_persisted() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     local
@@ -142,7 +142,7 @@ async fn files_define_services_that_are_not_saved_and_win() {
         ),
         (2, RegistrationSource::File)
     );
-    // An API check on a file's service.
+    // Register a check through the API for a service defined in a file.
     let extra = check(json!({"Name": "extra", "ServiceID": "web", "TTL": "1h"}));
     local
         .register_check(extra, RegistrationSource::Api)
@@ -152,7 +152,7 @@ async fn files_define_services_that_are_not_saved_and_win() {
         .update_ttl("service:web", CheckStatus::Passing, "ok")
         .await
         .unwrap();
-    // A reload keeps status.
+    // A reload preserves the check's status.
     local.replace_files(vec![file()], Vec::new()).await.unwrap();
     assert_eq!(local.check("service:web").unwrap().record.status, "passing");
     assert!(local.check("disk").is_none() && local.check("extra").is_some());
@@ -176,7 +176,7 @@ async fn files_define_services_that_are_not_saved_and_win() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_file_is_set_aside_and_the_rest_is_there() {
+async fn intact_services_are_restored_from_corrupt_log() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     for name in ["a", "b"] {
@@ -198,7 +198,7 @@ async fn a_damaged_file_is_set_aside_and_the_rest_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_saved_definition_that_is_now_invalid_is_set_aside() {
+async fn invalid_saved_definition_is_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) =
         RegistrationStore::open(dir.path(), persisted::id_of, &SealingKey::none()).unwrap();
@@ -219,10 +219,10 @@ async fn a_saved_definition_that_is_now_invalid_is_set_aside() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_reported_to_the_caller() {
+async fn full_disk_returns_not_saved_error() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
-    // Prevent the creation of a new log, so that only the space in the current one is left.
+    // Block the creation of a new log file, so that only the space in the current log is available.
     std::fs::create_dir(dir.path().join("registrations/log.new")).unwrap();
     let notes = "x".repeat(400_000);
     let one = |n: u32| json!({"Name": format!("c{n}"), "TTL": "1h", "Notes": notes});
@@ -239,7 +239,7 @@ async fn a_full_disk_is_reported_to_the_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_ids_get_consuls_error_texts() {
+async fn unknown_id_errors_match_consul_messages() {
     let local = open(None);
     let texts = [
         local.deregister_service("x").await.unwrap_err(),
@@ -276,7 +276,7 @@ async fn unknown_ids_get_consuls_error_texts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_saved_ttl_runs_on_after_a_restart() {
+async fn ttl_countdown_continues_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     local
@@ -300,7 +300,7 @@ async fn a_saved_ttl_runs_on_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_and_overridden_tags_continue_after_consul() {
+async fn check_status_and_tag_overrides_are_imported_from_consul() {
     let dir = tempfile::tempdir().unwrap();
     let service = json!({"ID": "db", "Service": "db", "Port": 21000, "Tags": ["replica"], "EnableTagOverride": true});
     let saved_check = |kind: serde_json::Value| json!({"Check": {"CheckID": "port", "Name": "n", "ServiceID": "db"}, "ChkType": kind});
@@ -344,7 +344,7 @@ async fn status_and_overridden_tags_continue_after_consul() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn checks_that_consul_has_saved_are_taken_over() {
+async fn checks_saved_by_consul_are_imported() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("checks/state")).unwrap();
     std::fs::create_dir(dir.path().join("services")).unwrap();
@@ -383,7 +383,7 @@ async fn checks_that_consul_has_saved_are_taken_over() {
 }
 
 #[test]
-fn the_node_id_is_kept_and_checked() {
+fn node_id_is_persisted_and_validated() {
     let dir = tempfile::tempdir().unwrap();
     let first = node_id(Some(dir.path()), None).unwrap();
     assert_eq!(node_id(Some(dir.path()), None).unwrap(), first);
@@ -400,7 +400,7 @@ fn the_node_id_is_kept_and_checked() {
 }
 
 #[tokio::test]
-async fn checks_keep_their_status_over_a_restart() {
+async fn check_status_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = listener.local_addr().unwrap().to_string();
@@ -428,8 +428,8 @@ async fn checks_keep_their_status_over_a_restart() {
         .await
         .unwrap();
     assert_eq!(local.checks(), before);
-    // A check that is registered again with another target keeps its status, but not across a restart before its
-    // first result.
+    // A check that is re-registered with a different target keeps its status. That status is lost if the agent restarts
+    // before the check has run.
     local
         .register_check(check(tcp("api", "127.0.0.1:9")), RegistrationSource::Api)
         .await
@@ -438,8 +438,7 @@ async fn checks_keep_their_status_over_a_restart() {
     drop(local);
     let local = open(Some(dir.path()));
     assert_eq!(status(&local, "api"), "critical");
-    // The saved status of a check that was removed from the files is deleted, so a new check with the same name
-    // starts without one.
+    // Removing a check from the files deletes its saved status, so a new check with the same name starts as critical.
     local.replace_files(Vec::new(), Vec::new()).await.unwrap();
     drop(local);
     let local = open(Some(dir.path()));
@@ -451,7 +450,7 @@ async fn checks_keep_their_status_over_a_restart() {
 }
 
 #[tokio::test]
-async fn one_failure_after_a_restart_is_still_one_of_a_row() {
+async fn failure_threshold_still_applies_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,4 @@
-//! Anti-entropy: ids that differ in case, and the limits on writes.
+//! Tests anti-entropy's handling of case-insensitive IDs and its limits on concurrent writes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::table::LocalTable;
 use crate::unknown_entries::UnknownEntryPolicy;
 
 #[tokio::test(start_paused = true)]
-async fn ids_that_differ_in_letter_case_are_one_as_in_the_catalog() {
+async fn ids_differing_only_in_case_refer_to_same_entry() {
     let cluster = Cluster::new();
     let dir = tempfile::tempdir().unwrap();
     let body = |id: &str, port: u16| {
@@ -58,7 +58,7 @@ async fn ids_that_differ_in_letter_case_are_one_as_in_the_catalog() {
     running.stop().await;
     drop(local);
 
-    // A restart does not bring the first spelling back.
+    // A restart does not restore the ID's original casing.
     let local = open(Some(dir.path()));
     assert_eq!(local.services().keys().collect::<Vec<_>>(), ["web-1"]);
     assert_eq!(local.checks().keys().collect::<Vec<_>>(), ["alive-web-1"]);
@@ -70,7 +70,7 @@ async fn ids_that_differ_in_letter_case_are_one_as_in_the_catalog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_that_never_end_do_not_keep_a_round_from_ending() {
+async fn continuous_changes_do_not_block_shutdown() {
     let cluster = Cluster::new();
     let local = open(None);
     let busy = check(json!({"ID": "c", "Name": "c", "TTL": "10h"}));
@@ -84,7 +84,7 @@ async fn changes_that_never_end_do_not_keep_a_round_from_ending() {
     let inner = Arc::clone(&local.inner);
     let count = Arc::clone(&changes);
     *cluster.on_write.lock() = Some(Box::new(move || {
-        // Stops at some point, so that the test fails instead of hanging if writes are not limited.
+        // Stop eventually, so that the test fails instead of hanging if writes are unbounded.
         let n = count.fetch_add(1, Ordering::Relaxed);
         if n < 5_000 {
             let status = [CheckStatus::Passing, CheckStatus::Warning][n as usize % 2];
@@ -105,7 +105,7 @@ async fn changes_that_never_end_do_not_keep_a_round_from_ending() {
 }
 
 #[test]
-fn no_more_is_under_way_than_the_bound_and_nothing_is_left_out() {
+fn planner_writes_all_entries_within_concurrency_limit() {
     let mut table = LocalTable::new(node());
     table.node_in_sync = true;
     let count = 3 * WRITES_AT_ONCE + 10;
@@ -132,7 +132,7 @@ fn no_more_is_under_way_than_the_bound_and_nothing_is_left_out() {
 }
 
 #[test]
-fn a_node_that_the_catalog_refuses_is_not_sent_until_the_next_comparison() {
+fn rejected_node_is_not_resent_until_next_comparison() {
     let mut table = LocalTable::new(node());
     let mut busy = EntriesInProgress::default();
     let mut refused = |table: &mut LocalTable| {
@@ -153,7 +153,7 @@ fn a_node_that_the_catalog_refuses_is_not_sent_until_the_next_comparison() {
 }
 
 #[test]
-fn a_node_out_of_agreement_is_alone_under_way() {
+fn in_flight_node_record_blocks_other_writes() {
     let mut table = LocalTable::new(node());
     let one = |name: &str| service(json!({"Name": name}));
     let put = |table: &mut LocalTable, name: &str| {
@@ -181,7 +181,7 @@ fn a_node_out_of_agreement_is_alone_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_write_does_not_hold_up_another() {
+async fn slow_write_does_not_block_other_services() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -192,7 +192,7 @@ async fn a_slow_write_does_not_hold_up_another() {
         put.await.unwrap();
     }
     until("quick is there", || cluster.service_ids() == ["quick"]).await;
-    // A later write of the same service waits for the slow one.
+    // A later write to the same service waits for the slow write to complete.
     let again = service(json!({"Name": "slow", "Port": 7}));
     local.register_service(again, API).await.unwrap();
     cluster.slow.lock().take();
@@ -201,7 +201,7 @@ async fn a_slow_write_does_not_hold_up_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_in_progress_is_not_a_failed_sync() {
+async fn in_flight_write_is_not_reported_as_sync_failure() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -221,7 +221,7 @@ async fn a_write_in_progress_is_not_a_failed_sync() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_sync_of_an_agent_that_never_reaches_a_server_fails() {
+async fn sync_is_reported_as_failed_when_no_server_is_reachable() {
     let cluster = Cluster::new();
     let local = open(None);
     *cluster.fail.lock() = Some(weft_cluster::WriteError::NoLeader);
@@ -231,7 +231,7 @@ async fn the_sync_of_an_agent_that_never_reaches_a_server_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_is_in_the_catalog_when_it_returns_unless_the_servers_are_slow() {
+async fn register_waits_for_catalog_unless_servers_are_slow() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());

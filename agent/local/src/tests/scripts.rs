@@ -1,4 +1,4 @@
-//! Script checks with real processes, and the permission to run them.
+//! Tests script checks with real processes, and the policy that allows them to run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ async fn run(script: &str, limit: Duration, output_max: usize) -> RunResult {
 }
 
 #[tokio::test]
-async fn exit_codes_are_judged_and_output_is_kept_in_order() {
+async fn exit_code_determines_status_and_output_order_is_preserved() {
     let cases = [
         (
             "echo a; echo b >&2; echo c",
@@ -54,7 +54,7 @@ async fn exit_codes_are_judged_and_output_is_kept_in_order() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_not_there_is_critical() {
+async fn missing_command_is_critical() {
     let body = json!({"Name": "c", "Args": ["/nonexistent/probe"], "Interval": "1s"});
     let CheckKind::Script(check) = check(body).kind else {
         panic!("not a script check")
@@ -68,7 +68,7 @@ async fn a_command_that_is_not_there_is_critical() {
     );
 }
 
-/// Whether any process has `word` in its command line.
+/// Returns `true` if any process has `word` in its command line.
 fn runs(word: &str) -> bool {
     let processes = std::fs::read_dir("/proc").unwrap();
     processes.flatten().any(|entry| {
@@ -80,8 +80,8 @@ fn runs(word: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_command_that_hangs_is_killed_with_all_it_started() {
-    // A child in the background, and one that holds the pipe after the shell has exited.
+async fn timeout_kills_command_and_child_processes() {
+    // Cover a background child, and a child that keeps the pipe open after the shell has exited.
     for (n, script) in [
         "sleep 864N & echo hello; sleep 864N",
         "echo hello; sleep 864N &",
@@ -103,7 +103,7 @@ async fn a_command_that_hangs_is_killed_with_all_it_started() {
 }
 
 #[tokio::test]
-async fn a_run_that_is_cut_off_leaves_nothing_behind() {
+async fn cancelled_run_kills_child_processes() {
     let word = format!("8650{}", std::process::id());
     let script = format!("sleep {word} & sleep {word}");
     let task = tokio::spawn(async move { run(&script, LONG, 64).await });
@@ -113,7 +113,7 @@ async fn a_run_that_is_cut_off_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_command_that_floods_output_is_ended_and_leaves_its_tail() {
+async fn command_is_killed_when_output_exceeds_limit() {
     let result = run("yes", LONG, 16).await;
     assert_eq!(
         (result.status, result.timed_out),
@@ -134,7 +134,7 @@ fn open_with(script_checks: ScriptCheckPolicy, dir: Option<&std::path::Path>) ->
 }
 
 #[tokio::test]
-async fn commands_are_refused_unless_enabled_and_the_text_names_the_knob() {
+async fn script_checks_are_rejected_unless_enabled() {
     let scripts = [
         json!({"Name": "c", "Args": ["true"], "Interval": "1s"}),
         json!({"Name": "c", "DockerContainerID": "x", "Args": ["true"], "Interval": "1s"}),
@@ -194,7 +194,7 @@ async fn commands_are_refused_unless_enabled_and_the_text_names_the_knob() {
 }
 
 #[tokio::test]
-async fn a_saved_command_is_not_run_once_commands_are_off() {
+async fn saved_script_check_is_not_restored_when_disallowed() {
     let dir = tempfile::tempdir().unwrap();
     let saved = json!({"Name": "c", "Args": ["true"], "Interval": "1s"});
     let local = open_with(ScriptCheckPolicy::Enabled, Some(dir.path()));
@@ -218,7 +218,7 @@ async fn a_saved_command_is_not_run_once_commands_are_off() {
 }
 
 #[tokio::test]
-async fn script_checks_run_and_are_counted() {
+async fn script_check_runs_are_recorded_in_metrics() {
     let local = open_with(ScriptCheckPolicy::Enabled, None);
     local.start_checks(None);
     let warns =
@@ -247,7 +247,7 @@ async fn script_checks_run_and_are_counted() {
 }
 
 #[tokio::test]
-async fn commands_beyond_the_bound_wait_and_are_counted() {
+async fn scripts_wait_when_concurrency_limit_is_reached() {
     let local = open_with(ScriptCheckPolicy::Enabled, None);
     local.start_checks(None);
     let word = format!("8660{}", std::process::id());
@@ -282,10 +282,10 @@ async fn commands_beyond_the_bound_wait_and_are_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_checks_begin_spread_over_their_interval() {
+async fn first_check_runs_are_spread_over_interval() {
     let config = LocalConfig {
         script_checks: ScriptCheckPolicy::Enabled,
-        // Fails without IO, which would take real time although the test's time is paused.
+        // This value makes the check fail without any I/O, which would take real time while tokio's clock is paused.
         docker_host: "tcp://nowhere".to_owned(),
         ..LocalConfig::in_memory(node())
     };

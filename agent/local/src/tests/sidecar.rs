@@ -26,7 +26,7 @@ fn proxy(local: &LocalState, id: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sidecar_takes_its_defaults_from_the_service() {
+async fn sidecar_inherits_defaults_from_service() {
     let local = open(None);
     let web = service(json!({
         "ID": "web-1", "Name": "web", "Port": 80, "Address": "10.1.1.1", "Tags": ["a"], "Meta": {"k": "v"},
@@ -114,7 +114,7 @@ async fn explicit_sidecar_settings_override_the_defaults() {
 }
 
 #[test]
-fn invalid_sidecars_are_refused() {
+fn invalid_sidecar_definitions_are_rejected() {
     let nested = json!({"Connect": {"SidecarService": {}}});
     for (sidecar, reason) in [
         (json!({"ID": "own"}), "service.sidecar.id"),
@@ -137,7 +137,7 @@ fn invalid_sidecars_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ports_are_kept_and_come_back_when_free() {
+async fn sidecar_ports_are_stable_and_reused_after_release() {
     let config = LocalConfig {
         sidecar_ports: Some(21_000..=21_001),
         ..LocalConfig::in_memory(node())
@@ -171,7 +171,7 @@ async fn ports_are_kept_and_come_back_when_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_changes_no_port() {
+async fn sidecar_ports_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let all = |ids: &[&str]| ids.iter().map(|id| web(id, json!({}))).collect::<Vec<_>>();
     let local = open(Some(dir.path()));
@@ -190,7 +190,7 @@ async fn a_restart_changes_no_port() {
     drop(local);
 
     let local = open(Some(dir.path()));
-    // Registered before the files are read, but does not get one of their ports.
+    // A service registered before the files are read must not take a port saved for a sidecar in those files.
     local
         .register_service(web("early", json!({})), API)
         .await
@@ -213,7 +213,7 @@ async fn a_restart_changes_no_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sidecar_leaves_the_files_with_its_block() {
+async fn sidecar_is_deregistered_when_removed_from_config_file() {
     let local = open(None);
     let files = |sidecar: Value| {
         let web = json!({"name": "web", "port": 80, "connect": [{"sidecar_service": sidecar}]});
@@ -233,7 +233,7 @@ async fn a_sidecar_leaves_the_files_with_its_block() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_of_the_same_id_that_was_registered_by_itself_stays() {
+async fn standalone_proxy_with_sidecar_id_survives_service_removal() {
     let local = open(None);
     local
         .register_service(web("w", json!({})), API)

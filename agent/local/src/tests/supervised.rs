@@ -9,7 +9,7 @@ use weft_config::definition::supervised::{RUN_CHECK, STARTING, STOPPING};
 use super::world::{API, Cluster, no_tokens, open, service};
 
 #[tokio::test(start_paused = true)]
-async fn a_critical_service_stays_while_it_is_supervised_or_in_maintenance() {
+async fn critical_service_is_kept_while_supervised_or_in_maintenance() {
     let local = open(None);
     for name in ["killed", "killed-in-drain", "maintained", "starting"] {
         let check = json!({"Name": RUN_CHECK, "AliasService": "absent", "DeregisterCriticalServiceAfter": "1m"});
@@ -34,7 +34,7 @@ async fn a_critical_service_stays_while_it_is_supervised_or_in_maintenance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_failures_during_a_start_or_a_stop_are_marked() {
+async fn failure_output_is_prefixed_only_while_starting_or_stopping() {
     let local = open(None);
     let check = json!({"Name": RUN_CHECK, "TCP": "127.0.0.1:1", "Interval": "1s"});
     local

@@ -41,7 +41,7 @@ pub(super) fn foreign_check(id: &str, service: &str) -> v1::Check {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_is_in_the_catalog_at_once_with_its_checks() {
+async fn service_and_checks_are_synced_immediately() {
     let cluster = Cluster::new();
     let local = open(None);
     let running = local.start(cluster.clone(), no_tokens());
@@ -72,7 +72,7 @@ async fn a_registration_is_in_the_catalog_at_once_with_its_checks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_one_off_container_stays_out_of_the_catalog() {
+async fn one_off_container_is_not_written_to_catalog() {
     let cluster = Cluster::new();
     let local = open(None);
     let running = local.start(cluster.clone(), no_tokens());
@@ -92,7 +92,7 @@ async fn a_one_off_container_stays_out_of_the_catalog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_written_when_all_agrees() {
+async fn full_sync_writes_nothing_when_in_sync() {
     let cluster = Cluster::new();
     let local = open(None);
     let web = json!({"Name": "web", "Meta": {"a": "b"}, "TaggedAddresses": {"lan": {"Address": "h", "Port": 1}}, "Check": {"TTL": "100h"}});
@@ -110,7 +110,7 @@ async fn nothing_is_written_when_all_agrees() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn foreign_writes_under_this_node_are_undone() {
+async fn external_catalog_changes_to_node_are_reverted() {
     let cluster = Cluster::new();
     let local = open(None);
     cluster.register_elsewhere(foreign("consul"), Some(foreign_check("serfHealth", "")));
@@ -151,7 +151,7 @@ async fn foreign_writes_under_this_node_are_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_notice_of_a_restore_brings_the_comparison_forward() {
+async fn restore_event_triggers_early_full_sync() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -170,7 +170,7 @@ async fn the_notice_of_a_restore_brings_the_comparison_forward() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_it_retries_until_there_is_one() {
+async fn sync_retries_until_leader_is_available() {
     let cluster = Cluster::new();
     let local = open(None);
     *cluster.fail.lock() = Some(WriteError::NoLeader);
@@ -188,7 +188,7 @@ async fn without_a_leader_it_retries_until_there_is_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_check_does_not_keep_the_others_out() {
+async fn rejected_check_does_not_block_other_checks() {
     let cluster = Cluster::new();
     let local = open(None);
     *cluster.refuse_check.lock() = Some("c1".to_owned());
@@ -219,7 +219,7 @@ async fn a_refused_check_does_not_keep_the_others_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_goes_at_once_and_output_alone_waits() {
+async fn status_syncs_immediately_and_output_only_change_is_delayed() {
     let cluster = Cluster::new();
     let local = open(None);
     local
@@ -255,7 +255,7 @@ async fn status_goes_at_once_and_output_alone_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn discarded_output_stays_here_too() {
+async fn discard_check_output_also_clears_local_output() {
     let config = LocalConfig {
         discard_check_output: true,
         ..LocalConfig::in_memory(node())
@@ -280,7 +280,7 @@ async fn discarded_output_stays_here_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_facts_follow() {
+async fn node_record_is_kept_in_sync_with_catalog() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -315,7 +315,7 @@ async fn node_facts_follow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_lost_its_files_removes_nothing_it_does_not_know() {
+async fn unknown_entries_are_kept_after_data_loss() {
     let cluster = Cluster::new();
     cluster.register_elsewhere(foreign("web"), Some(foreign_check("web-check", "web")));
     cluster.register_elsewhere(foreign("db"), Some(foreign_check("node-check", "")));
@@ -364,7 +364,7 @@ async fn an_agent_that_lost_its_files_removes_nothing_it_does_not_know() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_was_removed_is_lost_too() {
+async fn catalog_entries_are_kept_when_store_is_deleted() {
     for gone in ["registrations/log", "registrations"] {
         let cluster = Cluster::new();
         let dir = tempfile::tempdir().unwrap();
@@ -387,7 +387,7 @@ async fn a_store_that_was_removed_is_lost_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_store_removes_what_it_does_not_know() {
+async fn unknown_entries_are_removed_when_store_is_complete() {
     let cluster = Cluster::new();
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
@@ -402,7 +402,7 @@ async fn a_whole_store_removes_what_it_does_not_know() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_file_costs_no_catalog_entry_not_even_after_the_next_restart() {
+async fn catalog_entries_survive_corrupt_log_across_restarts() {
     let cluster = Cluster::new();
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
@@ -430,7 +430,7 @@ async fn a_damaged_file_costs_no_catalog_entry_not_even_after_the_next_restart()
 }
 
 #[tokio::test]
-async fn many_registrations_share_rounds() {
+async fn many_concurrent_registrations_are_all_synced() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -458,7 +458,8 @@ async fn many_registrations_share_rounds() {
     .await;
 }
 
-/// Random services and checks of one side, by id: `0` means absent, other numbers are variants.
+/// Generates random services keyed by ID, for either the agent or the catalog. Each value holds a service variant and a
+/// number of checks.
 fn variants() -> impl Strategy<Value = BTreeMap<u8, (u8, u8)>> {
     proptest::collection::btree_map(0u8..12, (0u8..4, 0u8..4), 0..12)
 }
@@ -519,7 +520,7 @@ fn settle(table: &mut LocalTable, remote: &mut CatalogNodeRows, memory: &mut Unk
 
 proptest! {
     #[test]
-    fn any_two_states_converge_and_amnesia_removes_nothing(
+    fn arbitrary_states_converge_without_removals_after_data_loss(
         ours in variants(), theirs in variants(), forgetful in any::<bool>(),
     ) {
         let mut table = LocalTable::new(node());
@@ -575,7 +576,7 @@ proptest! {
 }
 
 #[test]
-fn a_change_during_a_write_is_not_taken_for_written() {
+fn entry_changed_during_write_remains_out_of_sync() {
     let mut table = LocalTable::new(node());
     table
         .put_service(
@@ -601,7 +602,7 @@ fn a_change_during_a_write_is_not_taken_for_written() {
     busy.release(&writes[0].sent);
     assert!(table.node_in_sync);
     assert!(!table.services["s1"].in_sync);
-    // Deregistered, and registered again while the removal is in progress.
+    // Deregister the service, then re-register it while the removal is in flight.
     table.remove_service("s1").unwrap();
     let removal = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
     assert!(

@@ -1,4 +1,4 @@
-//! `EnableTagOverride`: a registration sets the tags, and later changes in the catalog are kept.
+//! Tests `EnableTagOverride`: a registration sets the tags, and later changes in the catalog are preserved.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use weft_proto::v1;
 use super::world::{API, Cluster, no_tokens, open, service, until};
 use crate::LocalState;
 
-/// Longer than the time between two full comparisons.
+/// A duration long enough for at least one full comparison to run.
 const COMPARED: Duration = Duration::from_secs(125);
 
 fn db(tag: &str, port: u16) -> ServiceDefinition {
@@ -27,7 +27,7 @@ async fn reload(local: &LocalState, tag: &str, port: u16) {
     local.replace_files(files, Vec::new()).await.unwrap();
 }
 
-/// Changes the tags in the catalog, and also the port, which the agent must revert.
+/// Changes the tags and the port in the catalog. The agent must revert only the port.
 fn change(cluster: &Cluster, tag: &str) {
     let theirs = v1::Service {
         tags: vec![tag.to_owned()],
@@ -46,7 +46,7 @@ async fn check(cluster: &Arc<Cluster>, local: &LocalState, tag: &str, port: u32)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_replaces_the_tags_and_a_later_change_stays() {
+async fn registration_sets_tags_and_later_catalog_change_is_kept() {
     let cluster = Cluster::new();
     let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
@@ -57,7 +57,7 @@ async fn a_registration_replaces_the_tags_and_a_later_change_stays() {
     change(&cluster, "theirs");
     tokio::time::sleep(COMPARED).await;
     check(&cluster, &local, "theirs", 1).await;
-    // Registering the same tags again replaces those in the catalog.
+    // Re-registering with the same tags overwrites the tags in the catalog.
     register(&local, "primary").await;
     check(&cluster, &local, "primary", 1).await;
     tokio::time::sleep(COMPARED).await;
@@ -65,7 +65,7 @@ async fn a_registration_replaces_the_tags_and_a_later_change_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_outlives_a_time_without_servers_and_a_restart() {
+async fn registered_tags_survive_outage_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::new();
     let local = open(Some(dir.path()));
@@ -90,7 +90,7 @@ async fn a_registration_outlives_a_time_without_servers_and_a_restart() {
     tokio::time::sleep(COMPARED).await;
     check(&cluster, &local, "replica", 1).await;
 
-    // A change while the agent is stopped is later than the registration, so it is kept.
+    // A catalog change made while the agent is stopped is newer than the registration, so it is preserved.
     running.stop().await;
     drop(local);
     change(&cluster, "theirs");
@@ -101,7 +101,7 @@ async fn a_registration_outlives_a_time_without_servers_and_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tags_of_a_file_count_when_the_file_has_new_ones() {
+async fn file_tags_overwrite_catalog_only_when_changed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::new();
     let local = open(Some(dir.path()));
@@ -132,7 +132,7 @@ async fn tags_of_a_file_count_when_the_file_has_new_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn registrations_of_a_build_that_did_not_note_their_tags_leave_the_catalogs() {
+async fn catalog_tags_are_kept_for_registration_from_older_version() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::new();
     let local = open(Some(dir.path()));

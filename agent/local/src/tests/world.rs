@@ -1,4 +1,4 @@
-//! An in-memory catalog that implements [`Backend`], and a clock that follows tokio's.
+//! An in-memory catalog that implements [`Backend`], and a clock backed by tokio's time source.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) const API: RegisterOptions = RegisterOptions {
     source: RegistrationSource::Api,
 };
 
-/// A clock that follows tokio's, which tests can pause.
+/// A clock backed by tokio's time source, which tests can pause.
 pub(super) struct TokioClock(tokio::time::Instant);
 
 impl TokioClock {
@@ -50,17 +50,17 @@ impl Clock for TokioClock {
     }
 }
 
-/// An in-memory server. While `fail` is set, every write returns it.
+/// An in-memory server. While `fail` is set, every write returns that error.
 pub(super) struct Cluster {
     catalog: Mutex<(Catalog, Arc<CatalogState>, u64)>,
     hub: WatchHub,
     pub(super) fail: Mutex<Option<WriteError>>,
     pub(super) refuse_check: Mutex<Option<String>>,
-    /// The agent may not read the catalog.
+    /// If true, the catalog appears empty to the agent, as if denied by ACLs.
     pub(super) is_hidden: AtomicBool,
-    /// Names of the services that each token may write, and [`NODE`] for the node; `None`: ACLs are disabled.
+    /// Service names that each token may write, with [`NODE`] representing the node. `None` disables ACLs.
     pub(super) permissions: Mutex<Option<BTreeMap<String, Vec<&'static str>>>>,
-    /// Writes of this service wait while this is set.
+    /// ID of a service for which writes block as long as this field is set.
     pub(super) slow: Mutex<Option<String>>,
     pub(super) writes: AtomicU64,
     /// Called during each write.
@@ -157,7 +157,7 @@ impl Cluster {
         self.checks().into_iter().find(|check| check.id == id)
     }
 
-    /// The first name that the command would write, but the token may not.
+    /// Returns the first name written by `command` that `token` is not allowed to write.
     fn missing_permission(&self, command: &Command, token: &str) -> Option<String> {
         let permissions = self.permissions.lock();
         let allowed = permissions.as_ref()?.get(token);
@@ -167,7 +167,7 @@ impl Cluster {
     }
 }
 
-/// Names of the services that a command writes, and [`NODE`] if it writes the node or something of it.
+/// Returns the names of the services that a command writes, plus [`NODE`] if it writes the node or a node check.
 fn written_names(command: &Command) -> Vec<String> {
     let Command::Register(register) = command else {
         return vec![NODE.to_owned()];
@@ -189,7 +189,7 @@ fn written_names(command: &Command) -> Vec<String> {
 impl Backend for Cluster {
     async fn write(&self, command: Command) -> Result<v1::Outcome, WriteError> {
         self.writes.fetch_add(1, Ordering::Relaxed);
-        // As a real write, let other tasks run in between.
+        // Yield to other tasks, as a real write would.
         tokio::task::yield_now().await;
         let waits = |command: &Command| {
             let Command::Register(register) = command else {
@@ -282,7 +282,7 @@ pub(super) fn open(dir: Option<&std::path::Path>) -> LocalState {
     LocalState::open(config, Arc::new(TokioClock::new())).unwrap()
 }
 
-/// The tokens of an agent that has none.
+/// Returns a token source with no tokens set.
 pub(super) fn no_tokens() -> RegistrationTokenSource {
     Arc::new(RegistrationTokens::default)
 }
