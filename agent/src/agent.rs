@@ -103,9 +103,9 @@ impl RunningAgent {
             }
         }
         let datacenter = &self.config().datacenter;
-        let standing = self.role.summary(&self.gossip, datacenter);
+        let role_summary = self.role.summary(&self.gossip, datacenter);
         let gone = members.len() - alive;
-        format!("{standing}; {servers} servers and {alive} members alive, {gone} not alive")
+        format!("{role_summary}; {servers} servers and {alive} members alive, {gone} not alive")
     }
 
     /// Checks that the HTTP API responds to an in-process request. The request does not require a token.
@@ -147,7 +147,7 @@ impl RunningAgent {
             std::future::pending::<()>().await;
         }
         match self.gossip.take_fatal_error() {
-            Some(fate) => format!("{}: {fate}", fate.reason()),
+            Some(fatal_error) => format!("{}: {fatal_error}", fatal_error.reason()),
             None => "gossip.stopped: the gossip task ended; this is a bug in weft".into(),
         }
     }

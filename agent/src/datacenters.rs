@@ -286,8 +286,8 @@ impl PoolFollower {
                 () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             }
         }
-        if let Some(fate) = self.pool.take_fatal_error() {
-            tracing::error!(reason = fate.reason(), error = %fate, "this server left the WAN gossip pool; restart it after the cause is removed");
+        if let Some(fatal_error) = self.pool.take_fatal_error() {
+            tracing::error!(reason = fatal_error.reason(), error = %fatal_error, "this server left the WAN gossip pool; restart it after the cause is removed");
         }
     }
 
@@ -390,7 +390,7 @@ async fn join_own_servers(lan: Arc<Gossip>, pool: Arc<Gossip>, datacenter: Strin
     let mut events = lan.events();
     loop {
         let members = pool.members();
-        let is_there = |name: &str| {
+        let is_wan_member = |name: &str| {
             let name = format!("{name}.{datacenter}");
             members
                 .iter()
@@ -399,7 +399,7 @@ async fn join_own_servers(lan: Arc<Gossip>, pool: Arc<Gossip>, datacenter: Strin
         let missing = server_discovery::live_servers(&lan, &datacenter, |member, _| {
             let port = member.tag(WAN_PORT_TAG).parse().ok()?;
             let address = std::net::SocketAddr::new(member.address, port);
-            (!is_there(&member.name)).then(|| address.to_string())
+            (!is_wan_member(&member.name)).then(|| address.to_string())
         });
         let missing: Vec<_> = missing.into_iter().flatten().collect();
         if !missing.is_empty() {
@@ -450,7 +450,7 @@ impl DatacenterNames {
                 biased;
                 () = lan.ended() => return,
                 () = &mut next => {
-                    let answer = self.ask().await;
+                    let answer = self.fetch_names().await;
                     requested_at = tokio::time::Instant::now();
                     let wait = match answer {
                         Ok(found) => {
@@ -493,7 +493,7 @@ impl DatacenterNames {
     }
 
     /// Fetches the names of the other datacenters from a server, nearest first.
-    async fn ask(&self) -> anyhow::Result<Vec<String>> {
+    async fn fetch_names(&self) -> anyhow::Result<Vec<String>> {
         let request = http::Request::get("/v1/catalog/datacenters").body(())?;
         let call = RelayCall {
             head: request.into_parts().0,

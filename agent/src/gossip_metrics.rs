@@ -32,8 +32,8 @@ impl Collector for WanPoolCollector {
         let metrics = self.0.metrics();
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let mut family = encoder.encode_descriptor(name, help, None, gauge(0).metric_type())?;
-        for (status, figure) in MEMBERS {
-            gauge(figure(metrics)).encode(family.encode_family(&[("status", *status)])?)?;
+        for (status, getter) in MEMBERS {
+            gauge(getter(metrics)).encode(family.encode_family(&[("status", *status)])?)?;
         }
         Ok(())
     }
@@ -276,15 +276,15 @@ const MEMBERS: &[MemberStatusGauge] = &[
 impl Collector for GossipCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let metrics = self.0.metrics();
-        for (name, help, figure) in COUNTERS {
-            let value = ConstCounter::new(figure(metrics));
+        for (name, help, getter) in COUNTERS {
+            let value = ConstCounter::new(getter(metrics));
             value.encode(encoder.encode_descriptor(name, help, None, value.metric_type())?)?;
         }
-        for (name, help, label, figures) in LABELLED {
+        for (name, help, label, getters) in LABELLED {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (value, figure) in *figures {
+            for (value, getter) in *getters {
                 let labels = [(*label, *value)];
-                ConstCounter::new(figure(metrics)).encode(family.encode_family(&labels)?)?;
+                ConstCounter::new(getter(metrics)).encode(family.encode_family(&labels)?)?;
             }
         }
         for (name, help, durations) in TIMERS {
@@ -332,8 +332,8 @@ impl Collector for GossipCollector {
             None,
             kind,
         )?;
-        for (status, figure) in MEMBERS {
-            gauge(figure(metrics)).encode(family.encode_family(&[("status", *status)])?)?;
+        for (status, getter) in MEMBERS {
+            gauge(getter(metrics)).encode(family.encode_family(&[("status", *status)])?)?;
         }
         Ok(())
     }

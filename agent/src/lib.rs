@@ -265,7 +265,7 @@ async fn serve(
     process: &Arc<AgentProcess>,
     stop_requests: &mut tokio::sync::mpsc::Receiver<StopRequest>,
     mut signals: AgentSignals,
-    goodbye: impl Future<Output = ()>,
+    notify_stopping: impl Future<Output = ()>,
 ) -> ExitCode {
     let leave = parts.config().leave;
     let graceful = loop {
@@ -284,7 +284,7 @@ async fn serve(
             Some(StopRequest::Stop { left }) = stop_requests.recv() => {
                 tracing::info!(left, "stopping, as requested through the API");
                 parts.end_proxies();
-                goodbye.await;
+                notify_stopping.await;
                 return match parts.stop().await {
                     false => ExitCode::from(EXIT_FATAL),
                     true if left => ExitCode::SUCCESS,
@@ -294,14 +294,14 @@ async fn serve(
             fatal = parts.fatal() => {
                 tracing::error!(reason = %fatal, "fatal error; this agent exits");
                 weft_config::stderr::note!("error: {fatal}");
-                goodbye.await;
+                notify_stopping.await;
                 parts.stop().await;
                 return ExitCode::from(EXIT_FATAL);
             }
         }
     };
     let stopping = async {
-        goodbye.await;
+        notify_stopping.await;
         if graceful {
             tracing::info!("leaving the cluster");
             if let Err(why) = parts.leave().await {

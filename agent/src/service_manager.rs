@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// far as possible.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Interval for checking the status line, which is sent only if it has changed.
-const STATUS_EVERY: Duration = Duration::from_secs(5);
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for the service manager to accept a message.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -135,7 +135,7 @@ impl ServiceManager {
         self.ready.store(true, Ordering::SeqCst);
         tracing::info!(status = %sent, "notified the service manager that the agent is ready");
         loop {
-            tokio::time::sleep(STATUS_EVERY).await;
+            tokio::time::sleep(STATUS_INTERVAL).await;
             let now = status();
             if now != sent {
                 self.notify(ManagerNotification::Status(now.clone())).await;

@@ -551,7 +551,7 @@ mod tests {
 
     use super::*;
 
-    fn house() -> tempfile::TempDir {
+    fn ca_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let now = SystemClock::new().wall();
         pki::write_ca(root.path(), &CaRequest::new("consul"), now).unwrap();
@@ -559,20 +559,20 @@ mod tests {
     }
 
     /// Builds the server port's TLS with a certificate of the given kind and hostname verification disabled.
-    fn rpc(house: &Path, kind: CertKind) -> ServerPortTls {
-        rpc_of("dc1", house, kind, false)
+    fn rpc(ca_dir: &Path, kind: CertKind) -> ServerPortTls {
+        rpc_of("dc1", ca_dir, kind, false)
     }
 
     fn rpc_of(
         datacenter: &str,
-        house: &Path,
+        ca_dir: &Path,
         kind: CertKind,
         verify_server_hostname: bool,
     ) -> ServerPortTls {
-        let (ca, ca_key) = pki::ca_files(house, "consul");
+        let (ca, ca_key) = pki::ca_files(ca_dir, "consul");
         let now = SystemClock::new().wall();
         let request = CertRequest::new(kind, datacenter, "consul");
-        let (cert, key) = pki::write_cert(house, &request, (&ca, &ca_key), now).unwrap();
+        let (cert, key) = pki::write_cert(ca_dir, &request, (&ca, &ca_key), now).unwrap();
         let material = TlsSettings {
             ca_file: Some(ca),
             cert_file: Some(cert),
@@ -595,29 +595,32 @@ mod tests {
     }
 
     /// Performs a handshake and returns whether each side accepted the other as a server.
-    async fn meet(caller: CertKind, called: CertKind) -> (bool, bool) {
-        let house = house();
-        let caller = rpc(house.path(), caller);
-        let called = rpc(house.path(), called);
+    async fn run_handshake(caller: CertKind, called: CertKind) -> (bool, bool) {
+        let ca_dir = ca_dir();
+        let caller = rpc(ca_dir.path(), caller);
+        let called = rpc(ca_dir.path(), called);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await;
         let (far, _) = listener.accept().await.unwrap();
         let (near, far) = tokio::join!(caller.connect(near.unwrap()), called.accept(far.into()));
-        let judged = |refused: Option<io::Error>| {
+        let is_accepted = |refused: Option<io::Error>| {
             if let Some(cause) = &refused {
                 assert_eq!(cause.kind(), io::ErrorKind::PermissionDenied, "{cause}");
                 assert!(cause.to_string().contains("server.dc1.consul"), "{cause}");
             }
             refused.is_none()
         };
-        (judged(near.err()), judged(far.unwrap().not_a_server))
+        (
+            is_accepted(near.err()),
+            is_accepted(far.unwrap().not_a_server),
+        )
     }
 
     #[tokio::test]
     async fn server_handshake_verifies_peer_datacenter() {
-        let house = house();
-        let caller = rpc_of("dc2", house.path(), CertKind::Server, true);
-        let called = rpc_of("dc1", house.path(), CertKind::Server, true);
+        let ca_dir = ca_dir();
+        let caller = rpc_of("dc2", ca_dir.path(), CertKind::Server, true);
+        let called = rpc_of("dc1", ca_dir.path(), CertKind::Server, true);
         for (expected, accepted) in [("dc1", true), ("dc3", false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let near = TcpStream::connect(listener.local_addr().unwrap()).await;
@@ -638,8 +641,8 @@ mod tests {
     #[tokio::test]
     async fn server_certificate_is_required_without_verify_server_hostname() {
         use CertKind::{Client, Server};
-        assert_eq!(meet(Server, Server).await, (true, true));
-        assert_eq!(meet(Client, Server).await, (true, false));
-        assert_eq!(meet(Server, Client).await, (false, true));
+        assert_eq!(run_handshake(Server, Server).await, (true, true));
+        assert_eq!(run_handshake(Client, Server).await, (true, false));
+        assert_eq!(run_handshake(Server, Client).await, (false, true));
     }
 }

@@ -220,13 +220,13 @@ impl ObservationReporter {
     }
 }
 
-/// Waits until the current demand satisfies `is_meant`. Returns `false` if the channel was closed because the agent's
+/// Waits until the current demand satisfies `predicate`. Returns `false` if the channel was closed because the agent's
 /// server or client role has stopped.
 async fn wait_for(
     demands: &mut ObservationDemands,
-    is_meant: impl FnMut(&Option<Arc<v1::ObservationDemand>>) -> bool,
+    predicate: impl FnMut(&Option<Arc<v1::ObservationDemand>>) -> bool,
 ) -> bool {
-    demands.wait_for(is_meant).await.is_ok()
+    demands.wait_for(predicate).await.is_ok()
 }
 
 /// Latest results of the diagnostics and the probes.
@@ -272,7 +272,7 @@ struct ReportSchedule {
     /// True if the findings have changed since the last report, or if the last report was not delivered.
     has_updates: bool,
     /// Time at which a failed request last triggered an early report.
-    hurried: Option<Duration>,
+    last_early_report: Option<Duration>,
 }
 
 impl ReportSchedule {
@@ -289,9 +289,9 @@ impl ReportSchedule {
     /// Schedules an early report for a failed request, at most once per report interval. Further failures are included
     /// in the periodic reports.
     fn note_failure(&mut self, now: Duration) {
-        let has_hurried = |at| now.saturating_sub(at) < REPORT_INTERVAL;
-        if !self.hurried.is_some_and(has_hurried) {
-            self.hurried = Some(now);
+        let is_recent = |at| now.saturating_sub(at) < REPORT_INTERVAL;
+        if !self.last_early_report.is_some_and(is_recent) {
+            self.last_early_report = Some(now);
             self.has_updates = true;
         }
     }
@@ -300,7 +300,7 @@ impl ReportSchedule {
         *self = Self {
             last: Some(now),
             has_updates: false,
-            hurried: self.hurried,
+            last_early_report: self.last_early_report,
         };
     }
 

@@ -19,9 +19,9 @@ use weft_proto::v1;
 use super::history_recorder::HistoryRecorder;
 
 /// Time for which a completed run's result is served without starting a new run.
-const FRESH: Duration = Duration::from_secs(3);
+const RESULT_TTL: Duration = Duration::from_secs(3);
 /// Maximum age of a result that is served while a new run is still in progress.
-const USABLE: Duration = Duration::from_secs(30);
+const STALE_RESULT_MAX_AGE: Duration = Duration::from_secs(30);
 /// Maximum times to wait for a run to complete. They must remain below the Prometheus scrape timeout of 10 s.
 const PASSIVE_WAIT: Duration = Duration::from_secs(4);
 const CLUSTER_WAIT: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl RequestedFindings {
                 .filter(|(ended, _)| self.clock.monotonic() <= *ended + age)
                 .map(|(_, found)| found)
         };
-        if let Some(found) = within(FRESH) {
+        if let Some(found) = within(RESULT_TTL) {
             return Some(found);
         }
         {
@@ -111,7 +111,7 @@ impl RequestedFindings {
             }
         }
         let _ = tokio::time::timeout(wait, results.changed()).await;
-        within(USABLE)
+        within(STALE_RESULT_MAX_AGE)
     }
 }
 

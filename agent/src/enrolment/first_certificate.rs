@@ -24,11 +24,11 @@ use super::copied_identity::{CopiedIdentity, other_configured_name};
 use super::{IdentityFiles, wire};
 
 /// Timeout for a request to a single server.
-const LIMIT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of times to try all servers before giving up. The servers may still be starting or electing a leader.
 const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
-const PRIVATE: u32 = 0o600;
+const PRIVATE_FILE_MODE: u32 = 0o600;
 
 /// Returns `true` if [`enrolled`] would add a gossip key and a certificate to this configuration. Does not contact a
 /// server.
@@ -213,7 +213,7 @@ async fn request_from_servers(
     files::write(
         &ca_file,
         pki::certificates_pem(&ticket.ca_der).as_bytes(),
-        PRIVATE,
+        PRIVATE_FILE_MODE,
     )?;
     let public_key = load_or_create_key(files)?;
     let material = TlsSettings {
@@ -318,19 +318,19 @@ pub(super) async fn request_certificate(
     context: &TlsContext,
     request: &v1::EnrolRequest,
 ) -> anyhow::Result<Answer> {
-    let asking = async {
-        let tcp = ServerTransport::dial_enrolment(server, LIMIT).await?;
+    let exchange = async {
+        let tcp = ServerTransport::dial_enrolment(server, REQUEST_TIMEOUT).await?;
         let host = tcp.peer_addr()?.ip().to_string();
-        let (mut stream, _) = context.connect(tcp, &host, LIMIT).await?;
+        let (mut stream, _) = context.connect(tcp, &host, REQUEST_TIMEOUT).await?;
         wire::send(&mut stream, request).await?;
         let reply: v1::EnrolReply = wire::receive(&mut stream)
             .await
             .context("the server closed the connection; see its log for the reason")?;
         reply.answer.context("the server's response was empty")
     };
-    tokio::time::timeout(LIMIT, asking)
+    tokio::time::timeout(REQUEST_TIMEOUT, exchange)
         .await
-        .with_context(|| format!("no response within {LIMIT:?}"))?
+        .with_context(|| format!("no response within {REQUEST_TIMEOUT:?}"))?
 }
 
 /// Writes the certificate and then the settings file. The presence of the settings file marks the identity as complete.
@@ -341,15 +341,19 @@ fn write_identity(
 ) -> anyhow::Result<()> {
     let key = files.next_key.read()?.context("the new key is missing")?;
     files.key.write(key.reveal())?;
-    files::write(&files.ca, enrolled.ca.as_bytes(), PRIVATE)?;
+    files::write(&files.ca, enrolled.ca.as_bytes(), PRIVATE_FILE_MODE)?;
     files::write(
         &files.certificate,
         enrolled.certificate_chain.as_bytes(),
-        PRIVATE,
+        PRIVATE_FILE_MODE,
     )?;
     let text = serde_json::to_vec_pretty(&settings(files, ticket, enrolled))?;
     files.settings.write(&text)?;
-    files::write(&files.used_token, &secret_hash(&ticket.secret), PRIVATE)?;
+    files::write(
+        &files.used_token,
+        &secret_hash(&ticket.secret),
+        PRIVATE_FILE_MODE,
+    )?;
     std::fs::remove_file(files.next_key.path()).context("cannot remove the copy of the new key")?;
     // Remove the saved keyring, which would take precedence over the gossip key received during enrolment.
     if let Some(data_dir) = files.directory.parent() {

@@ -234,13 +234,13 @@ impl CertificateRenewal {
     fn retry_pause(&self, failures: u32) -> Duration {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         let left = self.validity().map_or(0, |(_, to)| to.saturating_sub(now));
-        let longest = again(
+        let longest = retry_delay(
             Duration::from_secs(u64::try_from(left).unwrap_or_default()),
             failures,
         );
         // Retry quickly at first, because early failures may be transient and an operator may be waiting for a CA
         // replacement to complete.
-        longest.min(again(Duration::ZERO, failures))
+        longest.min(retry_delay(Duration::ZERO, failures))
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
@@ -317,7 +317,7 @@ impl CertificateRenewal {
 /// Before expiry, the delay is a twentieth of `left`, which allows enough attempts without overloading the servers.
 /// After expiry, the delay grows exponentially, because attempts are no longer urgent and each costs a server a TLS
 /// handshake.
-fn again(left: Duration, failures: u32) -> Duration {
+fn retry_delay(left: Duration, failures: u32) -> Duration {
     let pause = match left {
         Duration::ZERO => RETRY_PAUSE_MIN * 2_u32.saturating_pow(failures.min(16)),
         left => left / 20,
@@ -332,9 +332,9 @@ mod tests {
     #[test]
     fn retry_delay_shrinks_before_expiry_and_backs_off_after() {
         let at = Duration::from_secs;
-        assert_eq!(again(at(2_000), 1), at(100));
-        assert_eq!(again(at(5), 9), RETRY_PAUSE_MIN);
-        assert_eq!(again(at(0), 1), at(2));
-        assert_eq!(again(at(0), 50), RETRY_PAUSE_MAX);
+        assert_eq!(retry_delay(at(2_000), 1), at(100));
+        assert_eq!(retry_delay(at(5), 9), RETRY_PAUSE_MIN);
+        assert_eq!(retry_delay(at(0), 1), at(2));
+        assert_eq!(retry_delay(at(0), 50), RETRY_PAUSE_MAX);
     }
 }

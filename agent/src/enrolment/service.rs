@@ -704,7 +704,7 @@ impl EnrolmentHandler for EnrolmentService {
     fn serve(&self, stream: Box<dyn RaftStream>, from: SocketAddr) -> BoxFuture<'static, ()> {
         let enrolment = self.clone();
         async move {
-            let Ok(_seat) = enrolment.permits.clone().try_acquire_owned() else {
+            let Ok(_permit) = enrolment.permits.clone().try_acquire_owned() else {
                 enrolment.count("join.busy");
                 return tracing::warn!(peer.addr = %from, limit = REQUESTS_MAX, reason = "join.busy", "too many agents request certificates at once");
             };

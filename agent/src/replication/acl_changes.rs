@@ -152,13 +152,13 @@ impl ChangeList {
             if !is_update {
                 let has_id = known.is_some() || local.contains(&id);
                 let owner = owners.get(&token.secret_hash).filter(|owner| **owner != id);
-                let in_the_way = has_id.then_some(&id).into_iter().chain(owner);
-                let in_the_way: Vec<_> = in_the_way.cloned().collect();
-                for id in &in_the_way {
+                let conflicting = has_id.then_some(&id).into_iter().chain(owner);
+                let conflicting: Vec<_> = conflicting.cloned().collect();
+                for id in &conflicting {
                     own.remove(id);
                 }
-                if !in_the_way.is_empty() {
-                    self.writes.push(delete_tokens(in_the_way));
+                if !conflicting.is_empty() {
+                    self.writes.push(delete_tokens(conflicting));
                 }
             }
             self.writes.push(command(Op::TokenSet(token), is_update));

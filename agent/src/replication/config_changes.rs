@@ -15,14 +15,14 @@ fn key_of(entry: &ConfigEntry) -> (String, String) {
 /// Returns an error with instructions for operators if the primary datacenter has no config entries but this datacenter
 /// does. A new or wiped primary must not delete the intentions of all datacenters.
 ///
-/// The check is skipped if `is_followed` is true, which indicates that replication was already in sync and the
+/// The check is skipped if `was_in_sync` is true, which indicates that replication was already in sync and the
 /// primary's last entry was really deleted.
 pub(super) fn check_not_lost(
     here: &[ConfigEntry],
     primary: &[ConfigEntry],
-    is_followed: bool,
+    was_in_sync: bool,
 ) -> Result<(), String> {
-    if is_followed || !primary.is_empty() || here.is_empty() {
+    if was_in_sync || !primary.is_empty() || here.is_empty() {
         return Ok(());
     }
     Err(format!(
@@ -132,13 +132,13 @@ mod tests {
 
     #[test]
     fn empty_primary_is_rejected_unless_previously_in_sync() {
-        for (here, primary, is_followed, is_accepted) in [
+        for (here, primary, was_in_sync, is_accepted) in [
             ("", "", false, true),
             ("web=1", "db=1", false, true),
             ("web=1", "", true, true),
             ("web=1", "", false, false),
         ] {
-            let checked = check_not_lost(&entries(here), &entries(primary), is_followed);
+            let checked = check_not_lost(&entries(here), &entries(primary), was_in_sync);
             assert_eq!(checked.is_ok(), is_accepted, "{here:?} to {primary:?}");
         }
     }

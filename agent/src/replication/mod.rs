@@ -171,15 +171,15 @@ impl PrimaryFollower {
         match subject {
             ReplicationSubject::Ca => {
                 let row = rows.mesh_ca.ok_or("there is no CA yet")?;
-                if self.is_independent() && !self.has_followed_rest() {
+                if self.is_independent() && !self.has_replicated_entries_and_acls() {
                     return Err("the mesh switches to the primary datacenter's CA once \
                                 everything else is replicated"
                         .to_owned());
                 }
-                self.take_over_ca(&row).await?;
+                self.replicate_ca(&row).await?;
                 self.send_cut_offs(&row).await?;
             }
-            ReplicationSubject::ConfigEntries => self.take_over_entries(rows, index, next).await?,
+            ReplicationSubject::ConfigEntries => self.replicate_entries(rows, index, next).await?,
             ReplicationSubject::Acl => {
                 let mut wanted = rows.acl.ok_or("the response has no rows")?;
                 // An initialized primary always has the built-in policies.
@@ -200,7 +200,7 @@ impl PrimaryFollower {
 
     /// Writes the namespaces and config entries that differ from the primary. `index` is the index of the previous
     /// response, and `next` is the index of `rows`.
-    async fn take_over_entries(
+    async fn replicate_entries(
         &self,
         rows: v1::PrimaryRows,
         index: u64,
@@ -214,11 +214,11 @@ impl PrimaryFollower {
             (state.read(&trace).shared_config_entries().rows, namespaces)
         };
         // The index goes backwards if the primary datacenter was rebuilt.
-        let is_followed = index > 0 && next >= index;
-        check_not_lost(&here, &rows.config_entries, is_followed)?;
+        let was_in_sync = index > 0 && next >= index;
+        check_not_lost(&here, &rows.config_entries, was_in_sync)?;
         let changes = config_changes(&here, rows.config_entries);
         let [written, deleted] = namespace_changes(&namespaces, rows.namespaces);
-        self.keep_own(|| {
+        self.check_no_local_data_lost(|| {
             let namespace = deleted.first().and_then(|change| change.namespace.as_ref());
             lost_entry(&here, &changes).or(namespace.map(|lost| format!("namespace {}", lost.name)))
         })?;
@@ -251,7 +251,7 @@ impl PrimaryFollower {
         roots.any(|root| root.active && weft_catalog::is_own_root(root))
     }
 
-    fn has_followed_rest(&self) -> bool {
+    fn has_replicated_entries_and_acls(&self) -> bool {
         let has = |subject| self.monitor.has_succeeded(subject);
         has(ReplicationSubject::ConfigEntries)
             && (!self.follows_acl || has(ReplicationSubject::Acl))
@@ -259,7 +259,10 @@ impl PrimaryFollower {
 
     /// Returns an error if this datacenter has been running independently and replication would destroy some of its
     /// data.
-    fn keep_own(&self, lost: impl FnOnce() -> Option<String>) -> Result<(), String> {
+    fn check_no_local_data_lost(
+        &self,
+        lost: impl FnOnce() -> Option<String>,
+    ) -> Result<(), String> {
         if self.is_independent()
             && let Some(lost) = lost()
         {
@@ -321,11 +324,11 @@ impl PrimaryFollower {
         let local = reader.acl_tokens().rows.into_iter();
         let local = local.filter(|token| token.local);
         let local: Vec<_> = local.map(|token| AclToken::clone(token)).collect();
-        self.keep_own(|| lost_row(&here, &wanted))?;
+        self.check_no_local_data_lost(|| lost_row(&here, &wanted))?;
         Ok(acl_changes(here, &local, wanted))
     }
 
-    async fn take_over_ca(&self, primary: &v1::MeshCa) -> Result<(), String> {
+    async fn replicate_ca(&self, primary: &v1::MeshCa) -> Result<(), String> {
         let mut signed = None;
         if let Some(request) = self.server.request_intermediate(primary).await? {
             let signing = self

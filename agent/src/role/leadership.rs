@@ -37,13 +37,18 @@ async fn log_each_leader(server: &Server) {
             Err(_) => continue,
         }
         let election = ElectionResult::of(&status.borrow());
-        let Some(ElectionResult { name, is_won, .. }) = &election else {
+        let Some(ElectionResult {
+            name,
+            is_local_leader,
+            ..
+        }) = &election
+        else {
             continue;
         };
         if election == logged {
             continue;
         }
-        if *is_won {
+        if *is_local_leader {
             tracing::info!("cluster leadership acquired");
         }
         tracing::info!(payload = %name, "New leader elected");
@@ -95,7 +100,7 @@ struct ElectionResult {
     /// Node name of the leader.
     name: String,
     /// Whether this server is the leader.
-    is_won: bool,
+    is_local_leader: bool,
 }
 
 impl ElectionResult {
@@ -105,7 +110,7 @@ impl ElectionResult {
             term: status.term,
             leader: leader.id,
             name: leader.name.clone(),
-            is_won: status.role == RaftRole::Leader,
+            is_local_leader: status.role == RaftRole::Leader,
         })
     }
 }

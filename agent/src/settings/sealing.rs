@@ -47,7 +47,7 @@ pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> 
     let file = key_file(config)?;
     let vault_file = data_dir.join(vault_sealing::KEY_FILE);
     let Some(settings) = vault_sealing::settings(config)? else {
-        let checked = opening_all(file.unwrap_or_default(), data_dir);
+        let checked = verify_key_opens_secrets(file.unwrap_or_default(), data_dir);
         return checked.map_err(|error| {
             if vault_file.exists() {
                 error.context(format!(
@@ -61,12 +61,12 @@ pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> 
     };
     if !vault_file.exists() {
         // Before creating a Vault key, verify that no secret was encrypted with a key that has been lost.
-        let checked = opening_all(file.clone().unwrap_or_default(), data_dir);
+        let checked = verify_key_opens_secrets(file.clone().unwrap_or_default(), data_dir);
         checked
             .map_err(|error| error.context(format!("{} does not exist", vault_file.display())))?;
     }
     let material = vault_sealing::key(settings, data_dir)?;
-    opening_all(
+    verify_key_opens_secrets(
         SealingKey::before_file(material.reveal(), file.as_ref()),
         data_dir,
     )
@@ -86,7 +86,7 @@ pub(crate) fn key_file(config: &RuntimeConfig) -> anyhow::Result<Option<SealingK
 }
 
 /// Returns `key` if it decrypts every secret in the data directory.
-fn opening_all(key: SealingKey, data_dir: &Path) -> anyhow::Result<SealingKey> {
+fn verify_key_opens_secrets(key: SealingKey, data_dir: &Path) -> anyhow::Result<SealingKey> {
     for file in secret_files(data_dir, &key) {
         let Err(error) = file.read() else {
             continue;
@@ -182,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    const PLANTED: &str = "planted-7";
+    const TEST_SECRET: &str = "planted-7";
 
     /// Test fixture with a data directory, a key file and an agent configuration that refers to both.
     struct TestAgent {
@@ -267,13 +267,13 @@ mod tests {
             key: key.clone(),
             file_name: "local.keyring".to_owned(),
         };
-        let stored = keyring.encrypt(PLANTED.as_bytes()).unwrap();
+        let stored = keyring.encrypt(TEST_SECRET.as_bytes()).unwrap();
         assert!(!stored.windows(7).any(|window| window == b"planted"));
-        assert_eq!(keyring.decrypt(&stored).unwrap(), PLANTED.as_bytes());
+        assert_eq!(keyring.decrypt(&stored).unwrap(), TEST_SECRET.as_bytes());
         let path = agent.data_dir.join("serf/local.keyring");
         std::fs::write(&path, &stored).unwrap();
         let content = SecretFile::new(path, &key).read().unwrap().unwrap();
-        assert_eq!(content.reveal(), PLANTED.as_bytes());
+        assert_eq!(content.reveal(), TEST_SECRET.as_bytes());
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(agent.clear_text(&key), "weft_agent_clear_text_secrets 0");
         // Simulate a plaintext keyring left behind by Consul.
         let left = agent.data_dir.join("serf/remote.keyring");
-        std::fs::write(left, PLANTED).unwrap();
+        std::fs::write(left, TEST_SECRET).unwrap();
         ServerKey::load_or_create(&agent.data_dir, &key).unwrap();
         assert_eq!(agent.clear_text(&key), "weft_agent_clear_text_secrets 1");
     }

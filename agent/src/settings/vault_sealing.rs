@@ -85,14 +85,14 @@ async fn decrypt_or_create(
         |why: &dyn std::fmt::Display| VaultSealingError(format!("{}: {why}", path.display()));
     if !path.try_exists().map_err(|why| failed(&why))? {
         let key = random_material().map_err(|why| failed(&why))?;
-        let encrypted = until_answered(|| vault.encrypt(key.reveal())).await?;
+        let encrypted = retry_vault_request(|| vault.encrypt(key.reveal())).await?;
         weft_identity::files::create_directory(data_dir, 0o700).map_err(|why| failed(&why))?;
         create_once(&path, &encrypted).map_err(|why| failed(&why))?;
     }
     // Decrypt even a newly created key, so that a Vault policy that only allows encryption is detected before anything
     // is sealed.
     let encrypted = std::fs::read_to_string(&path).map_err(|why| failed(&why))?;
-    let key = until_answered(|| vault.decrypt(encrypted.trim())).await;
+    let key = retry_vault_request(|| vault.decrypt(encrypted.trim())).await;
     let key = key.map_err(|why| {
         failed(&format_args!(
             "{}; set the key_name that has encrypted this file, or restore the file",
@@ -100,12 +100,13 @@ async fn decrypt_or_create(
         ))
     })?;
     // Re-encrypt with the latest version of Vault's transit key, so that older versions can be retired.
-    let again = vault
+    let reencrypted = vault
         .encrypt(key.reveal())
         .await
         .map_err(|why| why.to_string());
-    let written = again.and_then(|again| {
-        durable_file::write_with_mode(&path, again.as_bytes(), 0o600).map_err(|why| why.to_string())
+    let written = reencrypted.and_then(|reencrypted| {
+        durable_file::write_with_mode(&path, reencrypted.as_bytes(), 0o600)
+            .map_err(|why| why.to_string())
     });
     if let Err(why) = written {
         weft_config::stderr::note!(
@@ -134,7 +135,7 @@ fn create_once(path: &Path, content: &str) -> std::io::Result<()> {
 }
 
 /// Retries a request until it succeeds or Vault rejects it as invalid.
-async fn until_answered<T, F>(request: impl Fn() -> F) -> Result<T, VaultSealingError>
+async fn retry_vault_request<T, F>(request: impl Fn() -> F) -> Result<T, VaultSealingError>
 where
     F: Future<Output = Result<T, VaultError>>,
 {

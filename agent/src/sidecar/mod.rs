@@ -54,7 +54,7 @@ pub fn run(options: &SidecarOptions, clock: Arc<dyn Clock>) -> anyhow::Result<()
     let invalid = || format!("{path} is not a file from `weft connect envoy -bootstrap`");
     let bootstrap = SidecarBootstrap::parse(&text).with_context(invalid)?;
     if let (AgentSocket::Unix(socket), Some(directory)) = (&bootstrap.agent, &options.task_dir) {
-        reach_from(directory, socket)?;
+        change_dir_for_socket(directory, socket)?;
     }
     let link = AgentLink::new(&bootstrap).with_context(invalid)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -68,7 +68,7 @@ pub fn run(options: &SidecarOptions, clock: Arc<dyn Clock>) -> anyhow::Result<()
 
 /// Changes the working directory to `directory` if needed to resolve a relative socket path. The absolute path could
 /// exceed the length limit for Unix sockets.
-fn reach_from(directory: &Path, socket: &Path) -> anyhow::Result<()> {
+fn change_dir_for_socket(directory: &Path, socket: &Path) -> anyhow::Result<()> {
     if socket.is_absolute() || socket.parent().is_some_and(Path::exists) {
         return Ok(());
     }

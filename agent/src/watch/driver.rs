@@ -103,13 +103,15 @@ impl WatchManager {
         for one in &running {
             one.stop.cancel();
         }
-        let killers: Vec<_> = running.iter().map(|one| one.task.abort_handle()).collect();
+        let abort_handles: Vec<_> = running.iter().map(|one| one.task.abort_handle()).collect();
         let ends = futures::future::join_all(running.into_iter().map(|one| one.task));
         if tokio::time::timeout(HANDLER_STOP_TIMEOUT, ends)
             .await
             .is_err()
         {
-            killers.iter().for_each(tokio::task::AbortHandle::abort);
+            abort_handles
+                .iter()
+                .for_each(tokio::task::AbortHandle::abort);
         }
     }
 }
@@ -126,7 +128,7 @@ struct WatchTask {
 impl WatchTask {
     async fn run(mut self, stop: CancellationToken) {
         loop {
-            let question = self.follower.next_query();
+            let watch_query = self.follower.next_query();
             let own = self.definition.token.as_str();
             let token = if own.is_empty() {
                 self.access.token(TokenSlot::Default)
@@ -135,7 +137,7 @@ impl WatchTask {
             };
             let answer = tokio::select! {
                 () = stop.cancelled() => return,
-                answer = send_query(&self.api, &self.definition, &token, question) => answer,
+                answer = send_query(&self.api, &self.definition, &token, watch_query) => answer,
             };
             let update = match answer {
                 Ok((status, index, body)) => self
@@ -206,9 +208,9 @@ async fn send_query(
     api: &InProcessApi,
     definition: &WatchDefinition,
     token: &str,
-    question: WatchRequest,
+    watch_query: WatchRequest,
 ) -> Result<WatchResponse, String> {
-    let response = exchange(api, request(definition, token, question)?);
+    let response = exchange(api, request(definition, token, watch_query)?);
     tokio::time::timeout(QUERY_TIMEOUT, response)
         .await
         .unwrap_or_else(|_| Err("no response in time".to_owned()))
@@ -217,17 +219,19 @@ async fn send_query(
 fn request(
     definition: &WatchDefinition,
     token: &str,
-    mut question: WatchRequest,
+    mut watch_query: WatchRequest,
 ) -> Result<Request<Full<Bytes>>, String> {
     if !definition.datacenter.is_empty() {
-        question.query.push(("dc", definition.datacenter.clone()));
+        watch_query
+            .query
+            .push(("dc", definition.datacenter.clone()));
     }
     if definition.stale {
-        question.query.push(("stale", String::new()));
+        watch_query.query.push(("stale", String::new()));
     }
-    let query = question.query.iter();
+    let query = watch_query.query.iter();
     let query = query.map(|(name, value)| (*name, value.as_str()));
-    get_request(&question.path, query, token)
+    get_request(&watch_query.path, query, token)
 }
 
 async fn exchange(
