@@ -196,7 +196,7 @@ impl UserEvents {
     }
 
     fn take(&self, event: AgentUserEvent) -> &'static str {
-        if !self.is_for_us(&event.content) {
+        if !self.matches_this_agent(&event.content) {
             tracing::debug!(event.name = %event.content.name, event.id = %event.id, "ignored a user event for other agents");
             return "for_others";
         }
@@ -211,7 +211,7 @@ impl UserEvents {
         "kept"
     }
 
-    fn is_for_us(&self, event: &v1::UserEvent) -> bool {
+    fn matches_this_agent(&self, event: &v1::UserEvent) -> bool {
         let Ok(audience) = EventAudience::of(event) else {
             return false;
         };

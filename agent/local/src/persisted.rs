@@ -233,20 +233,20 @@ fn read_state(
             .ok_or_else(|| format!("it has no {key}"))
     };
     let status = CheckStatus::parse(text("Status")?).ok_or("its status is unknown")?;
-    let worth = match object["Kind"].as_str() {
+    let saved_validity = match object["Kind"].as_str() {
         Some(kind) => SavedCheckValidity::SameDefinition(kind.to_owned()),
         None => {
             let expires = object["Expires"].as_u64().ok_or("it has no Expires")?;
             SavedCheckValidity::Until(Duration::from_millis(expires.saturating_sub(now.get())))
         }
     };
-    if worth == SavedCheckValidity::Until(Duration::ZERO) {
+    if saved_validity == SavedCheckValidity::Until(Duration::ZERO) {
         return Ok(None);
     }
     let state = SavedCheckState {
         status,
         output: text("Output")?.to_owned(),
-        validity: worth,
+        validity: saved_validity,
     };
     Ok(Some((text("CheckID")?.to_owned(), state)))
 }

@@ -194,7 +194,10 @@ impl LocalTable {
     }
 
     /// Returns an error if these services and their checks would exceed the limits.
-    pub(super) fn has_room(&self, definitions: &[&ServiceDefinition]) -> Result<(), LocalError> {
+    pub(super) fn check_capacity(
+        &self,
+        definitions: &[&ServiceDefinition],
+    ) -> Result<(), LocalError> {
         let services = definitions
             .iter()
             .filter(|one| !self.services.contains_key(&one.service.id));
@@ -226,7 +229,7 @@ impl LocalTable {
         replace_existing_checks: bool,
         now: Duration,
     ) -> Result<Vec<String>, LocalError> {
-        self.has_room(&[definition])?;
+        self.check_capacity(&[definition])?;
         let id = &definition.service.id;
         let revision = self.next_revision();
         let mut service = definition.service.clone();

@@ -22,7 +22,7 @@ use super::script::{status_of_exit_code, too_much_output_message};
 /// The engine's socket if `DOCKER_HOST` is not set.
 const SOCKET_DEFAULT: &str = "/var/run/docker.sock";
 /// Maximum size of a JSON response from the engine.
-const ANSWER_MAX_BYTES: usize = 1024 * 1024;
+const RESPONSE_MAX_BYTES: usize = 1024 * 1024;
 
 /// Executes the command in the container. `docker_host` is the value of `DOCKER_HOST`, or empty if unset.
 ///
@@ -110,7 +110,7 @@ async fn send(
 /// Returns the JSON body of a 2xx response, or the engine's error message for any other status.
 async fn answer(response: Response<Incoming>) -> Result<Value, String> {
     let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_MAX_BYTES);
+    let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES);
     let body = body.collect().await.map_err(|error| error.to_string())?;
     let value: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
     if status.is_success() {

@@ -18,7 +18,7 @@ use super::dial::host_of;
 
 const METHOD_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Maximum response size. A valid response is only a few bytes long.
-const ANSWER_MAX_BYTES: usize = 65_536;
+const RESPONSE_MAX_BYTES: usize = 65_536;
 
 #[derive(Clone, PartialEq, Message)]
 struct HealthCheckRequest {
@@ -35,8 +35,11 @@ struct HealthCheckResponse {
 const SERVING: i32 = 1;
 
 /// Requests the health status of the target's service. The caller cancels this future at the check's timeout.
-pub(crate) async fn run(check: &GrpcCheck, reach: &CheckConnector) -> (CheckStatus, String) {
-    match attempt(check, reach).await {
+pub(crate) async fn run(
+    check: &GrpcCheck,
+    check_connector: &CheckConnector,
+) -> (CheckStatus, String) {
+    match attempt(check, check_connector).await {
         Ok(SERVING) => (
             CheckStatus::Passing,
             format!("gRPC check {}: success", check.target),
@@ -60,12 +63,14 @@ pub(crate) async fn run(check: &GrpcCheck, reach: &CheckConnector) -> (CheckStat
     }
 }
 
-async fn attempt(check: &GrpcCheck, reach: &CheckConnector) -> Result<i32, String> {
+async fn attempt(check: &GrpcCheck, check_connector: &CheckConnector) -> Result<i32, String> {
     let (address, service) = check.target.split_once('/').unwrap_or((&check.target, ""));
-    let stream = reach.dial(address).await?;
+    let stream = check_connector.dial(address).await?;
     if check.use_tls {
         let host = host_of(address);
-        let stream = reach.secure(stream, &check.tls, host, &["h2"]).await?;
+        let stream = check_connector
+            .secure(stream, &check.tls, host, &["h2"])
+            .await?;
         call(Box::new(stream), "https", address, service).await
     } else {
         call(Box::new(stream), "http", address, service).await
@@ -138,13 +143,13 @@ async fn read(response: Response<RecvStream>) -> Result<i32, String> {
         return Err(format!("unexpected HTTP status {}", head.status));
     }
     // A response without a message has its gRPC status in the headers instead of the trailers.
-    verdict(&head.headers)?;
+    check_grpc_status(&head.headers)?;
     let mut bytes = Vec::new();
     while let Some(data) = body.data().await {
         let data = data.map_err(|error| error.to_string())?;
-        if bytes.len() + data.len() > ANSWER_MAX_BYTES {
+        if bytes.len() + data.len() > RESPONSE_MAX_BYTES {
             return Err(format!(
-                "the response has more than {ANSWER_MAX_BYTES} bytes"
+                "the response has more than {RESPONSE_MAX_BYTES} bytes"
             ));
         }
         bytes.extend_from_slice(&data);
@@ -152,7 +157,7 @@ async fn read(response: Response<RecvStream>) -> Result<i32, String> {
         flow.map_err(|error| error.to_string())?;
     }
     let trailers = body.trailers().await.map_err(|error| error.to_string())?;
-    verdict(&trailers.unwrap_or_default())?;
+    check_grpc_status(&trailers.unwrap_or_default())?;
     decode(&bytes)
 }
 
@@ -171,7 +176,7 @@ fn decode(body: &[u8]) -> Result<i32, String> {
 }
 
 /// Returns an error if the headers or trailers contain a `grpc-status` other than 0.
-fn verdict(headers: &HeaderMap) -> Result<(), String> {
+fn check_grpc_status(headers: &HeaderMap) -> Result<(), String> {
     let Some(code) = headers.get("grpc-status") else {
         return Ok(());
     };

@@ -10,19 +10,24 @@ use super::connector::CheckConnector;
 use super::dial::host_of;
 
 /// Connects, sends a PING and waits for its acknowledgement. The caller cancels this future at the check's timeout.
-pub(crate) async fn run(check: &H2PingCheck, reach: &CheckConnector) -> (CheckStatus, String) {
-    match attempt(check, reach).await {
+pub(crate) async fn run(
+    check: &H2PingCheck,
+    check_connector: &CheckConnector,
+) -> (CheckStatus, String) {
+    match attempt(check, check_connector).await {
         Ok(()) => (CheckStatus::Passing, "HTTP2 ping was successful".to_owned()),
         Err(error) => (CheckStatus::Critical, error),
     }
 }
 
-async fn attempt(check: &H2PingCheck, reach: &CheckConnector) -> Result<(), String> {
+async fn attempt(check: &H2PingCheck, check_connector: &CheckConnector) -> Result<(), String> {
     let failed = |error: String| format!("Failed to dial to {}: {error}", check.address);
-    let stream = reach.dial(&check.address).await.map_err(failed)?;
+    let stream = check_connector.dial(&check.address).await.map_err(failed)?;
     if check.use_tls {
         let host = host_of(&check.address);
-        let stream = reach.secure(stream, &check.tls, host, &["h2"]).await;
+        let stream = check_connector
+            .secure(stream, &check.tls, host, &["h2"])
+            .await;
         ping(Box::new(stream.map_err(failed)?)).await
     } else {
         ping(Box::new(stream)).await

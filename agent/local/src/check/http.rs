@@ -23,7 +23,7 @@ use super::address_guard;
 use super::connector::CheckConnector;
 use super::dial::connect_unless_refused;
 use super::http_url::{credentials, resolve, without_password};
-use super::output::cut;
+use super::output::truncate_output;
 
 /// Maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
@@ -44,7 +44,7 @@ const SECRET_HEADERS: [HeaderName; 4] = [
 pub async fn run(
     check: &HttpCheck,
     output_max: usize,
-    reach: &CheckConnector,
+    check_connector: &CheckConnector,
 ) -> (CheckStatus, String) {
     let method = if check.method.is_empty() {
         "GET"
@@ -52,10 +52,10 @@ pub async fn run(
         &check.method
     };
     let url = without_password(&check.url);
-    match fetch(check, method, output_max, reach).await {
+    match fetch(check, method, output_max, check_connector).await {
         Ok(answer) => {
             let body = String::from_utf8_lossy(&answer.body);
-            let body = cut(&body, output_max, answer.body_size);
+            let body = truncate_output(&body, output_max, answer.body_size);
             let line = answer.status_line;
             (
                 status_of_response(answer.status),
@@ -107,7 +107,7 @@ async fn fetch(
     check: &HttpCheck,
     method: &str,
     output_max: usize,
-    reach: &CheckConnector,
+    check_connector: &CheckConnector,
 ) -> Result<HttpCheckResponse, String> {
     let began = tokio::time::Instant::now();
     let uri: Uri = weft_base::url::with_host(&check.url)
@@ -124,7 +124,7 @@ async fn fetch(
     };
     for _ in 0..=REDIRECTS_MAX {
         let own = own.as_ref().filter(|_| !hop.is_other_host);
-        let (response, peer) = exchange(check, &hop, own, reach).await?;
+        let (response, peer) = exchange(check, &hop, own, check_connector).await?;
         let next = if check.disable_redirects {
             None
         } else {
@@ -169,13 +169,13 @@ async fn exchange(
     check: &HttpCheck,
     hop: &HttpCheckRequest,
     own: Option<&HeaderValue>,
-    reach: &CheckConnector,
+    check_connector: &CheckConnector,
 ) -> Result<(Response<Incoming>, IpAddr), String> {
     let host = hop.uri.host().unwrap_or_default();
     let secure = hop.uri.scheme() == Some(&Scheme::HTTPS);
     let port = hop.uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
     let refuse = |to: SocketAddr| match hop.redirected_by {
-        None => reach.refusal(to),
+        None => check_connector.refusal(to),
         Some(from) => address_guard::redirect_refusal(from, to.ip())
             .map(|what| format!("refused to follow a redirect to {to}: it is {what}")),
     };
@@ -183,7 +183,9 @@ async fn exchange(
     let peer = stream.peer_addr().map_err(|error| error.to_string())?.ip();
     let request = request(check, hop, own)?;
     let response = if secure {
-        let stream = reach.secure(stream, &check.tls, host, &[]).await?;
+        let stream = check_connector
+            .secure(stream, &check.tls, host, &[])
+            .await?;
         weft_outbound::exchange(Box::new(stream), request).await?
     } else {
         weft_outbound::exchange(Box::new(stream), request).await?

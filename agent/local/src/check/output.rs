@@ -10,7 +10,7 @@ pub(crate) fn output_limit(check: &CheckDefinition, max: usize) -> usize {
 
 /// Truncates `output` to `max` bytes, without splitting a character, and appends Consul's note on the original
 /// size. `total` is the size before any earlier truncation.
-pub(crate) fn cut(output: &str, max: usize, total: usize) -> String {
+pub(crate) fn truncate_output(output: &str, max: usize, total: usize) -> String {
     if total <= max && output.len() <= max {
         return output.to_owned();
     }
@@ -20,7 +20,7 @@ pub(crate) fn cut(output: &str, max: usize, total: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::cut;
+    use super::truncate_output;
 
     #[test]
     fn output_is_truncated_at_char_boundary_with_size_note() {
@@ -32,7 +32,7 @@ mod tests {
             ("añb", 2, 4, "a ... (captured 1 of 4 bytes)"),
         ];
         for (output, max, total, expected) in cases {
-            assert_eq!(cut(output, max, total), expected);
+            assert_eq!(truncate_output(output, max, total), expected);
         }
     }
 }

@@ -39,16 +39,16 @@ impl OutputTail {
     pub fn text(&self) -> String {
         let (front, back) = self.kept.as_slices();
         let bytes = [front, back].concat();
-        let cut = self.total > bytes.len() as u64;
+        let is_truncated = self.total > bytes.len() as u64;
         // Skip the leading continuation bytes of a truncated character. Other invalid UTF-8 is replaced with U+FFFD.
         let torn = bytes
             .iter()
             .take(3)
             .take_while(|byte| **byte & 0xc0 == 0x80);
-        let bytes = &bytes[if cut { torn.count() } else { 0 }..];
+        let bytes = &bytes[if is_truncated { torn.count() } else { 0 }..];
         let text = String::from_utf8_lossy(bytes);
         let text = &text[text.ceil_char_boundary(text.len().saturating_sub(self.max))..];
-        if cut {
+        if is_truncated {
             format!("Captured {} of {} bytes\n...\n{text}", self.max, self.total)
         } else {
             text.to_owned()

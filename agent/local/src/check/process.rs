@@ -193,9 +193,9 @@ impl<S: Send + 'static> Drop for ProcessWithPermit<S> {
     }
 }
 
-/// Holds `permit` until the future `gone` completes.
-async fn hold_permit_until<S>(permit: S, gone: impl Future<Output = io::Result<()>>) {
-    if let Err(error) = gone.await {
+/// Holds `permit` until the future `exit_future` completes.
+async fn hold_permit_until<S>(permit: S, exit_future: impl Future<Output = io::Result<()>>) {
+    if let Err(error) = exit_future.await {
         tracing::debug!(%error, "cannot wait for the process of a check to exit");
     }
     drop(permit);
@@ -234,9 +234,9 @@ mod tests {
     async fn permit_is_held_until_process_exits() {
         let permits = Arc::new(Semaphore::new(1));
         let permit = permits.clone().try_acquire_owned().unwrap();
-        let (ended, gone) = tokio::sync::oneshot::channel::<()>();
+        let (ended, exit_future) = tokio::sync::oneshot::channel::<()>();
         let keeping = tokio::spawn(hold_permit_until(permit, async move {
-            gone.await.map_err(io::Error::other)
+            exit_future.await.map_err(io::Error::other)
         }));
         tokio::time::sleep(REAP_WAIT * 60).await;
         assert_eq!(permits.available_permits(), 0);

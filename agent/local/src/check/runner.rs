@@ -25,9 +25,9 @@ use crate::ids::ById;
 use crate::metrics::LocalMetrics;
 
 /// Maximum number of concurrent network checks. Additional checks wait for a permit.
-const RUNS_AT_ONCE: usize = 1_024;
+const CONCURRENT_RUNS_MAX: usize = 1_024;
 /// Maximum number of concurrent check processes. This limit is separate so that stuck scripts delay only other scripts.
-const PROCESSES_AT_ONCE: usize = 64;
+const CONCURRENT_PROCESSES_MAX: usize = 64;
 
 /// Agent-wide settings that apply to every check run.
 pub(crate) struct CheckRunSettings {
@@ -61,8 +61,8 @@ impl CheckRunner {
             runtime: None,
             probe_runtime: None,
             backend: None,
-            permits: Arc::new(Semaphore::new(RUNS_AT_ONCE)),
-            process_permits: Arc::new(Semaphore::new(PROCESSES_AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENT_RUNS_MAX)),
+            process_permits: Arc::new(Semaphore::new(CONCURRENT_PROCESSES_MAX)),
             tasks: ById::default(),
         }
     }
@@ -79,7 +79,7 @@ impl CheckRunner {
     }
 
     /// Returns `true` if a check with the same ID but a different definition is running.
-    pub(crate) fn runs_another(&self, check: &CheckDefinition) -> bool {
+    pub(crate) fn runs_other_definition(&self, check: &CheckDefinition) -> bool {
         let running = self.tasks.get(&check.id);
         running.is_some_and(|(running, _)| **running != *check)
     }

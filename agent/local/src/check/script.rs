@@ -24,7 +24,7 @@ pub(crate) async fn run(
         ProcessOutcome::Exited(code, output) => {
             RunResult::of(status_of_exit_code(code), output.text())
         }
-        ProcessOutcome::TimedOut(output) => RunResult::timed_out(out_of_time(limit, &output)),
+        ProcessOutcome::TimedOut(output) => RunResult::timed_out(timeout_message(limit, &output)),
         ProcessOutcome::TooMuchOutput(output) => {
             RunResult::of(CheckStatus::Critical, too_much_output_message(&output))
         }
@@ -53,7 +53,7 @@ pub(super) fn too_much_output_message(output: &OutputTail) -> String {
     )
 }
 
-fn out_of_time(limit: Duration, output: &OutputTail) -> String {
+fn timeout_message(limit: Duration, output: &OutputTail) -> String {
     let limit = weft_proto::duration::format(limit);
     let text = output.text();
     let head = format!("Timed out ({limit}) running check");

@@ -10,8 +10,11 @@ use super::connector::CheckConnector;
 use super::dial::host_of;
 
 /// Connects to any address that the name resolves to. The caller cancels this future at the check's timeout.
-pub(crate) async fn run(check: &TcpCheck, reach: &CheckConnector) -> (CheckStatus, String) {
-    match connect(check, reach).await {
+pub(crate) async fn run(
+    check: &TcpCheck,
+    check_connector: &CheckConnector,
+) -> (CheckStatus, String) {
+    match connect(check, check_connector).await {
         Ok(()) => (
             CheckStatus::Passing,
             format!("TCP connect {}: Success", check.address),
@@ -20,11 +23,13 @@ pub(crate) async fn run(check: &TcpCheck, reach: &CheckConnector) -> (CheckStatu
     }
 }
 
-async fn connect(check: &TcpCheck, reach: &CheckConnector) -> Result<(), String> {
-    let stream = reach.dial(&check.address).await?;
+async fn connect(check: &TcpCheck, check_connector: &CheckConnector) -> Result<(), String> {
+    let stream = check_connector.dial(&check.address).await?;
     if check.use_tls {
         let host = host_of(&check.address);
-        reach.secure(stream, &check.tls, host, &[]).await?;
+        check_connector
+            .secure(stream, &check.tls, host, &[])
+            .await?;
     }
     Ok(())
 }

@@ -17,9 +17,9 @@ use super::dial::{go_error_text, resolve};
 pub(crate) async fn run(
     check: &UdpCheck,
     limit: Duration,
-    reach: &CheckConnector,
+    check_connector: &CheckConnector,
 ) -> (CheckStatus, String) {
-    match probe(&check.address, limit, reach).await {
+    match probe(&check.address, limit, check_connector).await {
         Ok(()) => (
             CheckStatus::Passing,
             format!("UDP connect {}: Success", check.address),
@@ -28,14 +28,18 @@ pub(crate) async fn run(
     }
 }
 
-async fn probe(address: &str, limit: Duration, reach: &CheckConnector) -> Result<(), String> {
+async fn probe(
+    address: &str,
+    limit: Duration,
+    check_connector: &CheckConnector,
+) -> Result<(), String> {
     let mut failure = format!("dial udp: lookup {address}: no such host");
     let resolved = match tokio::time::timeout(limit, resolve("udp", address)).await {
         Ok(resolved) => resolved?,
         Err(_) => return Err(format!("dial udp: lookup {address}: i/o timeout")),
     };
     for address in resolved {
-        if let Some(reason) = reach.refusal(address) {
+        if let Some(reason) = check_connector.refusal(address) {
             failure = reason;
             continue;
         }

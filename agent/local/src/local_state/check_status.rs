@@ -13,7 +13,7 @@ use weft_proto::ids::UnixMillis;
 
 use super::inner::LocalStateInner;
 use crate::check::alias::{mirrored_status, service_not_found};
-use crate::check::output::{cut, output_limit};
+use crate::check::output::{output_limit, truncate_output};
 use crate::check::registry::CheckRegistry;
 use crate::check::run_result::RunResult;
 use crate::error::LocalError;
@@ -56,7 +56,7 @@ impl LocalStateInner {
             spread = spread.min(CONFIRM_WITHIN);
         }
         let mut runners = self.runners.lock();
-        if runners.runs_another(&entry.definition) {
+        if runners.runs_other_definition(&entry.definition) {
             spread = spread.min(CHANGED_WITHIN);
         }
         let offset = self.jitter(spread);
@@ -127,7 +127,7 @@ impl LocalStateInner {
         let most = self.config.check_output_max_size;
         let max = entry.map_or(0, |entry| output_limit(&entry.definition, most));
         let id = &entry.map_or_else(|| id.to_owned(), |entry| entry.definition.id.clone());
-        let output = self.output_to_keep(&cut(output, max, output.len()));
+        let output = self.output_to_keep(&truncate_output(output, max, output.len()));
         let due = self.output_due(now);
         let before = table.checks.get(id).map(|entry| entry.status);
         let ttl = table.report_ttl(id, status, output.clone(), now, due)?;
@@ -210,7 +210,7 @@ impl CheckRegistry for LocalStateInner {
 
     fn set_status(&self, check: &CheckDefinition, status: CheckStatus, output: &str) {
         let max = output_limit(check, self.config.check_output_max_size);
-        let output = self.output_to_keep(&cut(output, max, output.len()));
+        let output = self.output_to_keep(&truncate_output(output, max, output.len()));
         self.update(check, |table, now, due| {
             table.set_status(&check.id, status, output, now, due);
         });

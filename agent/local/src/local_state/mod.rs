@@ -58,7 +58,7 @@ impl LocalState {
     /// Returns [`OpenError`] if `data_dir` is unusable.
     pub fn open(config: LocalConfig, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let mut table = LocalTable::new(config.node.clone());
-        let mut memory = UnknownEntryPolicy::Remove;
+        let mut unknown_policy = UnknownEntryPolicy::Remove;
         let mut store = None;
         if let Some(root) = &config.data_dir {
             let (opened, found) = RegistrationStore::open(root, persisted::id_of, &config.sealing)?;
@@ -72,7 +72,7 @@ impl LocalState {
                     cause,
                 };
                 completeness_marker::remove(root).map_err(failed)?;
-                memory = UnknownEntryPolicy::KeepAll;
+                unknown_policy = UnknownEntryPolicy::KeepAll;
             }
             restore(&mut table, saved, config.script_checks, clock.monotonic());
             store = Some(opened);
@@ -90,7 +90,7 @@ impl LocalState {
             config,
             clock,
             table: Mutex::new(table),
-            unknown_entry_policy: Mutex::new(memory),
+            unknown_entry_policy: Mutex::new(unknown_policy),
             runners: Mutex::new(runners),
             store,
             metrics,

@@ -31,7 +31,7 @@ impl LocalStateInner {
         for check in both.iter().flat_map(|one| &one.checks) {
             self.config.script_checks.admit(check, options.source)?;
         }
-        table.has_room(&both)?;
+        table.check_capacity(&both)?;
         let mut waits = Vec::new();
         for one in both {
             waits.extend(self.put_one(&mut table, one, options)?);

@@ -9,16 +9,16 @@ use std::io;
 use std::path::Path;
 
 /// File name of the marker.
-const MARK: &str = "local-store";
+const MARKER_FILE: &str = "local-store";
 
 /// Returns `true` if the saved registrations are known to be complete.
 pub(crate) fn is_set(root: &Path) -> bool {
-    root.join(MARK).exists()
+    root.join(MARKER_FILE).exists()
 }
 
 /// Records that the saved registrations are complete.
 pub(crate) fn set(root: &Path) -> io::Result<()> {
-    weft_base::durable_file::write(&root.join(MARK), b"1\n")
+    weft_base::durable_file::write(&root.join(MARKER_FILE), b"1\n")
 }
 
 /// Records that registrations were lost. This state persists across restarts until [`set`] is called.
@@ -26,7 +26,7 @@ pub(crate) fn set(root: &Path) -> io::Result<()> {
 /// Returns an error if the marker cannot be deleted, because a later startup would then remove the lost registrations
 /// from the catalog.
 pub(crate) fn remove(root: &Path) -> io::Result<()> {
-    match fs::remove_file(root.join(MARK)) {
+    match fs::remove_file(root.join(MARKER_FILE)) {
         Ok(()) => File::open(root)?.sync_all(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

@@ -80,7 +80,7 @@ pub(crate) fn read(
 }
 
 /// Moves the legacy directories to `dir/before-N`, using the first unused `N`.
-pub(super) fn move_away(root: &Path, dir: &Path) -> io::Result<()> {
+pub(super) fn archive_directories(root: &Path, dir: &Path) -> io::Result<()> {
     let free = (1_u32..)
         .map(|n| dir.join(format!("before-{n}")))
         .find(|path| !path.exists());

@@ -21,12 +21,12 @@ use super::saved_object::{SavedObjectKey, SavedObjectKind};
 
 /// Minimum space to preallocate for new records. If twice the size of the live objects is larger, that size is used
 /// instead.
-pub(super) const ROOM_MIN_BYTES: u64 = 1024 * 1024;
+pub(super) const PREALLOCATE_MIN_BYTES: u64 = 1024 * 1024;
 /// Size of each write while a new file is created.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 const LOG: &str = "log";
-const ASIDE: &str = "log.new";
+const TEMP_LOG: &str = "log.new";
 /// Name under which a damaged log is kept.
 const DAMAGED: &str = "log.corrupt";
 
@@ -180,7 +180,7 @@ fn records(
         if bad.last() != Some(&end) {
             bad.push(end);
         }
-        at = record::next_place(at);
+        at = record::next_aligned_offset(at);
     }
     (records, bad)
 }
@@ -390,7 +390,7 @@ impl RegistrationLog {
             .create(true)
             .truncate(true)
             // The file is private because registrations may contain tokens.
-            .open(dir.join(ASIDE))?;
+            .open(dir.join(TEMP_LOG))?;
         // A random UUID gives 16 unpredictable bytes.
         let mut salt = [0; 16];
         let digits = weft_proto::ids::new_uuid().replace('-', "");
@@ -420,10 +420,10 @@ impl RegistrationLog {
             }
         }
         log.write_chunk(&mut chunk)?;
-        log.zero(more + ROOM_MIN_BYTES.max(2 * log.live_bytes))?;
+        log.zero(more + PREALLOCATE_MIN_BYTES.max(2 * log.live_bytes))?;
         log.file.sync_all()?;
         log.synced = log.end;
-        fs::rename(dir.join(ASIDE), dir.join(LOG))?;
+        fs::rename(dir.join(TEMP_LOG), dir.join(LOG))?;
         Ok(log)
     }
 

@@ -242,7 +242,7 @@ fn open_log(
     };
     let log = RegistrationLog::begin(dir, read.clean, &stored)?;
     if earlier.is_some() {
-        legacy_files::move_away(root, dir)?;
+        legacy_files::archive_directories(root, dir)?;
     }
     for (key, body) in read.objects {
         // The checksum was verified, so this is valid JSON.
@@ -293,7 +293,7 @@ impl RegistrationStoreWriter {
         let durable = round
             .keys()
             .any(|(kind, _)| *kind != SavedObjectKind::State);
-        let verdict = self.log.append(&changes, durable).map_err(|error| {
+        let write_result = self.log.append(&changes, durable).map_err(|error| {
             tracing::error!(%error, changes = changes.len(), "cannot save registrations");
             error.to_string()
         });
@@ -304,7 +304,7 @@ impl RegistrationStoreWriter {
             .fetch_add(u64::from(durable), Ordering::Relaxed);
         for waiter in round.into_values().flat_map(|change| change.waiters) {
             // The send fails only if the caller is no longer waiting for the result.
-            let _ = waiter.send(verdict.clone());
+            let _ = waiter.send(write_result.clone());
         }
     }
 }

@@ -25,7 +25,7 @@ pub(super) const BODY_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 const MAGIC: &[u8; 8] = b"weft-reg";
 const TAG: [u8; 4] = 0x57F7_4E65_u32.to_le_bytes();
-const FIXED: usize = 32;
+const RECORD_HEADER_BYTES: usize = 32;
 const ALIGN: usize = 8;
 
 /// The operation of a record.
@@ -138,7 +138,7 @@ impl ChecksumSalt {
         offset: u64,
     ) -> Option<(RegistrationRecord<'_>, usize)> {
         let bytes = bytes.get(at..)?;
-        if bytes.get(..4)? != TAG || bytes.len() < FIXED {
+        if bytes.get(..4)? != TAG || bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
         let id_len = len_at(bytes, 16)?;
@@ -153,8 +153,8 @@ impl ChecksumSalt {
             kind: kind(bytes[24])?,
             verb: verb(bytes[25])?,
             synced: u64::from_le_bytes(bytes[8..16].try_into().ok()?),
-            id: text(FIXED, id_len)?,
-            body: text(FIXED + id_len, body_len)?,
+            id: text(RECORD_HEADER_BYTES, id_len)?,
+            body: text(RECORD_HEADER_BYTES + id_len, body_len)?,
         };
         Some((record, size))
     }
@@ -168,11 +168,11 @@ impl ChecksumSalt {
 
 /// Returns the size of an encoded record in bytes.
 pub(super) fn size(id_len: usize, body_len: usize) -> usize {
-    (FIXED + id_len + body_len).next_multiple_of(ALIGN)
+    (RECORD_HEADER_BYTES + id_len + body_len).next_multiple_of(ALIGN)
 }
 
 /// Returns the next aligned offset at which a record may begin.
-pub(super) fn next_place(offset: usize) -> usize {
+pub(super) fn next_aligned_offset(offset: usize) -> usize {
     (offset + 1).next_multiple_of(ALIGN)
 }
 
@@ -275,8 +275,12 @@ mod tests {
             None,
             "another file's"
         );
-        for cut in 64..bytes.len() {
-            assert_eq!(SALT.decode(&bytes[..cut], 64), None, "cut at {cut}");
+        for truncate_at in 64..bytes.len() {
+            assert_eq!(
+                SALT.decode(&bytes[..truncate_at], 64),
+                None,
+                "cut at {truncate_at}"
+            );
         }
         for bit in 64 * 8..bytes.len() * 8 {
             let mut damaged = bytes.clone();

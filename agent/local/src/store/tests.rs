@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 
 use serde_json::json;
 
-use super::log::ROOM_MIN_BYTES;
+use super::log::PREALLOCATE_MIN_BYTES;
 use super::*;
 
 fn id_of(_: SavedObjectKind, object: &Value) -> Result<String, String> {
@@ -40,7 +40,7 @@ fn log_of(dir: &Path) -> PathBuf {
 }
 
 /// Returns the offset of the last occurrence of `text` in the log.
-fn place_of(bytes: &[u8], text: &str) -> usize {
+fn last_offset_of(bytes: &[u8], text: &str) -> usize {
     let found = bytes
         .windows(text.len())
         .rposition(|window| window == text.as_bytes());
@@ -96,7 +96,7 @@ fn log_is_compacted_when_preallocated_space_is_full() {
         }
     }
     let len = fs::metadata(log_of(dir.path())).unwrap().len();
-    assert!(len < 2 * ROOM_MIN_BYTES, "{len}");
+    assert!(len < 2 * PREALLOCATE_MIN_BYTES, "{len}");
     drop(store);
     let (store, found) = open(dir.path());
     assert_eq!(services(&found), ["early=7", "s0=57", "s1=58", "s2=59"]);
@@ -116,13 +116,13 @@ fn torn_write_is_dropped_and_previous_value_is_kept() {
     drop(store);
     let whole = fs::read(log_of(dir.path())).unwrap();
     // Simulate a power failure, which also loses the marker confirming that the last record is durable.
-    let at = place_of(&whole, r#"{"A":2}"#);
-    for cut in 0..7 {
+    let at = last_offset_of(&whole, r#"{"A":2}"#);
+    for truncate_at in 0..7 {
         let mut torn = whole.clone();
-        torn[at + cut..].fill(0);
+        torn[at + truncate_at..].fill(0);
         fs::write(log_of(dir.path()), &torn).unwrap();
         let (store, found) = open(dir.path());
-        assert_eq!(services(&found), ["web=1"], "cut after {cut}");
+        assert_eq!(services(&found), ["web=1"], "cut after {truncate_at}");
         assert_eq!((found.corrupt, found.is_incomplete), (0, false));
         // New records can be appended.
         put(&store, "db", 3);
@@ -141,7 +141,10 @@ fn corruption_is_reported_and_loses_only_affected_records() {
         }
         drop(store);
         let bytes = fs::read(log_of(dir.path())).unwrap();
-        change_byte(dir.path(), place_of(&bytes, &format!(r#"{{"A":{hit}}}"#)));
+        change_byte(
+            dir.path(),
+            last_offset_of(&bytes, &format!(r#"{{"A":{hit}}}"#)),
+        );
         let damaged = fs::read(log_of(dir.path())).unwrap();
         let (store, found) = open(dir.path());
         let left: Vec<String> = (1..=3)
@@ -192,7 +195,7 @@ fn completeness_marker_is_removed_when_log_is_corrupt() {
     drop(open(dir.path()));
     assert!(completeness_marker::is_set(dir.path()), "nothing was lost");
     let bytes = fs::read(log_of(dir.path())).unwrap();
-    change_byte(dir.path(), place_of(&bytes, r#"{"A":1}"#));
+    change_byte(dir.path(), last_offset_of(&bytes, r#"{"A":1}"#));
     drop(open(dir.path()));
     assert!(!completeness_marker::is_set(dir.path()));
 }
@@ -217,20 +220,20 @@ fn failed_write_is_reported_and_later_writes_succeed() {
     let aside = dir.path().join("registrations/log.new");
     fs::create_dir(&aside).unwrap();
     let big = json!({"A": 2, "B": "x".repeat(2_000_000)});
-    let verdict = store
+    let write_result = store
         .save(SavedObjectKind::Service, "big", &big)
         .blocking_recv()
         .unwrap();
-    assert!(verdict.is_err());
+    assert!(write_result.is_err());
     put(&store, "db", 3);
     fs::remove_dir(&aside).unwrap();
     saved(store.save(SavedObjectKind::Service, "big", &big));
     let most = json!("x".repeat(record::BODY_MAX_BYTES));
-    let verdict = store
+    let write_result = store
         .save(SavedObjectKind::Service, "most", &most)
         .blocking_recv()
         .unwrap();
-    assert!(verdict.unwrap_err().contains("more than the limit"));
+    assert!(write_result.unwrap_err().contains("more than the limit"));
     drop(store);
     assert_eq!(services(&open(dir.path()).1), ["big=2", "db=3", "web=1"]);
 }
@@ -290,7 +293,7 @@ fn sealed_log_contains_no_plaintext_tokens() {
 }
 
 /// Writes a file in the legacy format.
-fn write_earlier(root: &Path, place: &str, object: Value) {
+fn write_legacy_file(root: &Path, place: &str, object: Value) {
     let mut object = object;
     let sum = legacy_files::checksum(&object);
     object["Sum"] = json!(sum);
@@ -302,9 +305,9 @@ fn write_earlier(root: &Path, place: &str, object: Value) {
 fn legacy_files_are_migrated_once() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
-    write_earlier(root, "services/ab", json!({"ID": "web", "A": 1}));
-    write_earlier(root, "checks/cd", json!({"ID": "c", "A": 2}));
-    write_earlier(root, "checks/state/cd", json!({"ID": "c", "A": 3}));
+    write_legacy_file(root, "services/ab", json!({"ID": "web", "A": 1}));
+    write_legacy_file(root, "checks/cd", json!({"ID": "c", "A": 2}));
+    write_legacy_file(root, "checks/state/cd", json!({"ID": "c", "A": 3}));
     fs::write(root.join("services/ef"), r#"{"ID":"consuls","A":4}"#).unwrap();
     fs::write(root.join("services/ef.tmp"), "half").unwrap();
     let (store, found) = open(root);
@@ -323,7 +326,7 @@ fn legacy_files_are_migrated_once() {
 fn interrupted_migration_resumes_and_downgrade_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
-    write_earlier(root, "services/ab", json!({"ID": "web", "A": 1}));
+    write_legacy_file(root, "services/ab", json!({"ID": "web", "A": 1}));
     fs::create_dir(root.join("checks")).unwrap();
     drop(open(root));
     // Simulate an interrupted migration: the log has been written, but the legacy directories have not been moved yet.
@@ -334,7 +337,7 @@ fn interrupted_migration_resumes_and_downgrade_is_detected() {
     assert!(!found.is_incomplete && !root.join("services").exists());
     drop(store);
     // Simulate a rollback to an older version, which leaves legacy files that are newer than the log.
-    write_earlier(root, "services/ab", json!({"ID": "web", "A": 5}));
+    write_legacy_file(root, "services/ab", json!({"ID": "web", "A": 5}));
     let (_store, found) = open(root);
     assert_eq!(services(&found), ["web=5"]);
     assert!(found.is_incomplete, "what it removed is not known");

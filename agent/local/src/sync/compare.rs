@@ -37,7 +37,7 @@ pub(crate) struct CatalogNodeRows {
 pub(crate) fn compare(
     table: &mut LocalTable,
     remote: &CatalogNodeRows,
-    memory: &mut UnknownEntryPolicy,
+    unknown_policy: &mut UnknownEntryPolicy,
 ) {
     table.node_blocked = false;
     if is_other_machine(table, remote) {
@@ -82,7 +82,7 @@ pub(crate) fn compare(
         }
     }
     table.find_unsynced();
-    mark_unknown(table, remote, memory);
+    mark_unknown(table, remote, unknown_policy);
 }
 
 /// Returns `true` if this node's name is registered in the catalog with a different node ID.
@@ -93,7 +93,11 @@ pub(crate) fn is_other_machine(table: &LocalTable, remote: &CatalogNodeRows) -> 
         .is_some_and(|node| !node.id.is_empty() && !node.id.eq_ignore_ascii_case(&table.node.id))
 }
 
-fn mark_unknown(table: &mut LocalTable, remote: &CatalogNodeRows, memory: &mut UnknownEntryPolicy) {
+fn mark_unknown(
+    table: &mut LocalTable,
+    remote: &CatalogNodeRows,
+    unknown_policy: &mut UnknownEntryPolicy,
+) {
     table.deregistered_services.retain(|id, gone| {
         gone.blocked = false;
         remote.services.contains_key(id)
@@ -104,7 +108,7 @@ fn mark_unknown(table: &mut LocalTable, remote: &CatalogNodeRows, memory: &mut U
     });
     let services = unknown_services(table, remote);
     let checks = unknown_checks(table, remote);
-    if *memory == UnknownEntryPolicy::KeepAll {
+    if *unknown_policy == UnknownEntryPolicy::KeepAll {
         let own =
             |check: &&Arc<v1::Check>| !services.contains(lowercase_id(&check.service_id).as_ref());
         let stand_alone = checks
@@ -112,7 +116,7 @@ fn mark_unknown(table: &mut LocalTable, remote: &CatalogNodeRows, memory: &mut U
             .filter(own)
             .map(|check| lowercase_id(&check.id).into_owned())
             .collect();
-        *memory = UnknownEntryPolicy::KeepListed {
+        *unknown_policy = UnknownEntryPolicy::KeepListed {
             services: services.clone(),
             checks: stand_alone,
         };
@@ -120,14 +124,14 @@ fn mark_unknown(table: &mut LocalTable, remote: &CatalogNodeRows, memory: &mut U
     if let UnknownEntryPolicy::KeepListed {
         services: held,
         checks: held_checks,
-    } = memory
+    } = unknown_policy
     {
         held.retain(|id| services.contains(id));
         held_checks.retain(|id| remote.checks.contains_key(id) && !table.checks.contains_key(id));
     }
     let removable: Vec<String> = services
         .iter()
-        .filter(|id| !memory.holds_service(id))
+        .filter(|id| !unknown_policy.holds_service(id))
         .cloned()
         .collect();
     for id in removable {
@@ -138,7 +142,7 @@ fn mark_unknown(table: &mut LocalTable, remote: &CatalogNodeRows, memory: &mut U
     }
     let removable: Vec<String> = checks
         .iter()
-        .filter(|check| !memory.holds_check(check))
+        .filter(|check| !unknown_policy.holds_check(check))
         .map(|check| check.id.clone())
         .collect();
     for id in removable {

@@ -20,7 +20,9 @@ use weft_proto::v1::outcome::Result as Verdict;
 
 use super::compare::{self, CatalogNodeRows};
 use super::denied_writes::DeniedWrites;
-use super::plan::{self, EntriesInProgress, PlannedCatalogWrite, WRITES_AT_ONCE, WrittenEntries};
+use super::plan::{
+    self, CONCURRENT_WRITES_MAX, EntriesInProgress, PlannedCatalogWrite, WrittenEntries,
+};
 use crate::local_state::LocalState;
 use crate::local_state::inner::LocalStateInner;
 use crate::metrics::SyncKind;
@@ -37,7 +39,7 @@ const RESTORE_DELAY_PER_NODE: Duration = Duration::from_millis(5);
 /// Interval for re-reading the agent's tokens while writes are being denied.
 const TOKENS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between searches for services to deregister (`deregister_critical_service_after`).
-const REAP_EVERY: Duration = Duration::from_secs(30);
+const REAP_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest cluster size for which the full comparison runs every `sync_interval`. Larger clusters compare less often.
 const SCALE_NODES: usize = 128;
 
@@ -123,7 +125,7 @@ async fn deregister_critical_services(
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(REAP_EVERY) => {}
+            () = tokio::time::sleep(REAP_INTERVAL) => {}
         }
         let overdue = local.table.lock().overdue_services(local.clock.monotonic());
         for (service, check) in overdue {
@@ -253,7 +255,7 @@ impl AntiEntropyDriver {
         }
         let due = output_due.map_or(self.next_full, |due| due.min(self.next_full));
         // Wait until enough write slots are free, so that writes are planned in batches.
-        if self.failing || self.entries_in_progress.writes() > WRITES_AT_ONCE / 2 {
+        if self.failing || self.entries_in_progress.writes() > CONCURRENT_WRITES_MAX / 2 {
             return due;
         }
         let writes = self.plan();
@@ -290,7 +292,7 @@ impl AntiEntropyDriver {
 
     fn plan(&mut self) -> Vec<PlannedCatalogWrite> {
         let mut table = self.local.table.lock();
-        let most = WRITES_AT_ONCE - self.entries_in_progress.writes();
+        let most = CONCURRENT_WRITES_MAX - self.entries_in_progress.writes();
         plan::plan(
             &mut table,
             &mut self.entries_in_progress,
@@ -332,7 +334,7 @@ impl AntiEntropyDriver {
         } = finished;
         self.local.metrics.wrote();
         self.entries_in_progress.release(&sent);
-        let next = self.judge(&sent, &token, result.map(|outcome| outcome.result));
+        let next = self.apply_write_result(&sent, &token, result.map(|outcome| outcome.result));
         if next != WriteConsequence::Continue {
             self.local.table.lock().has_sync_failed = true;
         }
@@ -358,7 +360,7 @@ impl AntiEntropyDriver {
     }
 
     /// Applies the result of a completed write to its entries and returns the action to take next.
-    fn judge(
+    fn apply_write_result(
         &mut self,
         sent: &WrittenEntries,
         token: &WriteToken,
@@ -467,11 +469,11 @@ impl AntiEntropyDriver {
         }
         let mut table = self.local.table.lock();
         let remote = read_catalog_rows(&*self.backend, &table.node.name);
-        let mut memory = self.local.unknown_entry_policy.lock();
+        let mut unknown_policy = self.local.unknown_entry_policy.lock();
         // If the agent's token cannot read the node, the node's entries are hidden by ACLs and may not actually be
         // missing.
         let is_hidden = table.tokens.are_required && remote.node.is_none();
-        let was_lost = *memory == UnknownEntryPolicy::KeepAll;
+        let was_lost = *unknown_policy == UnknownEntryPolicy::KeepAll;
         if compare::is_other_machine(&table, &remote) {
             tracing::error!(
                 node.name = %table.node.name,
@@ -480,16 +482,16 @@ impl AntiEntropyDriver {
                 "another node with a different id is registered under this node's name; set a unique node_name, or wait until the other node is removed"
             );
         }
-        let before = is_hidden.then(|| memory.clone());
-        compare::compare(&mut table, &remote, &mut memory);
+        let before = is_hidden.then(|| unknown_policy.clone());
+        compare::compare(&mut table, &remote, &mut unknown_policy);
         if let Some(before) = before {
-            *memory = before;
+            *unknown_policy = before;
         }
         self.local.save_tags(&mut table);
-        let held = memory.kept_entries();
-        let whole = *memory == UnknownEntryPolicy::Remove;
+        let held = unknown_policy.kept_entries();
+        let whole = *unknown_policy == UnknownEntryPolicy::Remove;
         if held == 0 && !whole && !is_hidden && !compare::is_other_machine(&table, &remote) {
-            *memory = UnknownEntryPolicy::Remove;
+            *unknown_policy = UnknownEntryPolicy::Remove;
             self.local.mark_registrations_complete();
         } else if was_lost && held > 0 {
             tracing::warn!(

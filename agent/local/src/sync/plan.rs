@@ -16,7 +16,7 @@ use crate::registration_tokens::WriteToken;
 use crate::table::LocalTable;
 
 /// Maximum number of writes in progress. Concurrent writes share Raft batches.
-pub(crate) const WRITES_AT_ONCE: usize = 128;
+pub(crate) const CONCURRENT_WRITES_MAX: usize = 128;
 /// Maximum number of checks per command, which limits the size of a Raft log entry.
 pub(crate) const CHECKS_PER_COMMAND: usize = 64;
 
@@ -55,25 +55,32 @@ impl WrittenEntries {
 
     /// Returns the lowercased IDs of all services affected by the write.
     pub(crate) fn services(&self) -> BTreeSet<String> {
-        let own = self.entries.iter().filter_map(|carried| match carried {
-            WrittenEntry::Service(id, _) | WrittenEntry::RemovedService(id, _) => {
-                Some(lowercase_id(id).into_owned())
-            }
-            WrittenEntry::Node | WrittenEntry::Check(..) | WrittenEntry::RemovedCheck(..) => None,
-        });
+        let own = self
+            .entries
+            .iter()
+            .filter_map(|written_entry| match written_entry {
+                WrittenEntry::Service(id, _) | WrittenEntry::RemovedService(id, _) => {
+                    Some(lowercase_id(id).into_owned())
+                }
+                WrittenEntry::Node | WrittenEntry::Check(..) | WrittenEntry::RemovedCheck(..) => {
+                    None
+                }
+            });
         own.chain(self.check_services.iter().cloned()).collect()
     }
 
     /// Returns the lowercased IDs of all checks affected by the write.
     fn checks(&self) -> impl Iterator<Item = String> {
-        self.entries.iter().filter_map(|carried| match carried {
-            WrittenEntry::Check(id, _) | WrittenEntry::RemovedCheck(id, _) => {
-                Some(lowercase_id(id).into_owned())
-            }
-            WrittenEntry::Node | WrittenEntry::Service(..) | WrittenEntry::RemovedService(..) => {
-                None
-            }
-        })
+        self.entries
+            .iter()
+            .filter_map(|written_entry| match written_entry {
+                WrittenEntry::Check(id, _) | WrittenEntry::RemovedCheck(id, _) => {
+                    Some(lowercase_id(id).into_owned())
+                }
+                WrittenEntry::Node
+                | WrittenEntry::Service(..)
+                | WrittenEntry::RemovedService(..) => None,
+            })
     }
 }
 
@@ -173,20 +180,20 @@ enum NodePart {
     /// The write includes the node record.
     Included,
     /// The node record is omitted, because it is already in sync or was rejected by the catalog.
-    LeftOut,
+    Omitted,
     /// The node record must be written separately first, because it requires a different token.
     Awaited,
 }
 
 fn node_part(table: &LocalTable, token: &WriteToken) -> NodePart {
     if table.node_in_sync {
-        return NodePart::LeftOut;
+        return NodePart::Omitted;
     }
     let is_alone = table.node_alone || token.secret != table.tokens.for_node().secret;
     match (is_alone, table.node_blocked) {
         (false, _) => NodePart::Included,
         (true, false) => NodePart::Awaited,
-        (true, true) => NodePart::LeftOut,
+        (true, true) => NodePart::Omitted,
     }
 }
 
@@ -218,8 +225,8 @@ impl CatalogWritePlanner<'_> {
             .map(|(id, gone)| WrittenEntry::RemovedCheck(id.clone(), gone.revision));
         let gone: Vec<WrittenEntry> = services.chain(checks).take(self.room()).collect();
         let token = self.table.tokens.for_node();
-        for carried in gone {
-            let write = removal(&self.table.node, carried, token.clone());
+        for written_entry in gone {
+            let write = removal(&self.table.node, written_entry, token.clone());
             self.push(write);
         }
     }
@@ -321,13 +328,13 @@ impl CatalogWritePlanner<'_> {
     }
 }
 
-fn removal(node: &v1::Node, carried: WrittenEntry, token: WriteToken) -> PlannedCatalogWrite {
+fn removal(node: &v1::Node, written_entry: WrittenEntry, token: WriteToken) -> PlannedCatalogWrite {
     let mut command = v1::Deregister {
         node: node.name.clone(),
         expect_node_id: node.id.clone(),
         ..Default::default()
     };
-    match &carried {
+    match &written_entry {
         WrittenEntry::RemovedService(id, _) => command.service_id.clone_from(id),
         WrittenEntry::RemovedCheck(id, _) => command.check_id.clone_from(id),
         other => unreachable!("no removal: {other:?}"),
@@ -336,7 +343,7 @@ fn removal(node: &v1::Node, carried: WrittenEntry, token: WriteToken) -> Planned
         command: Command::Deregister(command),
         token,
         sent: WrittenEntries {
-            entries: vec![carried],
+            entries: vec![written_entry],
             node: None,
             check_services: BTreeSet::new(),
         },
@@ -349,21 +356,21 @@ fn register(
     checks: &[(String, String)],
     token: WriteToken,
 ) -> PlannedCatalogWrite {
-    let mut carries = Vec::with_capacity(checks.len() + 2);
+    let mut written_entries = Vec::with_capacity(checks.len() + 2);
     let is_node_only = service.is_none() && checks.is_empty();
     let has_node = is_node_only || node_part(table, &token) == NodePart::Included;
     let node = has_node.then(|| Box::new(table.node.clone()));
     if node.is_some() {
-        carries.push(WrittenEntry::Node);
+        written_entries.push(WrittenEntry::Node);
     }
     let entry = service.and_then(|id| table.services.get(id));
     if let (Some(id), Some(entry)) = (service, entry) {
-        carries.push(WrittenEntry::Service(id.to_owned(), entry.revision));
+        written_entries.push(WrittenEntry::Service(id.to_owned(), entry.revision));
     }
     let entries = checks.iter().filter_map(|(_, id)| table.checks.get(id));
     let records = entries
         .map(|entry| {
-            carries.push(WrittenEntry::Check(
+            written_entries.push(WrittenEntry::Check(
                 entry.definition.id.clone(),
                 entry.revision,
             ));
@@ -382,7 +389,7 @@ fn register(
         command,
         token,
         sent: WrittenEntries {
-            entries: carries,
+            entries: written_entries,
             node,
             check_services: under,
         },
@@ -391,8 +398,8 @@ fn register(
 
 /// Marks the entries of an applied write as in sync, unless they have changed since the write was sent.
 pub(crate) fn confirm(table: &mut LocalTable, sent: &WrittenEntries) {
-    for carried in &sent.entries {
-        match carried {
+    for written_entry in &sent.entries {
+        match written_entry {
             WrittenEntry::Node => {
                 table.node_in_sync = sent.node.as_deref() == Some(&table.node);
             }
@@ -430,8 +437,8 @@ pub(crate) fn confirm(table: &mut LocalTable, sent: &WrittenEntries) {
 
 /// Requeues the entries of a completed write that are still out of sync.
 pub(crate) fn reschedule_unsynced(table: &mut LocalTable, sent: &WrittenEntries) {
-    for carried in &sent.entries {
-        match carried {
+    for written_entry in &sent.entries {
+        match written_entry {
             WrittenEntry::Service(id, _) => {
                 if table.services.get(id).is_some_and(|entry| !entry.in_sync) {
                     table.unsynced.service(id);
@@ -452,8 +459,8 @@ pub(crate) fn reschedule_unsynced(table: &mut LocalTable, sent: &WrittenEntries)
 
 /// Wakes the callers waiting for these entries after a failed write, which will be retried later.
 pub(crate) fn wake_waiters(table: &mut LocalTable, sent: &WrittenEntries) {
-    for carried in &sent.entries {
-        match carried {
+    for written_entry in &sent.entries {
+        match written_entry {
             WrittenEntry::Service(id, _) => {
                 if let Some(entry) = table.services.get_mut(id) {
                     entry.waiters.wake_all();
@@ -472,8 +479,8 @@ pub(crate) fn wake_waiters(table: &mut LocalTable, sent: &WrittenEntries) {
 /// Excludes the entries of a rejected write from further writes until the next full comparison.
 pub(crate) fn block(table: &mut LocalTable, sent: &WrittenEntries) {
     wake_waiters(table, sent);
-    for carried in &sent.entries {
-        match carried {
+    for written_entry in &sent.entries {
+        match written_entry {
             // Block the node record only if it was rejected on its own. A combined write may have failed because the
             // node was deregistered, so the next write should register the node again.
             WrittenEntry::Node => table.node_blocked = sent.entries.len() == 1,

@@ -15,7 +15,7 @@ fn shown(local: &LocalState, id: &str) -> (String, String) {
     (record.status, record.output)
 }
 
-async fn becomes(local: &LocalState, status: &str, output: &str) {
+async fn wait_for_status(local: &LocalState, status: &str, output: &str) {
     let expected = (status.to_owned(), output.to_owned());
     until(&format!("{expected:?}"), || {
         shown(local, "mirror") == expected
@@ -30,7 +30,7 @@ async fn alias_check_mirrors_local_service() {
     let proxy =
         service(json!({"Name": "proxy", "Check": {"CheckID": "mirror", "AliasService": "web"}}));
     local.register_service(proxy, API).await.unwrap();
-    becomes(
+    wait_for_status(
         &local,
         "critical",
         &format!("Service web could not be found on node {NODE}"),
@@ -38,18 +38,18 @@ async fn alias_check_mirrors_local_service() {
     .await;
     let web = service(json!({"Name": "web"}));
     local.register_service(web, API).await.unwrap();
-    becomes(&local, "passing", "No checks found.").await;
+    wait_for_status(&local, "passing", "No checks found.").await;
     let ttl = check(json!({"Name": "alive", "ServiceID": "web", "TTL": "1h"}));
     local
         .register_check(ttl, RegistrationSource::Api)
         .await
         .unwrap();
-    becomes(&local, "critical", "Aliased check \"alive\" failing: ").await;
+    wait_for_status(&local, "critical", "Aliased check \"alive\" failing: ").await;
     local
         .update_ttl("alive", CheckStatus::Passing, "up")
         .await
         .unwrap();
-    becomes(&local, "passing", "All checks passing.").await;
+    wait_for_status(&local, "passing", "All checks passing.").await;
     // The alias also mirrors node checks.
     let disk = check(json!({"Name": "disk", "TTL": "1h"}));
     local
@@ -60,10 +60,10 @@ async fn alias_check_mirrors_local_service() {
         .update_ttl("disk", CheckStatus::Warning, "90 %")
         .await
         .unwrap();
-    becomes(&local, "warning", "Aliased check \"disk\" failing: 90 %").await;
+    wait_for_status(&local, "warning", "Aliased check \"disk\" failing: 90 %").await;
     local.deregister_check("disk").await.unwrap();
     local.deregister_service("web").await.unwrap();
-    becomes(
+    wait_for_status(
         &local,
         "critical",
         &format!("Service web could not be found on node {NODE}"),
@@ -85,10 +85,10 @@ async fn node_level_alias_check_ignores_own_status() {
         .register_service(service(json!({"Name": "web"})), API)
         .await
         .unwrap();
-    becomes(&local, "passing", "No checks found.").await;
+    wait_for_status(&local, "passing", "No checks found.").await;
 }
 
-fn elsewhere(status: &str) -> Command {
+fn remote_registration(status: &str) -> Command {
     Command::Register(v1::Register {
         node: Some(v1::Node {
             id: "0f0c0000-0000-4000-8000-000000000008".to_owned(),
@@ -115,21 +115,21 @@ fn elsewhere(status: &str) -> Command {
     })
 }
 
-async fn follows(cluster: &Arc<Cluster>, body: serde_json::Value) {
+async fn assert_mirrors_remote_service(cluster: &Arc<Cluster>, body: serde_json::Value) {
     let local = open(None);
     local
         .register_check(check(body), RegistrationSource::Api)
         .await
         .unwrap();
     let running = local.start(cluster.clone(), no_tokens());
-    becomes(&local, "passing", "All checks passing.").await;
+    wait_for_status(&local, "passing", "All checks passing.").await;
     for (status, shown) in [
         ("warning", "Aliased check \"db alive\" failing: said db"),
         ("critical", "Aliased check \"db alive\" failing: said db"),
         ("passing", "All checks passing."),
     ] {
-        cluster.apply(elsewhere(status));
-        becomes(&local, status, shown).await;
+        cluster.apply(remote_registration(status));
+        wait_for_status(&local, status, shown).await;
     }
     running.stop().await;
 }
@@ -137,9 +137,9 @@ async fn follows(cluster: &Arc<Cluster>, body: serde_json::Value) {
 #[tokio::test(start_paused = true)]
 async fn alias_check_mirrors_service_on_other_node() {
     let cluster = Cluster::new();
-    cluster.apply(elsewhere("passing"));
+    cluster.apply(remote_registration("passing"));
     let named = json!({"Name": "mirror", "AliasNode": "vm-8", "AliasService": "db"});
-    follows(&cluster, named).await;
+    assert_mirrors_remote_service(&cluster, named).await;
     let local = open(None);
     let missing = json!({"Name": "mirror", "AliasNode": "vm-8", "AliasService": "cache"});
     local
@@ -147,7 +147,7 @@ async fn alias_check_mirrors_service_on_other_node() {
         .await
         .unwrap();
     let _running = local.start(cluster.clone(), no_tokens());
-    becomes(
+    wait_for_status(
         &local,
         "critical",
         "Service cache could not be found on node vm-8",
@@ -158,5 +158,5 @@ async fn alias_check_mirrors_service_on_other_node() {
         .register_check(check(missing), RegistrationSource::Api)
         .await
         .unwrap();
-    becomes(&local, "critical", "Node vm-9 could not be found").await;
+    wait_for_status(&local, "critical", "Node vm-9 could not be found").await;
 }

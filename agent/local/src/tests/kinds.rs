@@ -19,7 +19,7 @@ use super::world::check;
 use crate::CheckConnector;
 use crate::check::{docker, grpc, h2ping, os_service, tcp, udp};
 
-const NEVER: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn kind(value: Value) -> CheckKind {
     let mut body = json!({"Name": "c", "Interval": "1s"});
@@ -87,7 +87,7 @@ async fn run_grpc(target: &str) -> (CheckStatus, String) {
     let CheckKind::Grpc(check) = kind(json!({"GRPC": target})) else {
         panic!("not a grpc check")
     };
-    tokio::time::timeout(NEVER, grpc::run(&check, &CheckConnector::default()))
+    tokio::time::timeout(TEST_TIMEOUT, grpc::run(&check, &CheckConnector::default()))
         .await
         .unwrap()
 }
@@ -154,7 +154,7 @@ async fn grpc_and_h2ping_checks_fail_on_non_http2_targets() {
             panic!("not an h2ping check")
         };
         let (status, output) =
-            tokio::time::timeout(NEVER, h2ping::run(&ping, &CheckConnector::default()))
+            tokio::time::timeout(TEST_TIMEOUT, h2ping::run(&ping, &CheckConnector::default()))
                 .await
                 .unwrap();
         assert_eq!(status, CheckStatus::Critical, "{output}");
@@ -163,7 +163,7 @@ async fn grpc_and_h2ping_checks_fail_on_non_http2_targets() {
             panic!("not an h2ping check")
         };
         let (status, output) =
-            tokio::time::timeout(NEVER, h2ping::run(&ping, &CheckConnector::default()))
+            tokio::time::timeout(TEST_TIMEOUT, h2ping::run(&ping, &CheckConnector::default()))
                 .await
                 .unwrap();
         assert_eq!(status, CheckStatus::Critical);
@@ -200,8 +200,8 @@ async fn h2ping_check_waits_for_ping_ack() {
     let CheckKind::H2Ping(ping) = kind(json!({"H2PING": at, "H2PingUseTLS": false})) else {
         panic!("not an h2ping check")
     };
-    let reach = CheckConnector::default();
-    let run = h2ping::run(&ping, &reach);
+    let check_connector = CheckConnector::default();
+    let run = h2ping::run(&ping, &check_connector);
     let waited = tokio::time::timeout(Duration::from_millis(300), run).await;
     assert!(waited.is_err(), "{waited:?}");
 }
@@ -231,14 +231,14 @@ async fn udp_check_passes_on_response_or_timeout() {
         }
         socket
     });
-    assert_eq!(run_udp(&at, NEVER).await, success, "an answer");
+    assert_eq!(run_udp(&at, TEST_TIMEOUT).await, success, "an answer");
     drop(answering.await.unwrap());
     let refused = (
         CheckStatus::Critical,
         format!("udp {at}: connection refused"),
     );
-    assert_eq!(run_udp(&at, NEVER).await, refused);
-    let (status, output) = run_udp("nowhere.invalid:1", NEVER).await;
+    assert_eq!(run_udp(&at, TEST_TIMEOUT).await, refused);
+    let (status, output) = run_udp("nowhere.invalid:1", TEST_TIMEOUT).await;
     assert_eq!(status, CheckStatus::Critical, "{output}");
 }
 
@@ -286,7 +286,7 @@ async fn run_docker(container: &str, socket: &std::path::Path) -> (CheckStatus, 
         panic!("not a docker check")
     };
     let host = format!("unix://{}", socket.display());
-    tokio::time::timeout(NEVER, docker::run(&check, &host, 16))
+    tokio::time::timeout(TEST_TIMEOUT, docker::run(&check, &host, 16))
         .await
         .unwrap()
 }
@@ -357,7 +357,7 @@ async fn os_service_checks_run_systemctl() {
         let CheckKind::OsService(check) = kind(json!({"OSService": unit})) else {
             panic!("not an os_service check")
         };
-        let result = os_service::run(&check, program, NEVER, 4_096, ()).await;
+        let result = os_service::run(&check, program, TEST_TIMEOUT, 4_096, ()).await;
         (result.status, result.output)
     };
     let fake = fake.to_str().unwrap();
@@ -396,9 +396,9 @@ async fn endless_http_body_is_truncated_to_output_limit() {
     let CheckKind::Http(check) = kind(json!({"HTTP": format!("http://{at}/")})) else {
         panic!("not an http check")
     };
-    let reach = CheckConnector::default();
-    let run = crate::check::http::run(&check, 4, &reach);
-    let (status, output) = tokio::time::timeout(NEVER, run).await.unwrap();
+    let check_connector = CheckConnector::default();
+    let run = crate::check::http::run(&check, 4, &check_connector);
+    let (status, output) = tokio::time::timeout(TEST_TIMEOUT, run).await.unwrap();
     assert_eq!(status, CheckStatus::Passing);
     assert!(
         output.contains("Output: zzzz ... (captured 4 of 1"),
@@ -464,9 +464,9 @@ async fn response_followed_by_immediate_close_is_accepted() {
     let CheckKind::H2Ping(ping) = kind(json!({"H2PING": at, "H2PingUseTLS": false})) else {
         panic!("not an h2ping check")
     };
-    let reach = CheckConnector::default();
-    let run = h2ping::run(&ping, &reach);
-    let seen = tokio::time::timeout(NEVER, run).await.unwrap();
+    let check_connector = CheckConnector::default();
+    let run = h2ping::run(&ping, &check_connector);
+    let seen = tokio::time::timeout(TEST_TIMEOUT, run).await.unwrap();
     assert_eq!(seen.0, CheckStatus::Passing, "{}", seen.1);
 }
 
@@ -484,13 +484,13 @@ async fn check_link_local_targets() {
             "HTTP" => "http://169.254.7.7:9/",
             _ => "169.254.7.7:9",
         };
-        let reach = CheckConnector::default();
+        let check_connector = CheckConnector::default();
         let (status, output) = match kind(json!({name: at})) {
-            CheckKind::Http(check) => crate::check::http::run(&check, 64, &reach).await,
-            CheckKind::Tcp(check) => tcp::run(&check, &reach).await,
-            CheckKind::Udp(check) => udp::run(&check, NEVER, &reach).await,
-            CheckKind::Grpc(check) => grpc::run(&check, &reach).await,
-            CheckKind::H2Ping(check) => h2ping::run(&check, &reach).await,
+            CheckKind::Http(check) => crate::check::http::run(&check, 64, &check_connector).await,
+            CheckKind::Tcp(check) => tcp::run(&check, &check_connector).await,
+            CheckKind::Udp(check) => udp::run(&check, TEST_TIMEOUT, &check_connector).await,
+            CheckKind::Grpc(check) => grpc::run(&check, &check_connector).await,
+            CheckKind::H2Ping(check) => h2ping::run(&check, &check_connector).await,
             other => panic!("{other:?}"),
         };
         assert_eq!(status, CheckStatus::Critical, "{name}");

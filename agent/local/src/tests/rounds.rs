@@ -10,7 +10,7 @@ use weft_config::definition::{CheckStatus, RegistrationSource};
 use super::sync::{foreign, foreign_check};
 use super::world::{API, Cluster, check, no_tokens, node, open, service, until};
 use crate::sync::compare::{CatalogNodeRows, compare};
-use crate::sync::plan::{self, EntriesInProgress, WRITES_AT_ONCE};
+use crate::sync::plan::{self, CONCURRENT_WRITES_MAX, EntriesInProgress};
 use crate::table::LocalTable;
 use crate::unknown_entries::UnknownEntryPolicy;
 
@@ -108,7 +108,7 @@ async fn continuous_changes_do_not_block_shutdown() {
 fn planner_writes_all_entries_within_concurrency_limit() {
     let mut table = LocalTable::new(node());
     table.node_in_sync = true;
-    let count = 3 * WRITES_AT_ONCE + 10;
+    let count = 3 * CONCURRENT_WRITES_MAX + 10;
     for n in 0..count {
         let one = service(json!({"Name": format!("s{n}"), "Check": {"TTL": "1h"}}));
         table
@@ -118,9 +118,9 @@ fn planner_writes_all_entries_within_concurrency_limit() {
     let mut busy = EntriesInProgress::default();
     let mut planned = 0;
     while planned < count {
-        let most = WRITES_AT_ONCE - busy.writes();
+        let most = CONCURRENT_WRITES_MAX - busy.writes();
         let writes = plan::plan(&mut table, &mut busy, true, most);
-        assert!(!writes.is_empty() && busy.writes() <= WRITES_AT_ONCE);
+        assert!(!writes.is_empty() && busy.writes() <= CONCURRENT_WRITES_MAX);
         planned += writes.len();
         for write in &writes[..writes.len().div_ceil(2)] {
             assert_eq!(write.sent.entries.len(), 2, "a service with its check");
@@ -136,7 +136,7 @@ fn rejected_node_is_not_resent_until_next_comparison() {
     let mut table = LocalTable::new(node());
     let mut busy = EntriesInProgress::default();
     let mut refused = |table: &mut LocalTable| {
-        let writes = plan::plan(table, &mut busy, true, WRITES_AT_ONCE);
+        let writes = plan::plan(table, &mut busy, true, CONCURRENT_WRITES_MAX);
         for write in &writes {
             plan::block(table, &write.sent);
             busy.release(&write.sent);
@@ -162,19 +162,19 @@ fn in_flight_node_record_blocks_other_writes() {
     };
     put(&mut table, "a");
     let mut busy = EntriesInProgress::default();
-    let first = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let first = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     assert_eq!(first.len(), 1);
     put(&mut table, "b");
-    assert!(plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE).is_empty());
+    assert!(plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX).is_empty());
     plan::confirm(&mut table, &first[0].sent);
     busy.release(&first[0].sent);
     assert_eq!(
-        plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE).len(),
+        plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX).len(),
         1
     );
     put(&mut table, "c");
     assert_eq!(
-        plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE).len(),
+        plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX).len(),
         1,
         "beside b"
     );

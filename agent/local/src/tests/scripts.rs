@@ -13,7 +13,7 @@ use crate::check::run_result::RunResult;
 use crate::check::script;
 use crate::{LocalConfig, LocalError, LocalState};
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn run(script: &str, limit: Duration, output_max: usize) -> RunResult {
     let body = json!({"Name": "c", "Args": ["/bin/sh", "-c", script], "Interval": "1s"});
@@ -49,7 +49,7 @@ async fn exit_code_determines_status_and_output_order_is_preserved() {
     ];
     for (script, status, output) in cases {
         let expected = RunResult::of(status, output.to_owned());
-        assert_eq!(run(script, LONG, 8).await, expected, "{script}");
+        assert_eq!(run(script, LONG_TIMEOUT, 8).await, expected, "{script}");
     }
 }
 
@@ -59,7 +59,7 @@ async fn missing_command_is_critical() {
     let CheckKind::Script(check) = check(body).kind else {
         panic!("not a script check")
     };
-    let result = script::run(&check, LONG, 8, ()).await;
+    let result = script::run(&check, LONG_TIMEOUT, 8, ()).await;
     assert_eq!(result.status, CheckStatus::Critical);
     assert!(
         result
@@ -106,7 +106,7 @@ async fn timeout_kills_command_and_child_processes() {
 async fn cancelled_run_kills_child_processes() {
     let word = format!("8650{}", std::process::id());
     let script = format!("sleep {word} & sleep {word}");
-    let task = tokio::spawn(async move { run(&script, LONG, 64).await });
+    let task = tokio::spawn(async move { run(&script, LONG_TIMEOUT, 64).await });
     until("it runs", || runs(&word)).await;
     task.abort();
     until("nothing is left", || !runs(&word)).await;
@@ -114,7 +114,7 @@ async fn cancelled_run_kills_child_processes() {
 
 #[tokio::test]
 async fn command_is_killed_when_output_exceeds_limit() {
-    let result = run("yes", LONG, 16).await;
+    let result = run("yes", LONG_TIMEOUT, 16).await;
     assert_eq!(
         (result.status, result.timed_out),
         (CheckStatus::Critical, false)

@@ -16,7 +16,7 @@ use super::world::{API, Cluster, NODE, check, no_tokens, node, open, service, un
 use crate::events::{EventAudience, UserEvents, encode, restore_notice};
 use crate::ids::same_id;
 use crate::sync::compare::{self, CatalogNodeRows};
-use crate::sync::plan::{self, EntriesInProgress, WRITES_AT_ONCE, WrittenEntry};
+use crate::sync::plan::{self, CONCURRENT_WRITES_MAX, EntriesInProgress, WrittenEntry};
 use crate::table::LocalTable;
 use crate::unknown_entries::UnknownEntryPolicy;
 use crate::{LocalConfig, LocalState, RegisterOptions};
@@ -501,11 +501,15 @@ fn apply(remote: &mut CatalogNodeRows, command: &Command) {
     }
 }
 
-fn settle(table: &mut LocalTable, remote: &mut CatalogNodeRows, memory: &mut UnknownEntryPolicy) {
-    compare::compare(table, remote, memory);
+fn settle(
+    table: &mut LocalTable,
+    remote: &mut CatalogNodeRows,
+    unknown_policy: &mut UnknownEntryPolicy,
+) {
+    compare::compare(table, remote, unknown_policy);
     let mut busy = EntriesInProgress::default();
     for _ in 0..5 {
-        let writes = plan::plan(table, &mut busy, true, WRITES_AT_ONCE);
+        let writes = plan::plan(table, &mut busy, true, CONCURRENT_WRITES_MAX);
         for write in &writes {
             apply(remote, &write.command);
             plan::confirm(table, &write.sent);
@@ -521,7 +525,7 @@ fn settle(table: &mut LocalTable, remote: &mut CatalogNodeRows, memory: &mut Unk
 proptest! {
     #[test]
     fn arbitrary_states_converge_without_removals_after_data_loss(
-        ours in variants(), theirs in variants(), forgetful in any::<bool>(),
+        ours in variants(), theirs in variants(), has_lost_data in any::<bool>(),
     ) {
         let mut table = LocalTable::new(node());
         for (id, (variant, checks)) in &ours {
@@ -551,8 +555,8 @@ proptest! {
         let before: (BTreeSet<String>, BTreeSet<String>) =
             (remote.services.keys().cloned().collect(), remote.checks.keys().cloned().collect());
 
-        let mut memory = if forgetful { UnknownEntryPolicy::KeepAll } else { UnknownEntryPolicy::Remove };
-        settle(&mut table, &mut remote, &mut memory);
+        let mut unknown_policy = if has_lost_data { UnknownEntryPolicy::KeepAll } else { UnknownEntryPolicy::Remove };
+        settle(&mut table, &mut remote, &mut unknown_policy);
 
         for (id, entry) in table.services.iter() {
             prop_assert_eq!(&*remote.services[id], &entry.local.service);
@@ -562,7 +566,7 @@ proptest! {
         }
         prop_assert!(remote.checks.contains_key("serfHealth") && remote.services.contains_key("consul"));
         prop_assert_eq!(table.out_of_sync(), 0);
-        if forgetful {
+        if has_lost_data {
             prop_assert!(before.0.iter().all(|id| remote.services.contains_key(id)));
             prop_assert!(before.1.iter().all(|id| remote.checks.contains_key(id)));
         } else {
@@ -570,7 +574,7 @@ proptest! {
             prop_assert_eq!(remote.checks.len(), table.checks.len() + 1);
         }
         // Once in sync, another comparison plans no writes.
-        compare::compare(&mut table, &remote, &mut memory);
+        compare::compare(&mut table, &remote, &mut unknown_policy);
         prop_assert!(plan::plan(&mut table, &mut EntriesInProgress::default(), true, 1).is_empty());
     }
 }
@@ -587,7 +591,7 @@ fn entry_changed_during_write_remains_out_of_sync() {
         )
         .unwrap();
     let mut busy = EntriesInProgress::default();
-    let writes = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let writes = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     table
         .put_service(
             &local_service(1, 2),
@@ -596,7 +600,7 @@ fn entry_changed_during_write_remains_out_of_sync() {
             Duration::ZERO,
         )
         .unwrap();
-    let beside = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let beside = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     assert!(beside.is_empty(), "the two might change places");
     plan::confirm(&mut table, &writes[0].sent);
     busy.release(&writes[0].sent);
@@ -604,7 +608,7 @@ fn entry_changed_during_write_remains_out_of_sync() {
     assert!(!table.services["s1"].in_sync);
     // Deregister the service, then re-register it while the removal is in flight.
     table.remove_service("s1").unwrap();
-    let removal = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let removal = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     assert!(
         matches!(&removal[0].sent.entries[..], [WrittenEntry::RemovedService(id, _)] if id == "s1")
     );
@@ -616,11 +620,11 @@ fn entry_changed_during_write_remains_out_of_sync() {
             Duration::ZERO,
         )
         .unwrap();
-    let beside = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let beside = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     assert!(beside.is_empty(), "the two might change places");
     plan::confirm(&mut table, &removal[0].sent);
     busy.release(&removal[0].sent);
     assert!(!table.services["s1"].in_sync);
-    let after = plan::plan(&mut table, &mut busy, true, WRITES_AT_ONCE);
+    let after = plan::plan(&mut table, &mut busy, true, CONCURRENT_WRITES_MAX);
     assert!(matches!(&after[0].sent.entries[..], [WrittenEntry::Service(id, _)] if id == "s1"));
 }

@@ -12,7 +12,7 @@ use super::world::{API, Cluster, no_tokens, open, service, until};
 use crate::LocalState;
 
 /// A duration long enough for at least one full comparison to run.
-const COMPARED: Duration = Duration::from_secs(125);
+const FULL_SYNC_WAIT: Duration = Duration::from_secs(125);
 
 fn db(tag: &str, port: u16) -> ServiceDefinition {
     service(json!({"Name": "db", "Tags": [tag], "Port": port, "EnableTagOverride": true}))
@@ -55,12 +55,12 @@ async fn registration_sets_tags_and_later_catalog_change_is_kept() {
     register(&local, "primary").await;
     check(&cluster, &local, "primary", 1).await;
     change(&cluster, "theirs");
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "theirs", 1).await;
     // Re-registering with the same tags overwrites the tags in the catalog.
     register(&local, "primary").await;
     check(&cluster, &local, "primary", 1).await;
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "primary", 1).await;
 }
 
@@ -75,9 +75,9 @@ async fn registered_tags_survive_outage_and_restart() {
 
     *cluster.fail.lock() = Some(WriteError::NoLeader);
     register(&local, "primary").await;
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     *cluster.fail.lock() = None;
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "primary", 1).await;
 
     *cluster.fail.lock() = Some(WriteError::NoLeader);
@@ -87,7 +87,7 @@ async fn registered_tags_survive_outage_and_restart() {
     *cluster.fail.lock() = None;
     let local = open(Some(dir.path()));
     let running = local.start(cluster.clone(), no_tokens());
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "replica", 1).await;
 
     // A catalog change made while the agent is stopped is newer than the registration, so it is preserved.
@@ -96,7 +96,7 @@ async fn registered_tags_survive_outage_and_restart() {
     change(&cluster, "theirs");
     let local = open(Some(dir.path()));
     let _running = local.start(cluster.clone(), no_tokens());
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "theirs", 1).await;
 }
 
@@ -107,7 +107,7 @@ async fn file_tags_overwrite_catalog_only_when_changed() {
     let local = open(Some(dir.path()));
     reload(&local, "a", 1).await;
     let running = local.start(cluster.clone(), no_tokens());
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "a", 1).await;
     reload(&local, "b", 1).await;
     check(&cluster, &local, "b", 1).await;
@@ -125,7 +125,7 @@ async fn file_tags_overwrite_catalog_only_when_changed() {
         let local = open(Some(dir.path()));
         reload(&local, file, 2).await;
         let running = local.start(cluster.clone(), no_tokens());
-        tokio::time::sleep(COMPARED).await;
+        tokio::time::sleep(FULL_SYNC_WAIT).await;
         check(&cluster, &local, wanted, 2).await;
         running.stop().await;
     }
@@ -146,6 +146,6 @@ async fn catalog_tags_are_kept_for_registration_from_older_version() {
     change(&cluster, "theirs");
     let local = open(Some(dir.path()));
     let _running = local.start(cluster.clone(), no_tokens());
-    tokio::time::sleep(COMPARED).await;
+    tokio::time::sleep(FULL_SYNC_WAIT).await;
     check(&cluster, &local, "theirs", 1).await;
 }
