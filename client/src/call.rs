@@ -1,9 +1,10 @@
-//! Sends one call to a server, and to other servers if that one fails.
+//! Sends a call to a server, failing over to other servers on error.
 //!
-//! Owns: the retry policy: which failures are retried, how often and for how long (`performance.rpc_hold_timeout`), and
-//! the resulting error.
-//! Never: retries a request that may have been executed, unless it is idempotent.
-//! Source: Consul docs, `rpc_hold_timeout`.
+//! Implements the retry policy: which failures are retried, how often and for how long
+//! (`performance.rpc_hold_timeout`), and which error is returned. A request that may have been executed is retried only
+//! if it is idempotent.
+//!
+//! See `rpc_hold_timeout` in the Consul docs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use crate::connection::{SendFailure, ServerConnection};
 use crate::error::ServerCallError;
 use crate::server_client::{ServerClient, ServerClientInner};
 
-/// The pause between attempts is random, up to the hold timeout divided by this number.
+/// The random backoff between attempts is at most the hold timeout divided by this number.
 const PAUSE_DIVISOR: u32 = 16;
-/// Reason ids that mean the server did not execute the request: it is starting or stopping, has no leader, or does not
-/// reach Consul during a migration. Retry with another server.
+/// Reason IDs indicating that the server did not execute the request, because it is starting or stopping, has no
+/// leader, or cannot reach Consul during a migration. The request can be retried on another server.
 const NOT_EXECUTED: [&str; 7] = [
     "raft.stopped",
     "server.starting",
@@ -35,39 +36,40 @@ const NOT_EXECUTED: [&str; 7] = [
     "ca.leadership",
     "migration.unreachable",
 ];
-/// Reason id of a server whose clock differs from this agent's. Another server's clock may agree.
+/// Reason ID returned when the server's clock is skewed relative to this agent's. Another server's clock may be in
+/// sync.
 const CLOCKS_DIFFER: &str = "ca.csr.clock";
-/// Reason id of a server that lost its leader while it executed the request.
+/// Reason ID returned when the server lost its leader while executing the request.
 const OUTCOME_UNKNOWN: &str = "raft.outcome_unknown";
-/// Header with the time in milliseconds for which a server may wait for a leader before it refuses.
+/// Header that limits how long, in milliseconds, a server may wait for a leader before rejecting the request.
 const HOLD_HEADER: HeaderName = HeaderName::from_static("x-weft-hold");
-/// The value of that header if there are other servers to try. Elections usually take less time.
+/// Value of `HOLD_HEADER` when there are other servers to try. Elections usually finish within this time.
 const HOLD_PER_SERVER: Duration = Duration::from_secs(1);
-/// Time after which another server is tried if a connection is not open yet. Opening it continues in the background.
+/// Time to wait for a connection before trying another server. The connection attempt continues in the background.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(1);
-/// Grace period for a server that stopped responding, if the request must not be sent twice.
+/// Extra time to wait for an unresponsive server when the request must not be sent twice.
 const SILENT_SERVER_GRACE: Duration = Duration::from_secs(2);
 
 /// A request body.
 pub enum CallPayload {
-    /// Buffered: can be sent again.
+    /// A buffered body, which can be resent.
     Whole(Bytes),
-    /// Streamed: can be sent only once.
+    /// A streaming body, which can be sent only once.
     Streamed(Body),
 }
 
-/// Timeout for a response to begin.
+/// Timeout for receiving the response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseTimeout {
-    /// The longest time that servers need for an ordinary request.
+    /// The default timeout for non-blocking requests.
     Ordinary,
-    /// The duration of a blocking query, plus the usual time.
+    /// The wait time of a blocking query plus the default timeout.
     Blocking(Duration),
     /// No timeout, as long as the server responds to probes.
     Unlimited,
 }
 
-/// The body of a response: streamed, or complete if the response has arrived together with others.
+/// A response body. It is buffered if the response arrived in a batch, and streamed otherwise.
 pub type ServerBody = Either<Incoming, Full<Bytes>>;
 
 /// A server's response.
@@ -84,14 +86,15 @@ pub struct CallPermit {
 }
 
 impl CallPermit {
-    /// For users' calls, which are limited in number.
+    /// Acquires a permit for a user call. Fails if the concurrency limit has been reached.
     fn acquire(inner: &ServerClientInner) -> Result<Self, ServerCallError> {
         let permit = Arc::clone(&inner.permits).try_acquire_owned();
         let permit = permit.map_err(|_| ServerCallError::TooMany(inner.config.max_calls))?;
         Ok(Self::with(inner, Some(permit)))
     }
 
-    /// For the agent's own calls. They are few, and are not limited, so that many user calls cannot block them.
+    /// Creates a permit for one of the agent's internal calls. These calls are infrequent and exempt from the
+    /// concurrency limit, so that a flood of user calls cannot block them.
     fn unlimited(inner: &ServerClientInner) -> Self {
         Self::with(inner, None)
     }
@@ -116,12 +119,12 @@ impl Drop for CallPermit {
 pub(crate) struct ServerCall {
     pub(crate) head: Parts,
     pub(crate) payload: CallPayload,
-    /// The request is idempotent.
+    /// True if the request is idempotent.
     pub(crate) is_idempotent: bool,
     pub(crate) limit: ResponseTimeout,
 }
 
-/// An attempt at the server that was the current one.
+/// An attempt to send a call to the currently selected server.
 pub(crate) struct ServerAttempt {
     pub(crate) address: String,
     /// Number of known servers.
@@ -132,25 +135,25 @@ pub(crate) struct ServerAttempt {
 /// Result of one attempt.
 pub(crate) enum CallAttempt {
     Answered(Response<ServerBody>),
-    /// The server refused without executing the request. The refusal is returned if no other server gives a better
-    /// answer.
+    /// The server rejected the request without executing it. This response is returned if no other server handles the
+    /// request.
     Refused {
         why: String,
         response: Response<ServerBody>,
     },
-    /// The attempt failed and may be repeated.
+    /// The attempt failed and may be retried.
     Retry {
         why: String,
         sent: bool,
     },
-    /// The call failed and must not be repeated.
+    /// The call failed and must not be retried.
     Failed(ServerCallError),
 }
 
 impl ServerClient {
-    /// Sends a user's call to a server, and to the next one as long as none has accepted it.
+    /// Sends a user call, trying each server in turn until one accepts it.
     ///
-    /// `safe`: the request is idempotent.
+    /// Set `safe` if the request is idempotent.
     pub async fn call(
         &self,
         head: Parts,
@@ -172,7 +175,7 @@ impl ServerClient {
         self.call_with_permit(permit, call).await
     }
 
-    /// Sends a call of the agent itself.
+    /// Sends one of the agent's internal calls.
     pub(crate) async fn own_call(
         &self,
         call: ServerCall,
@@ -182,7 +185,7 @@ impl ServerClient {
             .await
     }
 
-    /// Sends a call of the agent itself to one server, and to no other if that one fails. It is sent once.
+    /// Sends an internal call to the server at `address`, without retries or failover.
     pub(crate) async fn own_call_to(
         &self,
         address: &str,
@@ -233,11 +236,12 @@ impl ServerClient {
             }) => return Ok(response),
             first => first,
         };
-        // Boxed, because it is large, and shared requests do not need it.
+        // Box the retry future, because it is large and batched requests usually do not need it.
         Box::pin(self.call_with_retries(call, began, first)).await
     }
 
-    /// `first`: a shared request that was not answered.
+    /// Retries the call until it succeeds or the hold timeout expires. `first` is the result of a failed attempt to
+    /// send the call in a batch, if any.
     async fn call_with_retries(
         &self,
         mut call: ServerCall,
@@ -246,7 +250,8 @@ impl ServerClient {
     ) -> Result<Response<ServerBody>, ServerCallError> {
         let inner = &self.inner;
         let hold = inner.config.hold_timeout;
-        // A blocking call may be refused long after it began, so its deadline starts with the first failure.
+        // A blocking call may be rejected long after it was sent, so its retry deadline is measured from the first
+        // failure.
         let mut deadline = match call.limit {
             ResponseTimeout::Ordinary => Some(began + hold),
             ResponseTimeout::Blocking(_) | ResponseTimeout::Unlimited => None,
@@ -313,8 +318,8 @@ impl ServerClient {
         })
     }
 
-    /// The address of the current server, and the number of all servers. Adds to the request how long that one may wait
-    /// for a leader.
+    /// Returns the address of the current server and the total number of servers. Also sets the request header that
+    /// limits how long the server may wait for a leader.
     pub(crate) fn choose_server(
         &self,
         head: &mut Parts,
@@ -353,7 +358,7 @@ impl ServerClient {
         self.send_alone(address, &connection, call).await
     }
 
-    /// Sends the call as a request of its own.
+    /// Sends the call as a separate HTTP/2 request, without batching.
     async fn send_alone(
         &self,
         address: &str,
@@ -377,7 +382,7 @@ impl ServerClient {
         }
     }
 
-    /// Decides whether a request without a response may be sent again.
+    /// Decides whether a request that received no response may be retried.
     pub(crate) fn classify_failure(
         &self,
         address: &str,
@@ -386,7 +391,7 @@ impl ServerClient {
         once: bool,
     ) -> CallAttempt {
         match failure {
-            // A streamed body may have been sent in part.
+            // A streaming body cannot be retried, because part of it may already have been sent.
             SendFailure::NotSent(why) if !once => CallAttempt::Retry {
                 why: format!("{address}: {why}"),
                 sent: false,
@@ -406,7 +411,8 @@ impl ServerClient {
         }
     }
 
-    /// Waits for the response to a request at `connection`, until the server is considered gone or `limit` has passed.
+    /// Waits for the response to a request on `connection`. Fails if the server is considered unreachable or `limit`
+    /// elapses.
     pub(crate) async fn wait_for_response<R>(
         &self,
         connection: &ServerConnection,
@@ -423,7 +429,7 @@ impl ServerClient {
         };
         let lost = connection.lost.clone();
         let pulse = connection.pulse();
-        // Short calls probe the server. Blocking calls do not, but are notified when a probe fails.
+        // Only non-blocking calls probe the server. Blocking calls are notified when a probe fails.
         let silent = async {
             if is_prompt {
                 pulse.wait_until_silent().await
@@ -431,7 +437,8 @@ impl ServerClient {
                 std::future::pending().await
             }
         };
-        // A server that is gone may only be frozen. Calls that can be retried elsewhere do not wait for it.
+        // An unresponsive server may only be stalled, so non-idempotent calls wait for a grace period. Idempotent calls
+        // fail over immediately.
         let gone = async {
             tokio::select! {
                 () = silent => lost.cancel(),
@@ -449,7 +456,7 @@ impl ServerClient {
         }
     }
 
-    /// Decides whether a refusal should be retried with another server.
+    /// Decides whether the response is a rejection that should be retried on another server.
     pub(crate) fn classify_response(
         &self,
         address: &str,
@@ -473,7 +480,7 @@ impl ServerClient {
     }
 }
 
-/// Waits for `limit`; `Duration::MAX` means forever.
+/// Sleeps for `limit`, or forever if `limit` is `Duration::MAX`.
 async fn after(limit: Duration) {
     match limit {
         Duration::MAX => std::future::pending().await,

@@ -1,6 +1,6 @@
-//! Lets generated gRPC clients send their requests through the connection pool.
+//! Adapter that lets generated gRPC clients send requests through the connection pool.
 //!
-//! Owns: the conversion of a gRPC request to a call. Never: interprets the request.
+//! Converts each gRPC request to a call without inspecting its contents.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,18 +14,18 @@ use crate::call::{CallPayload, ResponseTimeout, ServerBody, ServerCall};
 use crate::error::ServerCallError;
 use crate::server_client::ServerClient;
 
-/// Sends each request to a server that responds; for `AgentsClient::new`.
+/// A gRPC transport for `AgentsClient::new` that sends each request to an available server.
 #[derive(Clone)]
 pub struct ServerChannel {
     client: ServerClient,
     limit: ResponseTimeout,
     is_stream: bool,
-    /// Address of the only server that may receive the requests; `None`: any.
+    /// If set, requests are sent only to the server at this address.
     only: Option<Arc<str>>,
 }
 
 impl ServerClient {
-    /// A channel for requests with a single message. They must be idempotent, because they may be retried.
+    /// Returns a channel for unary requests. The requests must be idempotent, because they may be retried.
     #[must_use]
     pub fn channel(&self, limit: ResponseTimeout) -> ServerChannel {
         ServerChannel {
@@ -36,8 +36,8 @@ impl ServerClient {
         }
     }
 
-    /// Like [`ServerClient::channel`], but requests go to the server with this node name only. If gossip does not report
-    /// it, any server may receive them.
+    /// Like [`ServerClient::channel`], but sends requests only to the server named `server_name`. Falls back to any
+    /// server if gossip does not report a server with that name.
     pub(crate) fn channel_to(&self, server_name: &str, limit: ResponseTimeout) -> ServerChannel {
         let servers = self.inner.pool.servers.lock();
         let named = servers.order().iter().find(|one| one.name == server_name);
@@ -47,7 +47,7 @@ impl ServerClient {
         }
     }
 
-    /// A channel for streams of messages. A stream stays with one server and ends with the connection.
+    /// Returns a channel for streaming requests. Each stream is pinned to one server and closes with the connection.
     #[must_use]
     pub fn stream(&self) -> ServerChannel {
         ServerChannel {

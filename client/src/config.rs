@@ -1,7 +1,6 @@
 //! Settings of the client role, and the interface for opening connections.
 //!
-//! Owns: plain values.
-//! Never: parses user input or sets defaults for it.
+//! These are plain values. The caller parses user input and applies defaults.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A transport on which HTTP/2 can start.
+/// A byte stream that is ready for the HTTP/2 handshake.
 pub trait ServerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ServerStream for S {}
@@ -17,28 +16,31 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ServerStream for S {}
 /// Result of dialing a server.
 pub type DialResult = io::Result<Box<dyn ServerStream>>;
 
-/// Opens connections to servers. The binary implements it: address, TLS and greeting are its concern.
+/// Opens connections to servers. Implemented by the binary, which handles address resolution, TLS and the initial
+/// greeting.
 pub trait ServerDialer: Send + Sync + 'static {
-    /// Dials `address` (`host:port`), with a timeout of its own.
+    /// Connects to `address` (`host:port`). The implementation must apply a timeout.
     ///
     /// # Errors
-    /// Of kind `PermissionDenied` if the server refused the connection or has an invalid certificate.
+    ///
+    /// Returns an error of kind `PermissionDenied` if the server rejects the connection or presents an invalid
+    /// certificate.
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult>;
 }
 
-/// A server, as gossip reports it.
+/// A server discovered through gossip.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerAddress {
-    /// `host:port` of its RPC address.
+    /// RPC address of the server, as `host:port`.
     pub address: String,
     pub name: String,
 }
 
-/// The servers that gossip knows, without those that have left.
+/// The servers reported by gossip, excluding servers that have left the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportedServers {
     pub alive: Vec<ServerAddress>,
-    /// These are used only while they answer at their RPC address.
+    /// Servers that gossip reports as failed. They are used only while they respond on their RPC address.
     pub failed: Vec<ServerAddress>,
 }
 
@@ -54,12 +56,12 @@ impl From<Vec<ServerAddress>> for ReportedServers {
 /// Settings of the client role.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Time for which a call that was not executed is retried (`performance.rpc_hold_timeout`).
+    /// How long to keep retrying a call that was not executed (`performance.rpc_hold_timeout`).
     pub hold_timeout: Duration,
-    /// Time that a server may take to respond, in addition to waiting for a leader (`limits.rpc_client_timeout`).
+    /// Response timeout, not including the time that the server waits for a leader (`limits.rpc_client_timeout`).
     pub answer_limit: Duration,
     /// Maximum number of concurrent user calls (`limits.rpc_max_calls`).
     pub max_calls: usize,
-    /// Seed of the random number generator for server selection and pauses.
+    /// Random seed for server selection and backoff jitter.
     pub seed: u64,
 }

@@ -1,7 +1,7 @@
-//! One HTTP/2 connection to a server.
+//! A single HTTP/2 connection to a server.
 //!
-//! Owns: its settings, and the distinction between requests that were sent and those that were not.
-//! Never: chooses a server or retries.
+//! Configures the connection and reports whether a failed request was sent. Server selection and retries are handled by
+//! the caller.
 
 use std::io;
 use std::time::Duration;
@@ -17,27 +17,27 @@ use crate::config::ServerStream;
 use crate::liveness::ServerLiveness;
 use crate::shared_request_state::SharedRequestStream;
 
-/// Flow-control window of a single response: unread data that may be in transit.
+/// Per-stream flow-control window, which limits the unread data in flight for one response.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Flow-control window of the connection. It is large, so that slow readers do not block the other responses.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// Interval of HTTP/2 pings while a call is open.
+/// Interval between HTTP/2 pings while a call is in flight.
 const PING_AFTER: Duration = Duration::from_secs(5);
 /// Timeout for the response to a ping.
 const PING_LIMIT: Duration = Duration::from_secs(5);
 
-/// An open connection; clones share it.
+/// An open connection to a server, shared between clones.
 #[derive(Clone)]
 pub(crate) struct ServerConnection {
     sender: SendRequest<Body>,
-    /// Cancelled when the server is considered gone or the connection has ended.
+    /// Cancelled when the server is considered unreachable or the connection has closed.
     pub(crate) lost: CancellationToken,
-    /// Carries small requests, several in a message.
+    /// Stream that batches several small requests into one message.
     pub(crate) requests: SharedRequestStream,
     pulse: ServerLiveness,
 }
 
-/// Why a request got no response.
+/// The reason that a request received no response.
 #[derive(Debug)]
 pub(crate) enum SendFailure {
     /// The request was not executed.
@@ -47,8 +47,8 @@ pub(crate) enum SendFailure {
 }
 
 impl ServerConnection {
-    /// Performs the HTTP/2 handshake. The connection stays open until all clones are dropped and their calls are
-    /// answered.
+    /// Performs the HTTP/2 handshake. The connection remains open until all clones are dropped and all in-flight calls
+    /// complete.
     pub(crate) async fn begin(stream: Box<dyn ServerStream>) -> io::Result<Self> {
         let begun = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -75,7 +75,7 @@ impl ServerConnection {
         })
     }
 
-    /// Liveness check of the server.
+    /// Returns the liveness checker for this connection's server.
     pub(crate) fn pulse(&self) -> ServerLiveness {
         self.pulse.clone()
     }
@@ -89,8 +89,8 @@ impl ServerConnection {
         &mut self,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, SendFailure> {
-        // As HTTP/1.1 the request has no `:authority`, just like a forwarded HTTP/1 request; the server does not need
-        // one.
+        // Mark the request as HTTP/1.1 so that it can be sent without `:authority`, like a forwarded HTTP/1 request.
+        // The server does not need that header.
         *request.version_mut() = Version::HTTP_11;
         if let Err(cause) = self.sender.ready().await {
             return Err(SendFailure::NotSent(describe(&cause)));
@@ -109,12 +109,12 @@ impl ServerConnection {
     }
 }
 
-/// Whether the server states that it has not processed the request (REFUSED_STREAM or GOAWAY, RFC 9113 §8.7).
+/// Returns `true` if the server reported that it did not process the request (REFUSED_STREAM or GOAWAY, RFC 9113 §8.7).
 fn was_refused(error: &hyper::Error) -> bool {
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         if let Some(h2) = cause.downcast_ref::<h2::Error>() {
-            // h2 gives the error of a graceful GOAWAY only to the streams after the last one that the server has accepted.
+            // h2 reports a graceful GOAWAY as an error only on streams that the server did not accept.
             let is_too_late =
                 h2.is_go_away() && h2.is_remote() && h2.reason() == Some(h2::Reason::NO_ERROR);
             return is_too_late || h2.reason() == Some(h2::Reason::REFUSED_STREAM);

@@ -1,8 +1,8 @@
-//! Other datacenters: the way to their servers, and cached views of their catalogs.
+//! Server clients and cached catalog views for remote datacenters.
 //!
-//! Owns: one [`ServerClient`] and one [`CatalogViews`] for each datacenter, created at their first use.
-//! Never: finds datacenters or connects to them. The agent passes the list in, and a [`DatacenterConnector`]. On a client
-//! agent, its own servers are the servers of every datacenter: they forward the connections.
+//! One [`ServerClient`] and one [`CatalogViews`] are created for each datacenter on first use. This module does not
+//! discover or dial datacenters: the agent supplies the list and a [`DatacenterConnector`]. A client agent reaches
+//! every datacenter through its local servers, which forward the connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::config::{ClientConfig, DialResult, ReportedServers, ServerDialer};
 use crate::server_client::{AgentTokenSource, ServerClient};
 use crate::views::{CatalogViews, SubscriptionStreams, ViewsConfig};
 
-/// Maximum number of other datacenters; further ones are ignored.
+/// Maximum number of remote datacenters. Any beyond this limit are ignored.
 const DATACENTERS_MAX: usize = 256;
-/// Longest time that a name in an unknown datacenter waits for an update of the list.
+/// Maximum time that a lookup in an unknown datacenter waits for the datacenter list to be refreshed.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A datacenter, and the servers through which it is reached.
@@ -38,25 +38,25 @@ pub struct ReachableDatacenter {
 
 /// Opens connections to other datacenters.
 pub trait DatacenterConnector: Send + Sync + 'static {
-    /// As [`ServerDialer::dial`], for a connection to `datacenter`.
+    /// Like [`ServerDialer::dial`], but connects to `datacenter`.
     fn dial(&self, datacenter: &str, address: &str) -> BoxFuture<'static, DialResult>;
 
-    /// The streams of views over the connections of `client`.
+    /// Returns a factory for view subscription streams that uses the connections of `client`.
     fn view_streams(&self, client: ServerClient) -> Arc<dyn SubscriptionStreams>;
 }
 
-/// What connections to other datacenters have in common.
+/// Settings shared by all remote datacenters.
 pub struct RemoteDatacentersConfig {
     pub client: ClientConfig,
-    /// `datacenter` is replaced, and the views are kept in memory only.
+    /// Template for the view settings. The `datacenter` field is overridden, and remote views are never persisted.
     pub views: ViewsConfig,
-    /// The agent's token, with which views are read.
+    /// The agent token, used to read views.
     pub agent_token: AgentTokenSource,
     pub clock: Arc<dyn Clock>,
     pub stop: CancellationToken,
 }
 
-/// The other datacenters. Cheap to clone.
+/// Handle to all remote datacenters. Cheap to clone.
 #[derive(Clone)]
 pub struct RemoteDatacenters {
     inner: Arc<RemoteDatacentersInner>,
@@ -66,14 +66,14 @@ struct RemoteDatacentersInner {
     config: RemoteDatacentersConfig,
     connector: Arc<dyn DatacenterConnector>,
     runtime: Handle,
-    /// The nearest first; `None` until the list is known.
+    /// The remote datacenters, nearest first. `None` until the list has been received.
     known: Mutex<Option<Vec<RemoteDatacenter>>>,
-    /// Changes when the list gets or loses a datacenter.
+    /// Notified when a datacenter is added to or removed from the list.
     listed: watch::Sender<()>,
     /// Notified when an unknown datacenter is requested.
     missed: Notify,
-    /// On the monotonic clock: until when the list certainly has all datacenters. `None` on servers, whose list is always
-    /// up to date.
+    /// Monotonic time until which the datacenter list is known to be complete. `None` on servers, where the list is
+    /// always up to date.
     complete_until: watch::Sender<Option<Duration>>,
     metrics: DatacenterMetrics,
 }
@@ -83,11 +83,11 @@ struct RemoteDatacenter {
     link: Option<DatacenterLink>,
 }
 
-/// What is created at the first use of a datacenter.
+/// The client and views for a datacenter, created on first use.
 struct DatacenterLink {
     client: ServerClient,
     views: Option<CatalogViews>,
-    /// Ends the tasks when the datacenter is gone.
+    /// Stops the background tasks when the datacenter is removed.
     stop: CancellationToken,
 }
 
@@ -105,7 +105,8 @@ struct DatacenterMetrics {
 }
 
 impl RemoteDatacenters {
-    /// Knows no datacenter yet; see [`RemoteDatacenters::set_datacenters`]. Needs a tokio runtime.
+    /// Creates an instance with no datacenters; see [`RemoteDatacenters::set_datacenters`]. Must be called within a
+    /// tokio runtime.
     #[must_use]
     pub fn new(config: RemoteDatacentersConfig, connector: Arc<dyn DatacenterConnector>) -> Self {
         Self {
@@ -142,7 +143,8 @@ impl RemoteDatacenters {
         );
     }
 
-    /// Sets the other datacenters, the nearest first. Connections to those that remain stay open.
+    /// Replaces the list of remote datacenters, ordered nearest first. Connections to datacenters that are still listed
+    /// remain open.
     pub fn set_datacenters(&self, mut now: Vec<ReachableDatacenter>) {
         now.truncate(DATACENTERS_MAX);
         let mut known = self.inner.known.lock();
@@ -169,38 +171,39 @@ impl RemoteDatacenters {
         }
     }
 
-    /// Confirms that the list has just been updated, by a request to a server. For this `time`, a datacenter that it lacks
-    /// does not exist; after that, DNS waits for the next update.
+    /// Records that the datacenter list was just fetched from a server. For the next `time`, unlisted datacenters are
+    /// treated as nonexistent. After that, DNS lookups for them wait for the next refresh.
     pub fn confirm_list(&self, time: Duration) {
         let until = self.inner.config.clock.monotonic() + time;
         self.inner.complete_until.send_replace(Some(until));
     }
 
-    /// Whether a datacenter may be missing in the list only because it is new.
+    /// Returns `true` if the list is old enough that it may be missing a newly added datacenter.
     fn is_outdated(&self) -> bool {
         let complete_until = *self.inner.complete_until.borrow();
         complete_until.is_some_and(|until| self.inner.config.clock.monotonic() >= until)
     }
 
-    /// Whether the list of datacenters has come. Until then, each may exist.
+    /// Returns `true` once the datacenter list has been received. Before that, any datacenter may exist.
     #[must_use]
     pub fn is_listed(&self) -> bool {
         self.inner.known.lock().is_some()
     }
 
-    /// Changes when a datacenter is new or gone, and when the list comes.
+    /// Returns a receiver that is notified when the list is first received and whenever a datacenter is added or
+    /// removed.
     #[must_use]
     pub fn list_changes(&self) -> watch::Receiver<()> {
         self.inner.listed.subscribe()
     }
 
-    /// Names of the other datacenters, the nearest first.
+    /// Returns the names of the remote datacenters, nearest first.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         DatacenterDirectory::names(self).unwrap_or_default()
     }
 
-    /// Calls to a datacenter's servers; `None`: there is no such datacenter.
+    /// Returns a client for the servers of `datacenter`, or `None` if the datacenter is unknown.
     #[must_use]
     pub fn client(&self, datacenter: &str) -> Option<ServerClient> {
         self.with_link(datacenter, |link| link.client.clone())
@@ -214,7 +217,8 @@ impl RemoteDatacenters {
         }
     }
 
-    /// Cached views of a datacenter's catalog, as a client agent there has them; `None`: there is no such datacenter.
+    /// Returns cached views of the catalog of `datacenter`, equivalent to the views of a client agent in that
+    /// datacenter. Returns `None` if the datacenter is unknown.
     #[must_use]
     pub fn views(&self, datacenter: &str) -> Option<CatalogViews> {
         let inner = &self.inner;
@@ -235,7 +239,7 @@ impl RemoteDatacenters {
         })
     }
 
-    /// Resolves when a datacenter was requested that is not in the list, which may be outdated.
+    /// Waits until an unlisted datacenter is requested, which suggests that the list is stale.
     pub async fn missed(&self) {
         self.inner.missed.notified().await;
     }
@@ -304,8 +308,8 @@ impl DatacenterDirectory for RemoteDatacenters {
     }
 }
 
-/// The catalog of a datacenter that is not in the list, until the list has been updated. If it is not there then either, the
-/// catalog is empty.
+/// Placeholder catalog for an unlisted datacenter, used while waiting for the list to be refreshed. If the refreshed
+/// list does not contain the datacenter either, the catalog is empty.
 struct AwaitedCatalog {
     datacenters: RemoteDatacenters,
     name: String,
@@ -327,7 +331,7 @@ impl CatalogView for AwaitedCatalog {
 
     async fn wait(&self, topic: &ViewTopic) {
         let mut updates = self.updates.clone();
-        // Without an update in time, the catalog stays unknown.
+        // If the list is not refreshed in time, the catalog state remains `Unknown`.
         let _ = tokio::time::timeout(LIST_TIMEOUT, updates.changed()).await;
         if let Some(views) = self.datacenters.views(&self.name) {
             CatalogView::wait(&views, topic).await;
@@ -359,7 +363,7 @@ mod tests {
     use super::*;
     use crate::views::SubscriptionReplies;
 
-    /// Reaches nothing.
+    /// A connector that fails every connection attempt.
     struct CutOff;
 
     impl DatacenterConnector for CutOff {
@@ -400,7 +404,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_datacenter_keeps_its_connections_until_it_is_gone() {
+    async fn datacenter_connections_are_kept_until_datacenter_is_removed() {
         let config = RemoteDatacentersConfig {
             client: ClientConfig {
                 hold_timeout: Duration::from_secs(1),

@@ -1,9 +1,10 @@
-//! Errors of calls to the servers.
+//! Error types for calls to the servers.
 
-/// Why a call got no response. Each variant tells whether the call may have been executed, and whether a retry is safe.
+/// The reason that a call received no response. Each variant documents whether the call may have been executed and
+/// whether it is safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServerCallError {
-    /// No server of this datacenter is alive in gossip, or answers. Nothing was sent.
+    /// No server in this datacenter is alive in gossip or responds to probes. The call was not sent.
     #[error("No known Consul servers")]
     NoServers,
     /// No server accepted the call within `performance.rpc_hold_timeout`. Nothing was executed; safe to retry.
@@ -14,7 +15,8 @@ pub enum ServerCallError {
         "the outcome of this call is not known ({0}): it may or may not have been executed; read before retrying"
     )]
     Unknown(String),
-    /// The call was sent, perhaps more than once, but there was no response. It changes nothing; safe to retry.
+    /// The call was sent, possibly more than once, but there was no response. The call is idempotent, so it is safe to
+    /// retry.
     #[error("rpc error making call: {0}")]
     Unanswered(String),
     /// Too many calls are in flight. Nothing was sent; retry later.
@@ -22,13 +24,13 @@ pub enum ServerCallError {
         "too many calls to the servers at once, limit {0}: raise limits.rpc_max_calls or send fewer requests"
     )]
     TooMany(usize),
-    /// The client did not send the body that it had announced. The call may have been executed.
+    /// The client's request body ended early. The call may have been executed.
     #[error("the request body ended early")]
     Body,
 }
 
 impl ServerCallError {
-    /// The value of the metric's `reason` label.
+    /// Returns the value for the `reason` metric label.
     pub(crate) const fn reason(&self) -> &'static str {
         match self {
             Self::NoServers => "no_servers",

@@ -1,8 +1,8 @@
-//! Probes the servers that gossip counts as failed. Gossip has ports and timers of its own, so such a server may work:
-//! behind a firewall that drops gossip, or just after its restart.
+//! Probes servers that gossip reports as failed.
 //!
-//! Owns: when these servers are probed.
-//! Never: delays a call. Without a server that is alive or answers, calls fail at once.
+//! Gossip uses separate ports and timers, so such a server may still be usable, for example behind a firewall that
+//! drops gossip traffic or just after a restart. Probing never delays a call: calls fail immediately if no server is
+//! alive or responding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use crate::config::{ReportedServers, ServerAddress};
 use crate::pool::ServerPool;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection that takes longer is still opened, and the next round uses it.
+/// Time that a probe waits for a connection. A slower connection attempt continues in the background and is used by the
+/// next round of probes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps each failed server in the pool for as long as it answers. Never returns.
+/// Probes the failed servers periodically and keeps the responsive servers in the pool. Never returns.
 pub(crate) async fn probe_failed_servers(pool: &Arc<ServerPool>) {
     let mut changes = pool.reported.subscribe();
     loop {
@@ -36,8 +37,8 @@ pub(crate) async fn probe_failed_servers(pool: &Arc<ServerPool>) {
     }
 }
 
-/// An agent that has a live server opens no connection to a failed one. That may have failed from overload, and would get
-/// a handshake from every agent.
+/// Returns `true` if the failed `server` should be probed. An agent that is connected to a live server does not open
+/// new connections to failed servers, because they may be overloaded and would receive a handshake from every agent.
 fn is_needed(pool: &ServerPool, reported: &ReportedServers, server: &ServerAddress) -> bool {
     let is_connected = |server: &ServerAddress| pool.open_connection(&server.address).is_some();
     is_connected(server) || !reported.alive.iter().any(is_connected)

@@ -1,11 +1,17 @@
-//! The client role: connects a client agent to the servers.
+//! The client role, which connects a client agent to the servers.
 //!
-//! Owns: pooled connections, server selection and the retry policy; the agent's own typed requests (catalog rows of a
-//! node, registrations, coordinates, observations, permissions of tokens); and two caches. The [`views`] answer DNS
-//! queries and cached reads, and configure the mesh, also while no server can be reached. `node_cache` has the rows with
-//! which the agent compares its own registrations. [`datacenters`] has all of this for each other datacenter.
-//! Never: uses Raft or gossip (the list of servers and a way to connect are passed in), parses user input, or retries a
-//! request that may have been executed, unless it is idempotent.
+//! This crate provides:
+//!
+//! - Connection pooling, server selection and the retry policy.
+//! - The agent's internal typed requests: a node's catalog rows, registrations, coordinates, observations and token
+//!   permissions.
+//! - The [`views`] cache, which serves DNS queries, cached reads and mesh configuration, even while no server is
+//!   reachable.
+//! - `node_cache`, which holds the catalog rows that the agent compares with its local registrations.
+//! - [`datacenters`], which provides the same for each remote datacenter.
+//!
+//! The crate does not use Raft or gossip, or parse user input: the caller supplies the server list and a dialer. A
+//! request that may have been executed is retried only if it is idempotent.
 
 #![forbid(unsafe_code)]
 

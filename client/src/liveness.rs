@@ -1,7 +1,7 @@
-//! Detects servers that no longer respond while calls wait for them.
+//! Detects servers that stop responding while calls are in flight.
 //!
-//! Owns: probing a connection: one probe at a time, however many calls wait, and none while responses arrive.
-//! Never: closes the connection: a busy server may still respond.
+//! At most one probe is in flight per connection, regardless of the number of waiting calls, and no probe is sent while
+//! responses are arriving. The connection is never closed here, because a busy server may still respond.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,11 @@ use tonic::body::Body;
 const PROBE_AFTER: Duration = Duration::from_millis(700);
 /// Timeout for the response to a probe.
 const PROBE_LIMIT: Duration = Duration::from_millis(900);
-/// No server implements this method, so each one returns an error at once, which is all that a probe needs.
+/// Path of the probe request. No server implements this method, so a live server immediately returns an error, which is
+/// enough to prove liveness.
 pub(crate) const PROBE_PATH: &str = "/weft.v1.Agents/Probe";
 
-/// Liveness of a connection's server; shared by all calls of the connection.
+/// Tracks whether a connection's server is responsive. Shared by all calls on the connection.
 #[derive(Clone)]
 pub(crate) struct ServerLiveness {
     sender: SendRequest<Body>,
@@ -50,8 +51,8 @@ impl ServerLiveness {
         self.state.lock().last_response = Instant::now();
     }
 
-    /// Returns once the server has responded neither to calls for a while nor to a probe. Call it only while a request
-    /// is in flight.
+    /// Waits until the server has sent no response for `PROBE_AFTER` and then fails a probe. Call this only while a
+    /// request is in flight.
     pub(crate) async fn wait_until_silent(&self) {
         let mut pause = PROBE_AFTER;
         loop {
@@ -67,14 +68,14 @@ impl ServerLiveness {
         }
     }
 
-    /// Whether the server responds to a probe in time.
+    /// Probes the server. The returned future resolves to `true` if the server responds in time.
     pub(crate) fn probe(&self) -> Shared<BoxFuture<'static, bool>> {
         let mut state = self.state.lock();
         if let Some(probe) = &state.probe {
             return probe.clone();
         }
         let pulse = self.clone();
-        // Run in a task of its own: if the first caller gives up, the others still wait for the result.
+        // Spawn a task, so that other callers still receive the result if the first caller is cancelled.
         let probing = tokio::spawn(async move {
             let answered = tokio::time::timeout(PROBE_LIMIT, pulse.send_probe()).await;
             let is_alive = answered.unwrap_or(false);

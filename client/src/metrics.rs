@@ -1,6 +1,6 @@
 //! Metrics of the client role.
 //!
-//! Owns: the counters, registered once. Never: uses a label value that a user can choose.
+//! The counters are registered once. Label values never come from user input.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;

@@ -1,7 +1,7 @@
-//! Caches the catalog rows of some nodes: this agent's own, and those that its alias checks follow.
+//! Caches the catalog rows of the local node and of the nodes that its alias checks refer to.
 //!
-//! Owns: a partial [`CatalogState`] with these rows, which the same code can read as a server's complete one.
-//! Never: holds rows of other nodes: their absence from this state means nothing.
+//! The rows are stored in a partial [`CatalogState`], so the code that reads a server's complete state can read them
+//! too. A node that is missing from this state may still exist in the catalog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use weft_proto::v1::stamped::Command;
 
 use crate::error::ServerCallError;
 
-/// Why the rows of a node, or the permissions of a token, could not be fetched.
+/// Error returned when a node's rows or a token's permissions cannot be fetched.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RowsError {
-    /// No server answered.
+    /// No server responded.
     #[error(transparent)]
     Call(#[from] ServerCallError),
-    /// A server refused to return them. For rows, the text names the missing permission.
+    /// A server rejected the request. For a request for rows, the message names the missing permission.
     #[error("{0}")]
     Refused(String),
 }
@@ -30,7 +30,7 @@ pub enum RowsError {
 /// The cached rows, and the state built from them.
 pub(crate) struct NodeCache {
     rows: Mutex<BTreeMap<String, v1::NodeRowsReply>>,
-    /// Number of users of each node's rows.
+    /// Reference count for each node's rows.
     users: Mutex<BTreeMap<String, usize>>,
     state: ArcSwap<CatalogState>,
     hub: WatchHub,
@@ -58,7 +58,7 @@ impl NodeCache {
         &self.hub
     }
 
-    /// Number of nodes in the whole catalog, as of the last response.
+    /// Returns the number of nodes in the whole catalog, as of the last response.
     pub(crate) fn nodes(&self) -> usize {
         self.nodes.load(Ordering::Relaxed)
     }
@@ -87,7 +87,7 @@ impl NodeCache {
         }
     }
 
-    /// Adds a user of the rows of `node`.
+    /// Increments the reference count for the rows of `node`.
     pub(crate) fn add_user(&self, node: &str) {
         *self
             .users
@@ -96,7 +96,7 @@ impl NodeCache {
             .or_default() += 1;
     }
 
-    /// Keeps the rows of this agent's own node forever.
+    /// Pins the rows of the local node so that they are never evicted.
     pub(crate) fn keep_forever(&self, node: &str) {
         const FOR_EVER: usize = usize::MAX / 2;
         let mut wanted = self.users.lock();
@@ -106,7 +106,7 @@ impl NodeCache {
         }
     }
 
-    /// Removes a user of the rows; after the last one, the rows are dropped.
+    /// Decrements the reference count for the rows of `node`, and drops the rows when it reaches zero.
     pub(crate) fn remove_user(&self, node: &str) {
         let mut wanted = self.users.lock();
         let key = node.to_ascii_lowercase();
@@ -136,7 +136,8 @@ impl NodeCache {
                 command: Some(command),
                 ..v1::Stamped::default()
             };
-            // Cannot fail with a server of the same version: it has already applied these commands.
+            // This cannot fail if the server runs the same version, because the server has already applied these
+            // commands.
             if let Err(error) = catalog.apply(LogIndex(at as u64 + 1), &stamped) {
                 tracing::error!(%error, "cannot apply catalog rows from a server; is its version newer than this agent's?");
             }
@@ -147,7 +148,7 @@ impl NodeCache {
     }
 }
 
-/// Whether a response brings no change for the node. The number of all nodes does not matter here.
+/// Returns `true` if `reply` contains no changes for the node. The total node count is ignored.
 fn same(known: &v1::NodeRowsReply, reply: &v1::NodeRowsReply) -> bool {
     known.index == reply.index
         && known.coordinate == reply.coordinate
@@ -155,7 +156,7 @@ fn same(known: &v1::NodeRowsReply, reply: &v1::NodeRowsReply) -> bool {
         && known.checks.len() == reply.checks.len()
 }
 
-/// Converts the rows to the commands that create them.
+/// Converts a node's rows to the catalog commands that recreate them.
 fn commands(reply: &v1::NodeRowsReply) -> impl Iterator<Item = Command> {
     let register = |service: Option<&v1::Service>, checks: Vec<v1::Check>| {
         reply.node.clone().map(|node| {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_rows_of_a_node_are_read_like_the_catalog() {
+    fn cached_node_rows_are_readable_as_catalog_state() {
         let mirror = NodeCache::default();
         mirror.take("C1", reply(10, &["web", "db"]));
         let state = mirror.state();
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_wakes_the_watchers_of_the_node() {
+    fn update_wakes_node_watchers() {
         let mirror = NodeCache::default();
         mirror.take("c1", reply(10, &["web"]));
         let trace = ReadTrace::on();

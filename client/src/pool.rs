@@ -1,7 +1,7 @@
 //! A pool of shared connections to the servers, opened on demand.
 //!
-//! Owns: at most one connection per server that accepts new calls, and the log messages about failed connections.
-//! Never: sends requests itself.
+//! The pool holds at most one connection per server for new calls, and logs connection failures. It does not send
+//! requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,8 +18,8 @@ use crate::connection::ServerConnection;
 use crate::metrics::ClientMetrics;
 use crate::servers::ServerOrder;
 
-/// After a server has refused the connection, its error is repeated for this long without a new attempt: a wrong
-/// certificate or datacenter does not correct itself, and each attempt costs the server a handshake.
+/// How long to cache the error after a server rejects a connection. A wrong certificate or datacenter is unlikely to be
+/// transient, and each attempt costs the server a handshake.
 const REFUSED_FOR: Duration = Duration::from_secs(2);
 
 /// A connection that is open or being opened.
@@ -27,12 +27,12 @@ type ConnectionSlot = Shared<BoxFuture<'static, Result<Arc<ServerConnection>, Ar
 
 pub(crate) struct ServerPool {
     pub(crate) reported: watch::Sender<ReportedServers>,
-    /// The servers that get calls: those that are alive, and failed ones that answer.
+    /// The servers eligible for calls: live servers, and failed servers that respond to probes.
     pub(crate) servers: Mutex<ServerOrder>,
     slots: Mutex<BTreeMap<String, ConnectionSlot>>,
-    /// The last logged connection error of each server, to log it only once.
+    /// The last connection error logged for each server, used to suppress duplicate log messages.
     logged_errors: Mutex<BTreeMap<String, Arc<str>>>,
-    /// Servers that refused a connection a moment ago, and why.
+    /// Servers that recently rejected a connection, with the error message.
     refused: Mutex<BTreeMap<String, Arc<str>>>,
     dial: Arc<dyn ServerDialer>,
     metrics: Arc<ClientMetrics>,
@@ -51,7 +51,8 @@ impl ServerPool {
         }
     }
 
-    /// Updates the list of servers from gossip. One that has just failed stays, behind the live ones, until it is probed.
+    /// Updates the server list from gossip. A server that has just failed remains in the list, after the live servers,
+    /// until it is probed.
     pub(crate) fn set_servers(&self, now: ReportedServers) {
         let mut servers = self.servers.lock();
         if *self.reported.borrow() == now {
@@ -75,7 +76,7 @@ impl ServerPool {
         self.reported.send_replace(now);
     }
 
-    /// Records the result of probing a server, unless gossip no longer counts it as failed.
+    /// Records the result of probing a server, unless gossip no longer reports the server as failed.
     pub(crate) fn set_failed_server_usable(&self, server: &ServerAddress, is_usable: bool) {
         let mut servers = self.servers.lock();
         let is_failed = self.reported.borrow().failed.contains(server);
@@ -93,7 +94,7 @@ impl ServerPool {
         servers.move_to_end(&server.address);
     }
 
-    /// Calls to a server that is gone are moved to another one if that is safe.
+    /// Replaces the list of usable servers. In-flight calls to removed servers fail over if they are safe to retry.
     fn set_usable(&self, servers: &mut ServerOrder, usable: &[ServerAddress]) {
         let gone = servers.set(usable);
         self.metrics
@@ -105,7 +106,7 @@ impl ServerPool {
         }
     }
 
-    /// Marks the server as gone. Calls that can be retried elsewhere do so now.
+    /// Marks the server as unreachable, so that retryable calls fail over immediately.
     fn mark_lost(&self, address: &str) {
         let slot = self.slots.lock().remove(address);
         if let Some(Ok(connection)) = slot.and_then(|slot| slot.peek().cloned()) {
@@ -114,18 +115,18 @@ impl ServerPool {
         self.count();
     }
 
-    /// Sends no new calls over the connection to `address`; calls in flight continue.
+    /// Removes the connection to `address` from the pool. In-flight calls continue.
     pub(crate) fn release(&self, address: &str) {
         self.slots.lock().remove(address);
         self.count();
     }
 
-    /// Servers with a connection that is open or being opened.
+    /// Returns the addresses of servers with an open or pending connection.
     pub(crate) fn connected(&self) -> Vec<String> {
         self.slots.lock().keys().cloned().collect()
     }
 
-    /// The connection to `address`, opened on demand. Concurrent callers share one attempt.
+    /// Returns the connection to `address`, opening it if necessary. Concurrent callers share one connection attempt.
     pub(crate) async fn connection(
         self: &Arc<Self>,
         address: &str,
@@ -147,7 +148,7 @@ impl ServerPool {
         slot.await
     }
 
-    /// The connection to `address`, if it is open.
+    /// Returns the connection to `address` if it is already open.
     pub(crate) fn open_connection(&self, address: &str) -> Option<Arc<ServerConnection>> {
         let slots = self.slots.lock();
         let made = slots.get(address)?.peek()?;
@@ -156,7 +157,7 @@ impl ServerPool {
 
     fn begin(self: &Arc<Self>, address: String) -> ConnectionSlot {
         let pool = Arc::clone(self);
-        // Run in a task of its own: if the first caller gives up, the others still wait for the connection.
+        // Spawn a task, so that other callers still receive the connection if the first caller is cancelled.
         let made = tokio::spawn(async move {
             let stream = pool.dial.dial(&address).await;
             let made = match stream {
@@ -206,8 +207,8 @@ impl ServerPool {
         });
     }
 
-    /// Records that the server accepted a call but did not answer, or not in time. Logged once until there is a new
-    /// connection.
+    /// Logs that the server accepted a call but did not respond in time. Repeats of the same error are suppressed until
+    /// a new connection is opened.
     pub(crate) fn log_no_answer(&self, address: &str, why: &str) {
         let known = self
             .logged_errors
@@ -227,7 +228,7 @@ impl ServerPool {
     }
 }
 
-/// Whether the connection is open or still being opened.
+/// Returns `true` if the connection is open or still being opened.
 fn is_good(slot: &ConnectionSlot) -> bool {
     slot.peek().is_none_or(is_usable)
 }
@@ -240,7 +241,7 @@ fn is_usable(made: &Result<Arc<ServerConnection>, Arc<str>>) -> bool {
     made.as_ref().is_ok_and(|connection| !connection.is_lost())
 }
 
-/// The value of the metric's `reason` label.
+/// Returns the value for the `reason` metric label.
 fn reason(cause: &io::Error) -> &'static str {
     match cause.kind() {
         io::ErrorKind::ConnectionRefused

@@ -1,7 +1,7 @@
-//! Forwards whole HTTP requests to the servers.
+//! Forwards HTTP requests to the servers.
 //!
-//! Owns: the conversion between the types of the agent and those of a call.
-//! Never: selects a server or retries; [`crate::call`] does.
+//! Converts between the agent's relay types and the call types. Server selection and retries are handled by
+//! [`crate::call`].
 
 use async_trait::async_trait;
 use http_body_util::BodyExt as _;

@@ -1,8 +1,8 @@
-//! The agent's own requests to the servers: catalog rows of a node, registrations, coordinates, observations, and the
-//! permissions of tokens.
+//! The agent's internal requests to the servers: a node's catalog rows, registrations, coordinates, observations and
+//! token permissions.
 //!
-//! Owns: the typed requests, and what their failures mean.
-//! Never: decides what is registered, or chooses a server.
+//! This module builds the typed requests and interprets their errors. It does not decide what to register or which
+//! server to use.
 
 use std::time::Duration;
 
@@ -22,18 +22,18 @@ use crate::node_cache::RowsError;
 use crate::server_client::ServerClient;
 
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// Longest time that a server waits for a change of a node's rows.
+/// Maximum time that a server blocks while waiting for a node's rows to change.
 const FOLLOW_WAIT: Duration = Duration::from_mins(5);
-/// Pause after the rows of a node could not be fetched.
+/// Retry delay after a failure to fetch a node's rows.
 const FOLLOW_RETRY: Duration = Duration::from_secs(3);
 
-/// Why it is not certain that a registration is in the catalog.
+/// Error returned when a write to the catalog failed or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SyncError {
-    /// No server answered.
+    /// No server responded.
     #[error(transparent)]
     Call(#[from] ServerCallError),
-    /// A server answered that the write failed.
+    /// A server reported that the write failed.
     #[error("{}", .0.message)]
     Write(v1::WriteFailure),
 }
@@ -43,7 +43,7 @@ impl ServerClient {
         agents_client(self.channel(limit))
     }
 
-    /// Brings the rows of this agent's own `node` in [`ServerClient::state`] up to date, with a linearizable read.
+    /// Refreshes the rows of the local `node` in [`ServerClient::state`] using a linearizable read.
     pub async fn refresh(&self, node: &str) -> Result<(), RowsError> {
         self.inner.node_cache.keep_forever(node);
         self.rows(node, 0).await.map(drop)
@@ -67,7 +67,8 @@ impl ServerClient {
         Ok(index)
     }
 
-    /// The permissions of the token whose secret has this SHA-256 hash; empty: of the anonymous token.
+    /// Fetches the permissions of a token, identified by the SHA-256 hash of its secret. An empty hash selects the
+    /// anonymous token.
     pub async fn resolve_token(
         &self,
         secret_hash: &[u8],
@@ -81,7 +82,7 @@ impl ServerClient {
         Ok(reply.into_inner())
     }
 
-    /// Brings the rows of any node up to date, and keeps them so until the returned guard is dropped.
+    /// Fetches the rows of `node` and keeps them up to date until the returned guard is dropped.
     pub async fn follow(&self, node: &str) -> Result<DropGuard, RowsError> {
         let mut index = self.rows(node, 0).await?;
         self.inner.node_cache.add_user(node);
@@ -112,8 +113,10 @@ impl ServerClient {
         Ok(stop.drop_guard())
     }
 
-    /// Sends a registration or deregistration to the catalog. It is idempotent, and is retried until a server has
-    /// answered. `token`: secret of the token that has the rights for it; empty: the anonymous token.
+    /// Sends a registration or deregistration to the catalog. The request is idempotent and is retried until a server
+    /// responds.
+    ///
+    /// `token` is the secret of the ACL token that authorizes the write, or an empty string for the anonymous token.
     pub async fn sync(&self, command: Command, token: &str) -> Result<v1::Outcome, SyncError> {
         let stamped = v1::Stamped {
             command: Some(command),
@@ -146,7 +149,7 @@ impl ServerClient {
         }
     }
 
-    /// Reports a network coordinate. A lost report is not repeated: the next change of the coordinate replaces it.
+    /// Reports a network coordinate. A lost report is not resent, because the next coordinate update supersedes it.
     pub async fn report_coordinate(&self, coordinate: v1::Coordinate) -> Result<(), SyncError> {
         let request = v1::ReportCoordinateRequest {
             coordinate: Some(coordinate.clone()),
@@ -166,8 +169,8 @@ impl ServerClient {
         }
     }
 
-    /// Reports observations to the server with this node name, which has requested them. The report is sent once: the
-    /// next one replaces it.
+    /// Sends observations to the server named `server_name`, which requested them. The report is not retried, because
+    /// the next report supersedes it.
     pub async fn report(
         &self,
         report: v1::NodeReport,
@@ -199,13 +202,13 @@ fn call_failed(status: &Status) -> ServerCallError {
     call_error(status).unwrap_or_else(unanswered)
 }
 
-/// Whether none of the contacted servers had a leader, so that nothing was written.
+/// Returns `true` if the write was not executed because no contacted server had a leader.
 fn has_no_leader(status: &Status) -> bool {
     let reason = status.metadata().get("x-weft-reason");
     reason.is_some_and(|reason| reason.as_bytes() == b"raft.no_leader")
 }
 
-/// The client's own error inside `status`, if the status does not come from a server.
+/// Extracts the client-side error from `status`, if the status did not originate from a server.
 fn call_error(status: &Status) -> Option<ServerCallError> {
     let mut source = std::error::Error::source(status);
     while let Some(cause) = source {

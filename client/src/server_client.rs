@@ -1,7 +1,7 @@
-//! The client role's handle: which servers there are, and which of them receives calls.
+//! Handle to the client role, which tracks the known servers and selects the server that receives calls.
 //!
-//! Owns: what all calls share, and the times at which the order of the servers changes.
-//! Never: sends a request. [`call`](crate::call) does that, and [`requests`](crate::requests) has the agent's own.
+//! Holds the state shared by all calls and schedules rebalancing. Requests are sent by [`call`](crate::call), and the
+//! agent's internal requests are defined in [`requests`](crate::requests).
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,11 +19,12 @@ use crate::node_cache::NodeCache;
 use crate::pool::ServerPool;
 use crate::shared_request_state::LargeReads;
 
-/// Interval at which a new random order of the servers is chosen; up to half of it is added at random. Servers that
-/// were restarted thus get their share of agents (Consul docs: two minutes at least).
+/// Interval between reshuffles of the server order, extended by up to 50% jitter. Reshuffling gives restarted servers
+/// their share of agents. The Consul docs specify at least two minutes.
 const REBALANCE_EVERY: Duration = Duration::from_secs(120);
 
-/// Returns the secret of the agent's token, as it is now; empty: none. The token may change while the agent runs.
+/// Returns the current secret of the agent token, or an empty string if there is no token. The token may change at
+/// runtime.
 pub type AgentTokenSource = Arc<dyn Fn() -> Arc<str> + Send + Sync>;
 
 /// Handle to the running client role. Cheap to clone.
@@ -41,7 +42,7 @@ pub(crate) struct ServerClientInner {
     pub(crate) node_cache: Arc<NodeCache>,
     pub(crate) large_reads: LargeReads,
     agent_token: OnceLock<AgentTokenSource>,
-    /// End of the wait for the first server, on the monotonic clock.
+    /// Monotonic deadline for waiting until the first server is discovered.
     joining_until: OnceLock<Duration>,
 }
 
@@ -67,14 +68,14 @@ impl ServerClient {
         }
     }
 
-    /// Sets the token for the agent's own requests: rows of nodes, coordinates and views. Call it once, right after the
-    /// start; until then these requests have no token.
+    /// Sets the token for the agent's internal requests (node rows, coordinates and views). Call this once, right after
+    /// startup. Until then, these requests are sent without a token.
     pub fn set_agent_token(&self, source: AgentTokenSource) {
-        // Called once.
+        // Ignore the result, because this method is only called once.
         let _ = self.inner.agent_token.set(source);
     }
 
-    /// Secret of the agent's token; empty: none.
+    /// Returns the secret of the agent token, or an empty string if there is no token.
     #[must_use]
     pub fn agent_token(&self) -> Arc<str> {
         let source = self.inner.agent_token.get();
@@ -93,14 +94,14 @@ impl ServerClient {
             list.sort_unstable();
             list.dedup();
         }
-        // A new server may have the address of a failed one, and connections are kept by address.
+        // Connections are keyed by address, so drop any failed server that shares its address with a live server.
         let ReportedServers { alive, failed } = &mut servers;
         failed.retain(|old| alive.iter().all(|new| new.address != old.address));
         self.inner.pool.set_servers(servers);
     }
 
-    /// Lets forwarded requests wait for the first server, until the hold time has passed from now. Call it once, if the
-    /// agent is about to join.
+    /// Makes forwarded requests wait until the first server is discovered, for at most the hold timeout from now. Call
+    /// this once, when the agent is about to join a cluster.
     pub fn expect_servers(&self) {
         let until = self.inner.clock.monotonic() + self.inner.config.hold_timeout;
         self.inner.joining_until.get_or_init(|| until);
@@ -113,31 +114,31 @@ impl ServerClient {
         if !left.is_zero() {
             let mut reported = self.inner.pool.reported.subscribe();
             let found = reported.wait_for(|servers| !servers.alive.is_empty());
-            // After the timeout, the call fails for lack of a server.
+            // If the timeout expires, the call fails with `NoServers`.
             let _ = tokio::time::timeout(left, found).await;
         }
     }
 
-    /// Number of known servers.
+    /// Returns the number of known servers.
     #[must_use]
     pub fn known_servers(&self) -> usize {
         self.inner.pool.servers.lock().order().len()
     }
 
-    /// The server that receives calls at present.
+    /// Returns the server that currently receives calls.
     #[must_use]
     pub fn current_server(&self) -> Option<ServerAddress> {
         self.inner.pool.servers.lock().order().first().cloned()
     }
 
-    /// Makes later calls use new connections. Running calls are not affected.
+    /// Makes subsequent calls use new connections. In-flight calls are not affected.
     pub fn reconnect(&self) {
         for address in self.inner.pool.connected() {
             self.inner.pool.release(&address);
         }
     }
 
-    /// Probes failed servers, and regularly chooses a new order of the servers, until `stop`.
+    /// Probes failed servers and periodically reshuffles the server order, until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let rebalancing = async {
             loop {
@@ -154,10 +155,10 @@ impl ServerClient {
         }
     }
 
-    /// Chooses a new random order of the servers. The first one that accepts a connection becomes the current server.
+    /// Reshuffles the server order. The first server that accepts a connection becomes the current server.
     pub async fn rebalance(&self) {
         let pool = &self.inner.pool;
-        // The current order stays in force until a server of the new order has accepted a connection.
+        // Keep using the current order until a server in the new order accepts a connection.
         let order = pool.servers.lock().shuffled();
         if order.len() < 2 {
             return;
@@ -175,8 +176,7 @@ impl ServerClient {
         self.release_others();
     }
 
-    /// Switches from the current server to the next one. Call it when the server has lost its leader or refuses this
-    /// agent.
+    /// Switches to the next server. Call this when the current server has lost its leader or rejects this agent.
     pub fn switch_server(&self) {
         if let Some(first) = self.current_server() {
             self.inner.pool.servers.lock().move_to_end(&first.address);
@@ -194,19 +194,19 @@ impl ServerClient {
         }
     }
 
-    /// The part of the catalog that is cached here: the rows of the followed nodes.
+    /// Returns the locally cached part of the catalog, which contains the rows of the watched nodes.
     #[must_use]
     pub fn state(&self) -> Arc<CatalogState> {
         self.inner.node_cache.state()
     }
 
-    /// Notifies watchers of changes in [`ServerClient::state`].
+    /// Returns the hub that notifies watchers of changes to [`ServerClient::state`].
     #[must_use]
     pub fn hub(&self) -> &WatchHub {
         self.inner.node_cache.hub()
     }
 
-    /// Number of nodes in the whole catalog, as last reported by a server.
+    /// Returns the number of nodes in the whole catalog, as last reported by a server.
     #[must_use]
     pub fn nodes(&self) -> usize {
         self.inner.node_cache.nodes()

@@ -1,8 +1,9 @@
 //! The order in which servers are tried.
 //!
-//! Owns: the list of known servers, shuffled so that agents spread over them; one that failed moves to the end.
-//! Never: opens a connection or reads a clock.
-//! Source: Consul docs, "Consul Architecture": clients choose a server at random and keep to it.
+//! The list is shuffled to spread agents across the servers, and a server that fails is moved to the end. This module
+//! does not open connections or read the clock.
+//!
+//! See "Consul Architecture" in the Consul docs: a client picks a server at random and keeps using it.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -25,8 +26,8 @@ impl ServerOrder {
         }
     }
 
-    /// Sets the usable servers. Returns those that are gone. The remaining ones keep their order, and new
-    /// ones are inserted at random positions.
+    /// Replaces the usable servers and returns the removed servers. Existing servers keep their order, and new servers
+    /// are inserted at random positions.
     pub(crate) fn set(&mut self, now: &[ServerAddress]) -> Vec<ServerAddress> {
         let (stay, gone) = std::mem::take(&mut self.order)
             .into_iter()
@@ -41,12 +42,12 @@ impl ServerOrder {
         gone
     }
 
-    /// The servers in the order in which they are tried.
+    /// Returns the servers in the order in which they are tried.
     pub(crate) fn order(&self) -> &[ServerAddress] {
         &self.order
     }
 
-    /// Moves these servers before all others. Both groups keep their order.
+    /// Moves the `preferred` servers to the front, preserving the relative order within both groups.
     pub(crate) fn prefer(&mut self, preferred: &[ServerAddress]) {
         let others = self.order.extract_if(.., |one| !preferred.contains(one));
         let others: Vec<_> = others.collect();
@@ -61,7 +62,7 @@ impl ServerOrder {
         }
     }
 
-    /// A random order, so that over many agents each server comes first equally often.
+    /// Returns the servers in random order, so that each server is equally likely to be first.
     pub(crate) fn shuffled(&mut self) -> Vec<ServerAddress> {
         let mut order = self.order.clone();
         order.shuffle(&mut self.rng);
@@ -75,7 +76,7 @@ impl ServerOrder {
         }
     }
 
-    /// A random duration up to `most`.
+    /// Returns a random duration between zero and `most`.
     pub(crate) fn jitter(&mut self, most: std::time::Duration) -> std::time::Duration {
         most.mul_f64(self.rng.random_range(0.0..1.0))
     }
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_server_moves_to_the_end_and_the_others_keep_their_order() {
+    fn failed_server_moves_to_end_without_reordering_other_servers() {
         let mut list = ServerOrder::new(1);
         assert_eq!(list.set(&servers(&["a", "b", "c"])), []);
         let first = list.order()[0].clone();
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_spread_over_the_servers() {
+    fn agents_are_distributed_evenly_across_servers() {
         let mut first = std::collections::BTreeMap::new();
         for seed in 0..300 {
             let mut list = ServerOrder::new(seed);

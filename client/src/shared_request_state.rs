@@ -1,7 +1,7 @@
-//! What a connection to a server knows about the requests that it sends together.
+//! Per-connection state for request batching.
 //!
-//! Owns: whether there is a stream for them, and which paths have large responses.
-//! Never: sends anything; [`crate::shared_requests`] does.
+//! Tracks whether a batch stream is open and which paths return large responses. The requests are sent by
+//! [`crate::shared_requests`].
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use weft_proto::v1;
 
-/// A stream is opened when a request follows another one this soon.
+/// A batch stream is opened when two requests arrive within this interval.
 const OPEN_WITHIN: Duration = Duration::from_millis(100);
 /// Number of paths that [`LargeReads`] can remember.
 const LARGE_READS: usize = 1_024;
 
-/// The stream for the requests of one connection; clones share it. It ends once all clones are dropped.
+/// The batch stream of one connection, shared between clones. The stream closes when all clones are dropped.
 #[derive(Clone, Default)]
 pub(crate) struct SharedRequestStream(Arc<Mutex<SharedRequestState>>);
 
 enum SharedRequestState {
-    /// There is no stream. The last request came at this time.
+    /// No stream is open. Contains the time of the last request.
     Closed(Option<Instant>),
-    /// The stream is being opened, or the server does not support it because it has an earlier version.
+    /// The stream is being opened, or the server is too old to support it.
     Unavailable,
     Open {
         queue: mpsc::Sender<QueuedRequest>,
@@ -45,26 +45,27 @@ pub(crate) enum QueuedRequest {
     Cancel(u64),
 }
 
-/// What a request learns about its reply.
+/// Status of the reply to a batched request.
 pub(crate) enum ReplyProgress {
-    /// `None`: the request was not executed.
+    /// The reply arrived. Contains `None` if the request was not executed.
     Arrived(Option<v1::RelayedReply>),
-    /// It takes longer than most, and arrives here.
+    /// The reply is slower than usual and will be delivered through this receiver.
     Late(oneshot::Receiver<Option<v1::RelayedReply>>),
 }
 
-/// How a request is sent.
+/// The way to send the next request: batched or as a separate call.
 pub(crate) enum NextSharedRequest {
-    /// Through this queue, with this id.
+    /// Send the request through this queue, using this ID.
     Queue(u64, mpsc::Sender<QueuedRequest>),
-    /// As a call of its own.
+    /// Send the request as a separate call.
     Alone,
-    /// As a call of its own. Requests are frequent, so the caller has to open a stream for the next ones.
+    /// Send the request as a separate call. Requests are frequent, so the caller must also open a batch stream for
+    /// subsequent requests.
     OpenStream,
 }
 
 impl SharedRequestStream {
-    /// How the next request is sent.
+    /// Decides how to send the next request.
     pub(crate) fn next_request(&self, is_write: bool) -> NextSharedRequest {
         let mut state = self.0.lock();
         let is_frequent = match &mut *state {
@@ -102,8 +103,8 @@ impl SharedRequestStream {
     }
 }
 
-/// Paths whose responses were too large to share a message. Reads of them are calls of their own, so that the server
-/// does not answer them twice. An entry stays until another path takes its place.
+/// Paths that returned a response too large for a batch. Reads of these paths are sent as separate calls, so that the
+/// server does not execute them twice. An entry is evicted only when another path hashes to the same slot.
 pub(crate) struct LargeReads([AtomicU64; LARGE_READS]);
 
 impl Default for LargeReads {

@@ -1,7 +1,7 @@
-//! Sends small reads and writes of keys to a server together: those that arrive at the same moment share a message.
+//! Batches small, concurrent KV reads and writes into shared messages to a server.
 //!
-//! Owns: the stream that carries them on a connection, which requests wait for their response, and which requests are small.
-//! Never: retries a request or chooses a server; [`crate::call`] does.
+//! Manages the batch stream of each connection, tracks pending requests, and decides which requests are small enough to
+//! batch. Retries and server selection are handled by [`crate::call`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,24 +25,27 @@ use crate::connection::{SendFailure, ServerConnection};
 use crate::server_client::ServerClient;
 use crate::shared_request_state::{NextSharedRequest, QueuedRequest, ReplyProgress};
 
-/// Maximum size of a request's path, query, headers and body. Larger ones are sent as calls of their own.
+/// Maximum combined size of a batched request's path, query, headers and body. Larger requests are sent as separate
+/// calls.
 const REQUEST_MAX_BYTES: usize = 8 * 1024;
 const REQUESTS_PER_MESSAGE_MAX: usize = 256;
-/// Maximum number of requests that wait for the next message.
+/// Maximum number of requests queued for the next message.
 const QUEUED_REQUESTS_MAX: usize = 4_096;
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// A stream without requests is closed after this time: both sides ping each other as long as it is open.
+/// Idle timeout for a batch stream. Idle streams are closed because both sides send pings while a stream is open.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Most requests are answered within this time. Only for the others is it worth watching whether the server is alive.
+/// Time within which most requests receive a response. Only slower requests monitor the server's liveness.
 const PROMPT_RESPONSE: Duration = Duration::from_millis(100);
-/// While so many requests are unanswered, further ones gather for the next message: the more share one, the less each of
-/// them costs the agent and the servers.
+/// Number of in-flight requests at which new requests start to accumulate for the next message. Larger batches reduce
+/// the per-request cost on the agent and the servers.
 const UNANSWERED_REQUESTS_MIN: usize = 8;
-/// They wait for this time at most, because the earlier ones may be waiting for a new leader.
+/// Maximum time that a request is held back for batching. The limit is needed because earlier requests may be blocked
+/// on a leader election.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
 impl ServerClient {
-    /// Sends a small request to the current server together with others. `None`: it must be sent as a call of its own.
+    /// Sends a small request to the current server as part of a batch. Returns `None` if the request must be sent as a
+    /// separate call.
     pub(crate) async fn share_request(&self, call: &mut ServerCall) -> Option<ServerAttempt> {
         let inner = &self.inner;
         let is_read = call.is_idempotent;
@@ -64,7 +67,7 @@ impl ServerClient {
                 let limit = ResponseTimeout::Ordinary;
                 let answering = request.late_reply(reply);
                 let answering = self.wait_for_response(&connection, answering, is_read, limit);
-                // Boxed, because it is large, and few requests need it.
+                // Box this future, because it is large and few requests need it.
                 Box::pin(answering).await
             }
             Err(failure) => Err(failure),
@@ -89,7 +92,8 @@ impl ServerClient {
     }
 }
 
-/// Whether the response is probably small: the call reads or writes a single key and does not wait for a change.
+/// Returns `true` if the call is a non-blocking read or write of a single key, so that the response is likely to be
+/// small.
 pub(crate) fn is_small_request(call: &ServerCall) -> bool {
     let is_read_or_write = match (&call.head.method, &call.payload) {
         (&Method::GET, CallPayload::Whole(body)) => call.is_idempotent && body.is_empty(),
@@ -104,7 +108,7 @@ pub(crate) fn is_small_request(call: &ServerCall) -> bool {
         && !names.any(|name| matches!(name, "recurse" | "keys"))
 }
 
-/// Queues a request for the next message. `None`: there is no stream, or the request is too large for it.
+/// Queues a request for the next message. Returns `None` if no batch stream is open or the request is too large.
 fn begin_request(connection: &ServerConnection, call: &ServerCall) -> Option<PendingRequest> {
     let (head, put_body) = match &call.payload {
         CallPayload::Whole(body) if !call.is_idempotent => (&call.head, Some(body.clone())),
@@ -139,7 +143,7 @@ fn begin_request(connection: &ServerConnection, call: &ServerCall) -> Option<Pen
     })
 }
 
-/// Opens the stream of a connection and receives the replies on it until it ends.
+/// Opens the batch stream on `connection` and dispatches replies until the stream closes.
 async fn open_stream(connection: ServerConnection) {
     let (queue, queued) = mpsc::channel(QUEUED_REQUESTS_MAX);
     let unanswered = Arc::new(UnansweredRequests::default());
@@ -148,7 +152,7 @@ async fn open_stream(connection: ServerConnection) {
         unanswered: Arc::clone(&unanswered),
         first: None,
     };
-    // Dropped at the end of this function, which ends the requests, too.
+    // The sender is dropped when this function returns, which also closes the request stream.
     let (_replies_end, replies_ended) = oneshot::channel::<()>();
     let messages =
         futures::stream::unfold(outgoing, OutgoingRequests::next_message).take_until(replies_ended);
@@ -168,7 +172,7 @@ async fn open_stream(connection: ServerConnection) {
     let opened = match opened {
         Ok(opened) => opened,
         Err(status) => {
-            // The state remains `Unavailable`. A server that was upgraded has a new connection.
+            // Leave the state as `Unavailable`. If the server is upgraded, the new connection will try again.
             tracing::debug!(error = %status.message(), "a server does not accept batched requests; sending them individually");
             return;
         }
@@ -177,7 +181,7 @@ async fn open_stream(connection: ServerConnection) {
     let accepts_writes = opened.metadata().contains_key(SHARED_WRITES_METADATA);
     let mut replies = opened.into_inner();
     connection.requests.opened(queue, accepts_writes);
-    // From now on, the stream must not keep the connection open.
+    // Drop this handle so that the stream does not keep the connection open.
     drop(connection);
     let mut late = tokio::time::interval(PROMPT_RESPONSE);
     late.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -200,28 +204,28 @@ async fn open_stream(connection: ServerConnection) {
     unanswered.end(false);
 }
 
-/// The requests of a stream that were sent and not answered yet.
+/// The requests on a batch stream that are still waiting for a reply.
 #[derive(Default)]
 struct UnansweredRequests {
-    /// By id.
+    /// Pending requests, keyed by request ID.
     requests: Mutex<HashMap<u64, UnansweredRequest>>,
     /// Notified when replies have arrived.
     answered: Notify,
     /// Notified when requests were sent.
     sent: Notify,
-    /// Whether the stream has ended. It changes only under the lock of `requests`.
+    /// True if the stream has closed. Only modified while `requests` is locked.
     has_ended: AtomicBool,
 }
 
 enum UnansweredRequest {
-    /// Was sent since [`UnansweredRequests::find_late`] ran last.
+    /// The request was sent after the last call to [`UnansweredRequests::find_late`].
     New(oneshot::Sender<ReplyProgress>),
     Older(oneshot::Sender<ReplyProgress>),
     Late(oneshot::Sender<Option<v1::RelayedReply>>),
 }
 
 impl UnansweredRequest {
-    /// `None`: the request was not executed.
+    /// Delivers the reply to the caller. A `reply` of `None` indicates that the request was not executed.
     fn finish(self, reply: Option<v1::RelayedReply>) {
         // Sending fails if the client has disconnected.
         match self {
@@ -238,7 +242,8 @@ impl UnansweredRequests {
         self.requests.lock().len()
     }
 
-    /// Waits for a tick while a request may become late. An idle stream needs no timer.
+    /// Waits until at least one request is pending, then waits for the next tick. This avoids timer wakeups on an idle
+    /// stream.
     async fn next_tick(&self, ticks: &mut tokio::time::Interval) {
         while self.len() == 0 {
             self.sent.notified().await;
@@ -257,7 +262,8 @@ impl UnansweredRequests {
         self.answered.notify_one();
     }
 
-    /// Ends the wait of all requests. `are_unexecuted`: the server has said that it did not execute them.
+    /// Marks the stream as closed and wakes all pending requests. `are_unexecuted` is true if the server reported that
+    /// it did not execute the pending requests.
     fn end(&self, are_unexecuted: bool) {
         let mut requests = self.requests.lock();
         self.has_ended.store(true, Ordering::Relaxed);
@@ -266,11 +272,12 @@ impl UnansweredRequests {
         }
     }
 
-    /// Called regularly: notifies the requests that were sent before the last call. One timer for all costs less than one
-    /// for each.
+    /// Marks requests that have been pending since before the previous call as late, and notifies their callers. Called
+    /// periodically, because one shared timer is cheaper than a timer per request.
     fn find_late(&self) {
         for request in self.requests.lock().values_mut() {
-            // Replaced below.
+            // The `Late` variant serves as a placeholder and is overwritten below unless the request has just become
+            // late.
             let (late, reply) = oneshot::channel();
             *request = match std::mem::replace(request, UnansweredRequest::Late(late)) {
                 UnansweredRequest::New(request) => UnansweredRequest::Older(request),
@@ -284,16 +291,16 @@ impl UnansweredRequests {
     }
 }
 
-/// Source of the messages of a stream.
+/// Produces the outgoing messages of a batch stream.
 struct OutgoingRequests {
     queue: mpsc::Receiver<QueuedRequest>,
     unanswered: Arc<UnansweredRequests>,
-    /// The request for which the next message is being gathered.
+    /// The first request of the batch that is being assembled.
     first: Option<QueuedRequest>,
 }
 
 impl Drop for OutgoingRequests {
-    /// Requests that were never sent may go to another server, even if they are writes.
+    /// Reports queued requests as not executed, so that even writes can be retried on another server.
     fn drop(&mut self) {
         self.queue.close();
         while let Some(request) = self.first.take().or_else(|| self.queue.try_recv().ok()) {
@@ -305,13 +312,14 @@ impl Drop for OutgoingRequests {
 }
 
 impl OutgoingRequests {
-    /// The next message, with all requests that have gathered since the last one. `None` ends the stream.
+    /// Returns the next message, containing the requests queued since the previous message. Returns `None` to close the
+    /// stream.
     async fn next_message(mut self) -> Option<(v1::RelayedRequests, Self)> {
         let first = match timeout(IDLE_MAX, self.queue.recv()).await {
             Ok(first) => first?,
             Err(_) => {
                 self.queue.close();
-                // A request may have been queued just before.
+                // A request may have been queued just before the queue was closed.
                 self.queue.recv().await?
             }
         };
@@ -321,12 +329,12 @@ impl OutgoingRequests {
         Some((message, self))
     }
 
-    /// Gives other requests time to join the message.
+    /// Waits briefly so that more requests can be added to the batch.
     async fn wait_for_others(&self) {
         let unanswered = &self.unanswered;
         match unanswered.len() {
             0 => {}
-            // Requests that have just arrived join it.
+            // Yield so that requests that have just arrived are included in the batch.
             1..UNANSWERED_REQUESTS_MIN => tokio::task::yield_now().await,
             _ => {
                 let answered = async {
@@ -334,7 +342,7 @@ impl OutgoingRequests {
                         unanswered.answered.notified().await;
                     }
                 };
-                // Sent in either case.
+                // The batch is sent whether or not the timeout expires.
                 let _ = timeout(GATHER_MAX, answered).await;
             }
         }
@@ -370,7 +378,7 @@ impl OutgoingRequests {
     }
 }
 
-/// A request that was queued. Dropping it before the reply has arrived cancels it at the server.
+/// A queued request. Dropping it before the reply arrives cancels the request on the server.
 struct PendingRequest {
     id: u64,
     progress: oneshot::Receiver<ReplyProgress>,
@@ -402,16 +410,16 @@ fn connection_ended() -> SendFailure {
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         if !self.has_ended {
-            // If the queue is full, the server completes the request in vain.
+            // If the queue is full, the cancellation is lost and the server completes the request anyway.
             let _ = self.queue.try_send(QueuedRequest::Cancel(self.id));
         }
     }
 }
 
-/// `None`: the response was too large for a message.
+/// Converts a batched reply to an HTTP response. Returns `None` if the response was too large for a batch.
 fn decode_reply(reply: v1::RelayedReply) -> Option<Response<ServerBody>> {
     let status = StatusCode::from_u16(u16::try_from(reply.status).ok()?).ok()?;
-    // Copied, because parts of the message would keep all of it in memory while a slow client requests its response.
+    // Copy the bytes, because a slice would keep the whole batch in memory while a slow client reads its response.
     let [headers, body] = [&reply.headers, &reply.body].map(|part| Bytes::copy_from_slice(part));
     let mut response = Response::new(Either::Right(Full::new(body)));
     *response.status_mut() = status;

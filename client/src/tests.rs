@@ -1,4 +1,4 @@
-//! Retries and errors of calls, tested with servers inside the process.
+//! Tests for call retries and errors, using in-process servers.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ use crate::config::{
 use crate::error::ServerCallError;
 use crate::server_client::ServerClient;
 
-/// Follows tokio's clock, which the tests pause.
+/// A clock backed by tokio's clock, which the tests pause.
 pub(crate) struct TokioClock(tokio::time::Instant);
 
 impl TokioClock {
@@ -46,23 +46,23 @@ impl Clock for TokioClock {
     }
 }
 
-/// How a test server reacts to requests.
+/// The behavior of a test server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerBehaviour {
     Answers,
     /// Refuses connections.
     Away,
-    /// Refuses the connection because of a different datacenter or CA.
+    /// Rejects the connection because of a datacenter or CA mismatch.
     Declines,
     /// Accepts the request and closes the connection.
     HangsUp,
     /// Accepts the request and never responds.
     Freezes,
-    /// Responds that it is stopping.
+    /// Responds with a "server is stopping" error.
     Stops,
-    /// Responds that it knows no leader.
+    /// Responds with a "no leader" error.
     HasNoLeader,
-    /// Responds that it lost its leader while executing the request.
+    /// Responds with an error stating that it lost its leader while executing the request.
     LosesLeader,
     /// Takes five seconds to respond.
     IsSlow,
@@ -109,7 +109,7 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
                 }
                 return Ok(Response::new(Full::default()));
             }
-            // As servers of earlier versions answer it: each read is a call of its own.
+            // Reject the batch stream like an older server, so that each read is sent as a separate call.
             if request.uri().path() == "/weft.v1.Agents/RelayReads" {
                 let mut unimplemented = Response::new(Full::default());
                 let code = http::HeaderValue::from_static("12");
@@ -157,7 +157,7 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
     }
 }
 
-/// A client of servers that behave like this. They are tried in the given order.
+/// Creates a client and one test server per behavior. The client tries the servers in the given order.
 fn world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
     let net = Arc::new(TestServers::default());
     let mut servers = Vec::new();
@@ -223,7 +223,7 @@ async fn write(client: &ServerClient) -> Result<Bytes, ServerCallError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_arrives_as_it_was_made() {
+async fn call_is_forwarded_unchanged() {
     let (client, net) = world(&[ServerBehaviour::Answers]);
     assert_eq!(read(&client).await.unwrap(), "/v1/kv/a%2Fb?raw&x=1");
     assert_eq!(write(&client).await.unwrap(), "value");
@@ -235,7 +235,7 @@ async fn a_call_arrives_as_it_was_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_of_an_earlier_version_gets_each_read_by_itself() {
+async fn reads_are_not_batched_for_older_servers() {
     let (client, net) = world(&[ServerBehaviour::Answers]);
     for _ in 0..10 {
         read(&client).await.unwrap();
@@ -245,7 +245,7 @@ async fn a_server_of_an_earlier_version_gets_each_read_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unexecuted_request_goes_to_another_server() {
+async fn unexecuted_request_is_retried_on_next_server() {
     for manner in [
         ServerBehaviour::Away,
         ServerBehaviour::Stops,
@@ -254,7 +254,7 @@ async fn an_unexecuted_request_goes_to_another_server() {
         let (client, net) = world(&[manner, ServerBehaviour::Answers]);
         assert_eq!(write(&client).await.unwrap(), "value", "{manner:?}");
         assert_eq!(net.executed.lock().last().unwrap(), "s1:8300");
-        // From now on, calls go to the server that responded.
+        // Subsequent calls are sent to the server that responded.
         net.executed.lock().clear();
         write(&client).await.unwrap();
         assert_eq!(*net.executed.lock(), ["s1:8300"], "{manner:?}");
@@ -262,7 +262,7 @@ async fn an_unexecuted_request_goes_to_another_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_with_an_unknown_outcome_is_repeated_only_if_idempotent() {
+async fn request_with_unknown_outcome_is_retried_only_if_idempotent() {
     let (client, net) = world(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::Unknown(_)), "{error:?}");
@@ -273,7 +273,7 @@ async fn a_request_with_an_unknown_outcome_is_repeated_only_if_idempotent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_hangs_on_a_frozen_server() {
+async fn calls_to_frozen_server_fail_instead_of_hanging() {
     let (client, net) = world(&[ServerBehaviour::Freezes]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::Unknown(_)), "{error:?}");
@@ -283,10 +283,10 @@ async fn nothing_hangs_on_a_frozen_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_falls_silent_is_left_within_two_seconds() {
+async fn client_fails_over_from_unresponsive_server_within_two_seconds() {
     let (client, net) = world(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
     let begun = tokio::time::Instant::now();
-    // A blocking call also waits there. Another server may answer it.
+    // Also start a blocking call on the frozen server. It should fail over as well.
     let waiting = tokio::spawn({
         let client = client.clone();
         async move {
@@ -310,7 +310,7 @@ async fn a_server_that_falls_silent_is_left_within_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_only_slow_is_waited_for() {
+async fn client_waits_for_slow_server_instead_of_failing_over() {
     let (client, net) = world(&[ServerBehaviour::IsSlow, ServerBehaviour::Answers]);
     assert_eq!(write(&client).await.unwrap(), "value");
     read(&client).await.unwrap();
@@ -318,9 +318,9 @@ async fn a_server_that_is_only_slow_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_without_a_leader_is_left_and_its_response_stands_if_no_other_has_one() {
+async fn client_fails_over_from_leaderless_server_or_returns_no_leader_error() {
     let (client, net) = world(&[ServerBehaviour::LosesLeader, ServerBehaviour::Answers]);
-    // The write may have been executed, so it is not retried, but the next call goes to another server.
+    // The write may have been executed, so it is not retried. The next call is sent to another server.
     write(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300"]);
     read(&client).await.unwrap();
@@ -337,7 +337,7 @@ async fn a_server_without_a_leader_is_left_and_its_response_stands_if_no_other_h
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_gossip_shows_gone_is_not_waited_for() {
+async fn call_fails_over_when_gossip_removes_server() {
     let (client, net) = world(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
     let reading = tokio::spawn({
         let client = client.clone();
@@ -355,7 +355,7 @@ async fn a_server_that_gossip_shows_gone_is_not_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trying_again_ends_with_the_time_to_hold() {
+async fn retries_stop_after_hold_timeout() {
     let net = Arc::new(TestServers::default());
     net.servers
         .lock()
@@ -397,11 +397,11 @@ async fn trying_again_ends_with_the_time_to_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_declines_is_not_dialed_again_at_once() {
+async fn client_backs_off_after_server_rejects_connection() {
     let (client, net) = world(&[ServerBehaviour::Declines]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::NotSent(_)), "{error:?}");
-    // There are seven seconds of retries, with at least two seconds between handshakes.
+    // The call is retried for seven seconds, with at least two seconds between handshakes.
     assert_eq!(net.dialed.load(Ordering::Relaxed), 4);
     net.servers
         .lock()
@@ -410,7 +410,7 @@ async fn a_server_that_declines_is_not_dialed_again_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_at_once_are_bounded_and_places_come_back() {
+async fn concurrent_calls_are_limited_and_cancellation_releases_permits() {
     let (client, net) = world(&[ServerBehaviour::Freezes]);
     let waiting: Vec<_> = (0..2)
         .map(|_| {
@@ -437,7 +437,7 @@ async fn calls_at_once_are_bounded_and_places_come_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_order_is_one_whose_first_server_answers() {
+async fn rebalance_selects_reachable_server() {
     let (client, net) = world(&[
         ServerBehaviour::Away,
         ServerBehaviour::Answers,
@@ -463,7 +463,7 @@ async fn another_order_is_one_whose_first_server_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_to_one_server_goes_to_no_other() {
+async fn call_to_specific_server_does_not_fail_over() {
     let call = || ServerCall {
         head: head(Method::POST),
         payload: CallPayload::Whole(Bytes::from_static(b"a report")),
@@ -483,7 +483,7 @@ async fn a_call_to_one_server_goes_to_no_other() {
     assert!(net.executed.lock().is_empty());
 }
 
-/// As [`world`], with the client's background task, and a connection to the first server.
+/// Like [`world`], but also spawns the client's background task and connects to the first server.
 async fn running_world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
     let (client, net) = world(manners);
     tokio::spawn(
@@ -495,7 +495,7 @@ async fn running_world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestSe
     (client, net)
 }
 
-/// Gossip reports the servers with these numbers.
+/// Simulates a gossip update. `alive` and `failed` contain server numbers.
 fn report(client: &ServerClient, alive: &[u8], failed: &[u8]) {
     let server = |n: &u8| ServerAddress {
         address: format!("s{n}:8300"),
@@ -512,7 +512,7 @@ async fn pass_seconds(seconds: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_server_that_answers_keeps_its_connection_and_its_calls() {
+async fn responsive_server_is_still_used_after_gossip_marks_it_failed() {
     let (client, net) = running_world(&[ServerBehaviour::IsSlow]).await;
     let (in_flight, ()) = tokio::join!(write(&client), async {
         pass_seconds(1).await;
@@ -529,7 +529,7 @@ async fn a_failed_server_that_answers_keeps_its_connection_and_its_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_server_is_dropped_while_it_is_silent_and_used_when_it_answers_again() {
+async fn failed_server_is_used_only_while_responding_to_probes() {
     let (client, net) = running_world(&[ServerBehaviour::Answers]).await;
     let behave = |manner| net.servers.lock().insert("s0:8300".into(), manner);
     behave(ServerBehaviour::Freezes);
@@ -545,7 +545,7 @@ async fn a_failed_server_is_dropped_while_it_is_silent_and_used_when_it_answers_
 }
 
 #[tokio::test(start_paused = true)]
-async fn live_servers_get_new_calls_before_a_failed_one() {
+async fn live_servers_are_preferred_over_failed_servers() {
     let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
     report(&client, &[1], &[0]);
     write(&client).await.unwrap();
@@ -553,7 +553,7 @@ async fn live_servers_get_new_calls_before_a_failed_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_with_a_live_server_does_not_dial_failed_ones() {
+async fn failed_servers_are_not_dialed_while_live_server_is_connected() {
     let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
     report(&client, &[0], &[1]);
     pass_seconds(600).await;
@@ -562,7 +562,7 @@ async fn an_agent_with_a_live_server_does_not_dial_failed_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_wait_for_a_server_only_just_after_the_start() {
+async fn requests_wait_for_server_discovery_only_during_startup() {
     let (client, _) = world(&[ServerBehaviour::Answers]);
     let begun = tokio::time::Instant::now();
     report(&client, &[], &[]);

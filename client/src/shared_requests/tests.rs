@@ -1,4 +1,4 @@
-//! Shared reads, tested with a server inside the process that answers those of a message in reverse order.
+//! Tests for request batching, using an in-process server that replies to each batch in reverse order.
 
 use std::convert::Infallible;
 
@@ -18,12 +18,12 @@ use crate::tests::TokioClock;
 
 type Replies = Result<v1::RelayedReplies, Status>;
 
-/// The path of a read that is answered late.
+/// Path of a read that receives a delayed reply.
 const LATE: &str = "/v1/kv/late";
-/// The path of a request that arrives when the server has begun to stop.
+/// Path of a request that the test server treats as arriving during shutdown.
 const STOPS: &str = "/v1/kv/stops";
 
-/// Answers each read with its path. The messages that it has received are kept.
+/// A test server that responds to each read with the request path and records all received messages.
 #[derive(Clone, Default)]
 struct ReadServer(Arc<Mutex<Vec<v1::RelayedRequests>>>, ServerVersion);
 
@@ -35,7 +35,7 @@ enum ServerVersion {
 }
 
 impl ReadServer {
-    /// Number of shared reads of this path.
+    /// Returns the number of batched reads received for `path`.
     fn reads_of(&self, path: &str) -> usize {
         let messages = self.0.lock();
         let reads = messages.iter().flat_map(|message| &message.requests);
@@ -43,7 +43,7 @@ impl ReadServer {
     }
 }
 
-/// `None`: the stream breaks.
+/// Builds the replies to `message`. Returns `None` to simulate a broken stream.
 fn replies_to(message: &v1::RelayedRequests) -> Option<v1::RelayedReplies> {
     let mut replies = Vec::new();
     for read in message.requests.iter().rev() {
@@ -164,7 +164,7 @@ async fn read(client: &ServerClient, path: &str) -> String {
     String::from_utf8(body.to_vec()).unwrap()
 }
 
-/// A client with an open stream for reads.
+/// Returns a client with an open batch stream, and its test server.
 async fn connected() -> (ServerClient, ReadServer) {
     connected_to(ReadServer::default()).await
 }
@@ -196,7 +196,7 @@ async fn open_stream_by_reading(client: &ServerClient) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_at_the_same_moment_share_a_message() {
+async fn concurrent_reads_are_batched() {
     let (client, server) = connected().await;
     server.0.lock().clear();
     let paths: Vec<_> = (0..20).map(|n| format!("/v1/kv/{n}")).collect();
@@ -204,26 +204,26 @@ async fn reads_at_the_same_moment_share_a_message() {
     assert_eq!(futures::future::join_all(reads).await, paths);
     let messages = server.0.lock().len();
     assert!(messages < 5, "{messages} messages for 20 reads");
-    // An idle stream is closed, and opened again when it is needed.
+    // An idle stream is closed and then reopened on demand.
     tokio::time::sleep(IDLE_MAX * 2).await;
     open_stream_by_reading(&client).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_reads_are_calls_of_their_own() {
+async fn large_reads_are_not_batched() {
     let (client, server) = connected().await;
     for _ in 0..3 {
         assert_eq!(read(&client, "/v1/kv/large").await, "alone: /v1/kv/large");
     }
     assert_eq!(server.reads_of("/v1/kv/large"), 1, "it is remembered");
-    // It is in a header, too.
+    // Half the limit is enough, because the path is also sent in a header.
     let long = format!("/v1/kv/{}", "k".repeat(REQUEST_MAX_BYTES / 2));
     assert_eq!(read(&client, &long).await, format!("alone: {long}"));
     assert_eq!(read(&client, "/v1/kv/a").await, "/v1/kv/a");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_abandoned_read_is_cancelled_at_the_server() {
+async fn dropped_read_is_cancelled_on_server() {
     let (client, server) = connected().await;
     let waiting = tokio::spawn({
         let client = client.clone();
@@ -243,7 +243,7 @@ async fn an_abandoned_read_is_cancelled_at_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_do_not_wait_long_for_earlier_ones() {
+async fn batching_delay_is_bounded_while_earlier_reads_are_pending() {
     let (client, server) = connected().await;
     assert_eq!(read(&client, LATE).await, LATE);
     assert_eq!(server.reads_of(LATE), 1);
@@ -257,22 +257,22 @@ async fn reads_do_not_wait_long_for_earlier_ones() {
     }
     let began = tokio::time::Instant::now();
     assert_eq!(read(&client, "/v1/kv/a").await, "/v1/kv/a");
-    // The clock is paused: this is no measurement.
+    // The clock is paused, so this assertion does not depend on real time.
     assert!(began.elapsed() <= GATHER_MAX * 2);
     unanswered.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_of_a_broken_stream_are_repeated() {
+async fn reads_are_retried_when_batch_stream_breaks() {
     let (client, server) = connected().await;
-    // The first one shares the message with the one that breaks the stream.
+    // The first read is in the same batch as the read that breaks the stream.
     let reads = ["/v1/kv/never", "/v1/kv/break"].map(|path| read(&client, path));
     let repeated = ["alone: /v1/kv/never", "alone: /v1/kv/break"];
     assert_eq!(futures::future::join_all(reads).await, repeated);
     assert_eq!(server.reads_of("/v1/kv/break"), 1);
 }
 
-/// The body of the response, or the reason id of the error.
+/// Sends a write and returns the response body, or the error's reason ID on failure.
 async fn write(client: &ServerClient, path: &str) -> String {
     let head = Request::put(path).body(()).unwrap().into_parts().0;
     let value = CallPayload::Whole("value".into());
@@ -289,7 +289,7 @@ async fn write(client: &ServerClient, path: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_repeated_only_if_the_server_has_not_executed_it() {
+async fn write_is_retried_only_if_not_executed() {
     let (client, server) = connected().await;
     assert_eq!(write(&client, "/v1/kv/b").await, "/v1/kv/b");
     let sent = server.0.lock().pop().unwrap().requests.remove(0);
@@ -301,13 +301,13 @@ async fn a_write_is_repeated_only_if_the_server_has_not_executed_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_of_an_earlier_version_gets_writes_as_calls_of_their_own() {
+async fn writes_are_not_batched_for_older_servers() {
     let (client, _) = connected_to(ReadServer(Arc::default(), ServerVersion::ReadsOnly)).await;
     assert_eq!(write(&client, "/v1/kv/b").await, "alone: /v1/kv/b");
 }
 
 #[test]
-fn only_requests_for_single_keys_are_small() {
+fn only_single_key_requests_are_eligible_for_batching() {
     for (method, uri, expected) in [
         ("GET", "/v1/kv/a/b", true),
         ("GET", "/v1/kv/a?raw&stale", true),

@@ -1,6 +1,6 @@
-//! A single view, and the state of the connection to the servers.
+//! A single cached view, and the state of the connection to the servers.
 //!
-//! Owns: a view's content, age and last use. Never: decides which views are removed.
+//! Tracks each view's content, age and last use. Eviction is decided by the parent module.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -13,24 +13,25 @@ use weft_catalog::view::ViewTopic;
 
 use super::ViewUnavailable;
 
-/// Stands for "never": earlier than any time of the clock.
+/// Sentinel timestamp for "never", earlier than any real clock value.
 const NEVER: i64 = i64::MIN;
-/// Approximate memory of a view without its rows, in bytes.
+/// Approximate memory overhead of a view, excluding its rows, in bytes.
 const VIEW_BYTES: usize = 4 << 10;
 
 /// A view with its metadata. Times are monotonic milliseconds.
 pub(super) struct CachedView {
     pub(super) id: u64,
     pub(super) topic: ViewTopic,
-    /// `None` until the first complete content has arrived.
+    /// The view's content. `None` until the first complete copy has arrived.
     state: ArcSwapOption<CatalogState>,
-    /// Whether the current stream keeps it up to date.
+    /// True while the current subscription stream keeps the view up to date.
     live: AtomicBool,
-    /// When it last matched the servers' state. While it is live, the time of the last server contact counts instead.
+    /// Time at which the view was last in sync with the servers. While the view is live, the time of the last server
+    /// contact is used instead.
     as_of: AtomicI64,
     last_used: AtomicI64,
     refused: Mutex<Option<ViewUnavailable>>,
-    /// Notified when the view becomes available or is refused.
+    /// Notified when the view becomes available or a server rejects it.
     notify: Notify,
 }
 
@@ -48,7 +49,7 @@ impl CachedView {
         }
     }
 
-    /// A view loaded from disk.
+    /// Creates a view from content that was loaded from disk.
     pub(super) fn from_disk(
         id: u64,
         topic: ViewTopic,
@@ -66,22 +67,23 @@ impl CachedView {
         self.state.load_full()
     }
 
-    /// Replaces the content by what the current stream has sent.
+    /// Replaces the content with the state received from the current stream.
     pub(super) fn replace_content(&self, state: Arc<CatalogState>) {
-        // Before the content, or a reader in between would take a first content for infinitely old.
+        // Set `live` before storing the content. Otherwise a concurrent reader could see the initial content with an
+        // infinite age.
         self.live.store(true, Ordering::SeqCst);
         self.state.store(Some(state));
         self.mark_live();
     }
 
-    /// Marks the view as kept up to date by the current stream.
+    /// Marks the view as live, which means that the current stream keeps it up to date.
     pub(super) fn mark_live(&self) {
         *self.refused.lock() = None;
         self.live.store(true, Ordering::SeqCst);
         self.notify.notify_waiters();
     }
 
-    /// Marks the view as no longer kept up to date. It last matched the servers' state at `contact`.
+    /// Marks the view as stale. `contact` is the time at which it was last in sync with the servers.
     pub(super) fn mark_stale(&self, contact: i64) {
         if self.is_live() {
             self.as_of.store(contact, Ordering::SeqCst);
@@ -92,7 +94,7 @@ impl CachedView {
     pub(super) fn refuse(&self, refused: ViewUnavailable, contact: i64) {
         self.mark_stale(contact);
         *self.refused.lock() = Some(refused);
-        // The servers are reachable, so they have the answer, and it may be another one by now.
+        // Discard the cached content. The servers are reachable and authoritative, and their data may have changed.
         self.state.store(None);
         self.notify.notify_waiters();
     }
@@ -105,7 +107,7 @@ impl CachedView {
         self.live.load(Ordering::SeqCst)
     }
 
-    /// Milliseconds since it last matched the servers' state.
+    /// Returns the milliseconds since the view was last in sync with the servers.
     pub(super) fn age(&self, now: i64, contact: &ServerContact) -> i64 {
         let as_of = self.as_of(contact);
         now.saturating_sub(as_of).max(0)
@@ -119,7 +121,7 @@ impl CachedView {
         }
     }
 
-    /// Waits until the view is available (`None`) or a server has refused it.
+    /// Waits until the view is available or a server rejects it. Returns the error if the view was rejected.
     pub(super) async fn wait_available(&self) -> Option<ViewUnavailable> {
         loop {
             let mut notified = std::pin::pin!(self.notify.notified());
@@ -161,15 +163,15 @@ impl CachedView {
     }
 }
 
-/// The connection to the servers, as far as it concerns all views.
+/// State of the connection to the servers, shared by all views.
 pub(super) struct ServerContact {
     open: AtomicBool,
     leader: AtomicBool,
-    /// When the server that serves the views was last known to be in contact with its leader.
+    /// Time at which the connected server was last known to be in contact with the leader.
     last_contact: AtomicI64,
-    /// Since when no server serves the views; [`NEVER`] while one does.
+    /// Time at which the agent lost contact with all servers, or [`NEVER`] while connected.
     alone_since: AtomicI64,
-    /// Cluster id, restore epoch and index that the views have reached.
+    /// The cluster ID, restore epoch and index that the views are synced to.
     frontier: Mutex<(String, u64, u64)>,
 }
 
@@ -198,8 +200,8 @@ impl ServerContact {
         self.frontier.lock().2
     }
 
-    /// Called when a server begins to serve the views. Returns whether its state is another one: of a different
-    /// cluster, or restored from a snapshot.
+    /// Records that a server has accepted the subscription stream. Returns `true` if the server's state was replaced,
+    /// because it belongs to a different cluster or was restored from a snapshot.
     pub(super) fn opened(&self, cluster_id: &str, restore_epoch: u64, now: i64) -> bool {
         let mut frontier = self.frontier.lock();
         let other = frontier.0 != cluster_id || frontier.1 != restore_epoch;
@@ -219,7 +221,7 @@ impl ServerContact {
         self.leader.store(false, Ordering::SeqCst);
     }
 
-    /// Records that no server could be reached. Returns true for the first time only.
+    /// Records that no server is reachable. Returns `true` only on the first call of an outage.
     pub(super) fn mark_alone(&self, since: i64) -> bool {
         let known =
             self.alone_since
@@ -231,7 +233,7 @@ impl ServerContact {
         Some(self.alone_since.load(Ordering::SeqCst)).filter(|since| *since != NEVER)
     }
 
-    /// All views contain every change up to `index`, and matched the leader's state at `heard`.
+    /// Records that all views contain every change up to `index` and were in sync with the leader at `last_contact`.
     pub(super) fn complete(&self, index: u64, last_contact: i64, leader: bool) {
         let mut frontier = self.frontier.lock();
         frontier.2 = frontier.2.max(index);

@@ -1,4 +1,4 @@
-//! Implements [`CatalogView`], from which DNS queries are answered, with the cached views.
+//! Implements [`CatalogView`] on top of the cached views, for answering DNS queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use weft_cluster::{CatalogView, CatalogViewState};
 
 use super::{CatalogViews, ViewSnapshot};
 
-/// Resolvers retry or switch to another server after a few seconds, so the answer must be sent before that.
+/// Maximum time to wait for a view. DNS resolvers retry or fail over after a few seconds, so the answer must be sent
+/// before then.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[async_trait]
@@ -37,7 +38,7 @@ impl CatalogViews {
         CatalogViewState::Ready { state, age }
     }
 
-    /// Adds the nodes' coordinates to the state, if it holds a query that sorts by distance.
+    /// Adds the node coordinates to the state if it contains a prepared query that sorts by distance.
     fn with_coordinates(&self, state: Arc<CatalogState>) -> Arc<CatalogState> {
         let trace = weft_catalog::ReadTrace::off();
         let queries = state.read(&trace).prepared_queries().rows;

@@ -1,8 +1,10 @@
-//! Stores views on disk, one file each, so that an agent that restarts without servers can answer as before.
+//! Persists views on disk, one file per view, so that a restarted agent can serve reads while no server is reachable.
 //!
-//! Owns: when files are written: changes are appended after a short delay, until they outweigh half of the content.
-//! Never: syncs a file to disk. A file damaged by a power failure is detected by its digest, removed, and fetched from
-//! the servers again (ADR 16).
+//! Changes are appended after a short delay. The file is rewritten once the appended changes exceed half the size of
+//! the content.
+//!
+//! Files are never fsynced. A file corrupted by a power failure fails its digest check and is removed, and the view is
+//! fetched from the servers again (ADR 16).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,34 +28,35 @@ use super::CatalogViewsInner;
 use super::cached_view::{CachedView, ServerContact};
 use super::{ViewsConfig, view_file};
 
-/// Name of the file with the time of the last contact to the servers.
+/// Name of the file that stores the time of the last contact with the servers.
 const CONTACT: &str = "contact";
 /// Delay between a change and writing it, so that several changes are written together.
 const WRITE_AFTER: Duration = Duration::from_secs(2);
-/// Minimum time between two writes of the last contact's time, except at the end.
+/// Minimum interval between writes of the contact file. The file is also written at shutdown.
 const CONTACT_EVERY: Duration = Duration::from_secs(60);
-/// Size up to which the changes in the file of a small view may grow.
+/// Number of bytes of changes that may always be appended to a view's file, even if the view is small.
 const APPENDED_BYTES_MIN: usize = 64 << 10;
-/// Maximum size of the changes of a view that wait for a slow disk. Beyond it, the whole content is written instead.
+/// Maximum size of the changes buffered for a view while the disk is slow. Above this limit, the whole file is
+/// rewritten instead.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
-/// Content of the contact file: the cluster and the time of the last contact.
+/// Contents of the contact file: the cluster ID and the time of the last contact with the servers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct StoredContact {
     #[prost(string, tag = "1")]
     pub(super) cluster_id: String,
     #[prost(uint64, tag = "2")]
     pub(super) at_millis: u64,
-    /// File names of views that were not up to date at that time.
+    /// File names of the views that were stale at `at_millis`.
     #[prost(string, repeated, tag = "3")]
     pub(super) behind: Vec<String>,
-    /// The highest cluster version that the writer supports; 0 before version 0.3.
+    /// Highest cluster version supported by the agent that wrote the file. 0 if it was written before weft 0.3.
     #[prost(uint32, tag = "4")]
     pub(super) cluster_version: u32,
 }
 
 impl StoredContact {
-    /// The default if the file is missing or damaged.
+    /// Reads the contact file in `dir`. Returns the default value if the file is missing or corrupt.
     pub(super) fn read(dir: &Path) -> Self {
         let file = fs::read(dir.join(CONTACT)).unwrap_or_default();
         let contact = view_file::verified(&file).and_then(|body| Self::decode(body).ok());
@@ -61,11 +64,12 @@ impl StoredContact {
     }
 }
 
-/// What is found on disk at start.
+/// The views loaded from disk at startup.
 #[derive(Default)]
 pub(super) struct LoadedViews {
     pub(super) cluster_id: String,
-    /// Topic, content, and the time when it was current (monotonic milliseconds; negative if before the start).
+    /// Each view's topic, content and last sync time. The time is in monotonic milliseconds and is negative if it
+    /// predates this process.
     pub(super) views: Vec<(ViewTopic, CatalogState, i64)>,
 }
 
@@ -73,7 +77,7 @@ pub(super) struct LoadedViews {
 pub(super) struct ViewStore {
     dir: PathBuf,
     work: Mutex<PendingViewWrites>,
-    /// The files that have all changes up to the pending ones, by name.
+    /// Sizes of the files that are up to date except for the pending changes, keyed by file name.
     files: Mutex<BTreeMap<String, ViewFileSize>>,
     changed: Notify,
     damaged: Mutex<u64>,
@@ -81,16 +85,16 @@ pub(super) struct ViewStore {
 
 #[derive(Default)]
 struct PendingViewWrites {
-    /// By file name.
+    /// Pending writes, keyed by file name.
     write: BTreeMap<String, PendingViewWrite>,
     remove: BTreeSet<String>,
 }
 
 struct PendingViewWrite {
     view: Weak<CachedView>,
-    /// The content after the changes. That of the view may be newer by the time they are written.
+    /// The content after applying `changes`. The view itself may be newer by the time the changes are written.
     state: Arc<CatalogState>,
-    /// Encoded frames; `None`: the whole content is written.
+    /// Encoded frames to append, or `None` to rewrite the whole file.
     changes: Option<Vec<Bytes>>,
     changes_bytes: usize,
 }
@@ -111,7 +115,7 @@ impl ViewStore {
         }
     }
 
-    /// Loads all views that can be read, and removes the files of the others.
+    /// Loads all readable views, and removes the files that cannot be loaded.
     pub(super) fn load(&self, config: &ViewsConfig, wall: UnixMillis, now: i64) -> LoadedViews {
         let contact = StoredContact::read(&self.dir);
         if ![&contact.cluster_id, &config.cluster_id]
@@ -120,7 +124,7 @@ impl ViewStore {
             && contact.cluster_id != config.cluster_id
         {
             tracing::warn!(dir = %self.dir.display(), "the stored views belong to another cluster; removing them");
-            // What cannot be removed is found and refused again at the next start.
+            // Ignore errors. Any remaining files are rejected again at the next startup.
             let _ = fs::remove_dir_all(&self.dir);
             return LoadedViews::default();
         }
@@ -163,7 +167,8 @@ impl ViewStore {
         found
     }
 
-    /// Notes the new content of a view. `change`: the encoded frame that leads there from the previous one.
+    /// Schedules the new content of a view to be written. `change` is the encoded delta frame from the previous
+    /// content, if there is one.
     pub(super) fn changed(
         &self,
         view: &Arc<CachedView>,
@@ -201,7 +206,8 @@ impl ViewStore {
         self.changed.notify_one();
     }
 
-    /// Has all files with changes written whole, which is faster to load and which earlier versions can read.
+    /// Schedules a full rewrite of every file with appended or pending changes. Compacted files load faster and are
+    /// readable by earlier versions.
     fn compact(&self, inner: &CatalogViewsInner) {
         for view in inner.all() {
             let file = file_of(&view.topic);
@@ -217,7 +223,7 @@ impl ViewStore {
         }
     }
 
-    /// Writes the pending changes. Returns the first error, but tries all files.
+    /// Writes the pending changes. Attempts every file, and returns the first error.
     fn write(&self, inner: &CatalogViewsInner) -> io::Result<()> {
         let work = std::mem::take(&mut *self.work.lock());
         let mut files = self.files.lock();
@@ -252,7 +258,8 @@ impl ViewStore {
         result
     }
 
-    /// `None`: the file must be replaced, because it has too many changes or appending has failed.
+    /// Appends `changes` to the file and returns the new size. Returns `None` if the file must be rewritten, because it
+    /// contains too many changes or the append failed.
     fn append(&self, file: &str, mut size: ViewFileSize, changes: &[u8]) -> Option<ViewFileSize> {
         size.appended_bytes += changes.len();
         if size.appended_bytes > APPENDED_BYTES_MIN.max(size.content_bytes / 2) {
@@ -291,7 +298,7 @@ impl ViewStore {
     }
 }
 
-/// Writes changes until `stop`, and once more after it.
+/// Writes changes to disk until `stop` is cancelled, then flushes one last time.
 pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: CancellationToken) {
     let Some(disk) = &inner.disk else { return };
     inner.metrics.damaged.inc_by(*disk.damaged.lock());
@@ -310,7 +317,7 @@ pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: Cancellat
                 false
             }
         };
-        // After the changes: it says which files were up to date at that time.
+        // The contact file is written after the view files, because it records which of them were up to date.
         let writes_contact = (is_contact_due || stopped) && inner.contact.is_open();
         is_contact_due &= !writes_contact;
         let writing = inner.clone();
@@ -343,7 +350,7 @@ fn wall_of(inner: &CatalogViewsInner, monotonic: i64) -> u64 {
     wall.saturating_sub(u64::try_from(age).unwrap_or(0))
 }
 
-/// The files of all views in `dir`; none if it cannot be read.
+/// Returns the paths of all view files in `dir`. Yields nothing if the directory cannot be read.
 pub(super) fn view_paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());

@@ -96,7 +96,7 @@ pub(super) fn collect(registry: &mut Registry, views: CatalogViews) {
 }
 
 impl CatalogViews {
-    /// How much of `views.max` and `views.max_bytes` is in use.
+    /// Returns the current usage of the `views.max` and `views.max_bytes` limits.
     #[must_use]
     pub fn limit_usage(&self) -> [LimitUsage; 2] {
         let views = self.inner.all();

@@ -1,10 +1,11 @@
-//! Migrates the stored views of versions before 0.2, so that an upgraded agent can start without servers.
+//! Migrates views stored by versions before 0.2, so that an upgraded agent can start without servers.
 //!
-//! Proxies now depend on views that those versions never requested, and deny calls or do not start while such a view is
-//! unknown. The migration stores a placeholder for each, with which the proxies behave as the earlier version did. A
-//! placeholder is an ordinary view: the first server that the agent reaches replaces its content.
+//! Proxies now depend on views that those versions never requested. While such a view is unknown, proxies deny calls or
+//! fail to start. The migration stores a placeholder for each missing view that preserves the old proxy behavior. A
+//! placeholder is an ordinary view, so its content is replaced as soon as the agent reaches a server.
 //!
-//! The migration only adds files. A view that the earlier version has requested stays unknown if its file is lost.
+//! The migration only adds files. If the earlier version requested a view but its file is lost, the view remains
+//! unknown.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,12 +23,14 @@ use weft_proto::service_name::WILDCARD;
 use super::disk::{StoredContact, file_of, view_paths};
 use super::view_file;
 
-/// Adds the views that a version before 0.2 did not store to `dir`. Repeating the migration changes nothing.
+/// Adds the views that versions before 0.2 did not store to `dir`. The migration is idempotent.
 ///
-/// The files of 0.2 do not differ from earlier ones, so the caller must know that an earlier version has run last.
+/// Files written by 0.2 are indistinguishable from older files, so the caller must ensure that `dir` was last used by
+/// an earlier version.
 ///
 /// # Errors
-/// A file cannot be written. The proxies that need it deny calls until a server is reached.
+///
+/// Returns an error if a file cannot be written. Proxies that need that view deny calls until a server is reachable.
 pub fn migrate_stored_views(dir: &Path) -> io::Result<()> {
     let contact = StoredContact::read(dir);
     if contact.cluster_version != 0 {
@@ -51,19 +54,21 @@ pub fn migrate_stored_views(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether [`migrate_stored_views`] has created the entry. Entries from servers have an index.
+/// Returns `true` if [`migrate_stored_views`] created the entry. Entries received from servers have a nonzero index.
 #[must_use]
 pub fn is_migration_placeholder(entry: &ParsedConfigEntry) -> bool {
     entry.modify_index == 0
 }
 
-/// The intentions for all namespaces that decide as a version without namespaces did: the default policy applies to
-/// callers in `default`, and all others are denied. Servers did not send the intentions about those to such a version.
+/// Builds an all-namespaces intentions entry that reproduces the behavior of versions without namespaces.
 ///
-/// `peers`: the names of the peered clusters. `None`: the default policy alone has that effect.
+/// The default policy applies to callers in the `default` namespace, and callers in other namespaces are denied,
+/// because servers did not send their intentions to those versions. `peers` contains the names of the peered clusters.
+/// Returns `None` if the default policy is deny, which already has this effect.
 ///
 /// # Errors
-/// The sources do not fit into one entry.
+///
+/// Returns an error if the sources do not fit into one entry.
 pub fn intentions_before_namespaces<'a>(
     default: DefaultPolicy,
     peers: impl IntoIterator<Item = &'a str>,
@@ -97,14 +102,14 @@ impl StoredGateways {
     }
 }
 
-/// The views that proxies now read wherever an earlier version read `stored`.
+/// Returns the additional views that proxies now need if an earlier version stored the view `stored`.
 fn needed_with(stored: &ViewTopic, gateways: StoredGateways) -> Vec<ViewTopic> {
     // Before cluster version 5, an export did not include the targets of the service's resolver.
     if *stored == ViewTopic::config_kind(Kind::ExportedServices) {
         return vec![ViewTopic::config_kind(Kind::ServiceResolver)];
     }
     match entry_of(stored) {
-        // Namespaces came with cluster version 6, and peers with version 4.
+        // Namespaces were added in cluster version 6, and peers in version 4.
         Some((Kind::ServiceIntentions, WILDCARD)) => vec![all_namespaces(), ViewTopic::Peerings],
         // Before cluster version 5, terminating gateways ignored resolvers, and ingress gateways ignored routers.
         Some((Kind::ServiceIntentions, name)) if gateways.has_terminating && !is_wildcard(name) => {
@@ -117,7 +122,7 @@ fn needed_with(stored: &ViewTopic, gateways: StoredGateways) -> Vec<ViewTopic> {
     }
 }
 
-/// Kind and name of the config entry that a view is about.
+/// Returns the kind and name of the config entry that `topic` refers to, if any.
 fn entry_of(topic: &ViewTopic) -> Option<(Kind, &str)> {
     match topic {
         ViewTopic::ConfigEntry(kind, name) => Some((Kind::parse(kind).ok()?, name)),
@@ -129,7 +134,8 @@ fn all_namespaces() -> ViewTopic {
     ViewTopic::config_entry(Kind::ServiceIntentions, EVERY_SERVICE)
 }
 
-/// The content of a missing view: nothing, except for the intentions for all namespaces, which deny every caller.
+/// Returns the placeholder content for a missing view. It is empty, except for the all-namespaces intentions, where it
+/// denies every caller.
 fn placeholder(topic: &ViewTopic) -> io::Result<CatalogState> {
     if *topic != all_namespaces() {
         return Ok(CatalogState::default());

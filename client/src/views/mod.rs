@@ -1,15 +1,16 @@
-//! Cached views of the catalog on client agents, kept current by a stream from a server. They answer DNS queries and
-//! cached reads, even when no server can be reached.
+//! Cached views of the catalog on client agents, kept up to date by a stream from a server. Views serve DNS queries and
+//! cached reads, even when no server is reachable.
 //!
-//! A view is created by its first read, exists for as long as it is read now and then, and is stored on disk. Until its
-//! first complete content has arrived it is unknown, and a read fails: it never returns "does not exist" (ADR 16).
+//! A view is created on first read, is stored on disk, and is removed when it has been idle for too long. Until its
+//! first complete content arrives, the view is unknown and reads fail. An unknown view is never reported as "does not
+//! exist" (ADR 16).
 //!
-//! The server sends each change, and every second a bookmark: the views contain everything up to that index. After some
-//! seconds without one, the agent tries other servers. If none responds, known views keep their last content, and only
-//! their age rises. Bookmarks also have the server's demand for observations (ADR 33).
+//! The server streams each change, and sends a bookmark every second to confirm that the views are complete up to an
+//! index. If no bookmark arrives for a few seconds, the agent tries other servers. If no server responds, known views
+//! keep their last content and their age increases. Bookmarks also carry the server's demand for observations (ADR 33).
 //!
-//! Owns: which views exist, their age, and which one is removed when there are too many.
-//! Never: interprets their content; the reads are the same as on a server.
+//! This module tracks the set of views and their ages, and evicts views at the limits. It does not interpret their
+//! content, which is read with the same code as on a server.
 
 mod cached_view;
 mod catalog_view;
@@ -55,7 +56,8 @@ pub use self::view_status::{ViewFreshness, ViewStatus};
 
 /// Name of the views' directory in the agent's data directory.
 pub const VIEWS_DIRECTORY: &str = "views";
-/// Among the views that were read within this time, only the size decides which one is removed for lack of memory.
+/// Views read within this period count as equally recent when the memory limit is exceeded, so the largest is evicted
+/// first.
 const RECENT_USE: Duration = Duration::from_hours(1);
 
 /// Settings of the views.
@@ -63,9 +65,9 @@ const RECENT_USE: Duration = Duration::from_hours(1);
 pub struct ViewsConfig {
     pub node_name: String,
     pub datacenter: String,
-    /// Id of this agent's cluster at its start; empty: not known. Stored views of another one are removed.
+    /// ID of this agent's cluster at startup, or empty if unknown. Stored views from a different cluster are removed.
     pub cluster_id: String,
-    /// Directory that keeps views over a restart; `None` to keep them in memory only.
+    /// Directory in which views are persisted across restarts, or `None` to keep them in memory only.
     pub dir: Option<PathBuf>,
     /// Maximum number of views (`views.max`).
     pub max: usize,
@@ -73,9 +75,9 @@ pub struct ViewsConfig {
     pub max_bytes: usize,
     /// A view that was not read for this long is removed (`views.idle_ttl`).
     pub idle_ttl: Duration,
-    /// Like `idle_ttl`, for views of things that do not exist (`views.missing_idle_ttl`).
+    /// Like `idle_ttl`, but for empty views, such as the view of a nonexistent service (`views.missing_idle_ttl`).
     pub missing_idle_ttl: Duration,
-    /// Longest time that the first read of a view waits for the servers (`views.first_wait`).
+    /// Maximum time that the first read of a view waits for the servers (`views.first_wait`).
     pub first_wait: Duration,
     /// Seed of the random number generator for jitter.
     pub seed: u64,
@@ -98,7 +100,7 @@ impl Default for ViewsConfig {
     }
 }
 
-/// Messages from a server, until the stream ends.
+/// The stream of messages from a server on a subscription.
 pub type SubscriptionReplies = BoxStream<'static, Result<v1::SubscribeReply, String>>;
 
 /// Opens subscription streams to the servers.
@@ -107,45 +109,47 @@ pub trait SubscriptionStreams: Send + Sync + 'static {
     /// Opens a stream to a server.
     ///
     /// # Errors
-    /// Why no server could be reached.
+    ///
+    /// Returns an error message if no server is reachable.
     async fn subscribe(
         &self,
         requests: mpsc::Receiver<v1::SubscribeRequest>,
     ) -> Result<SubscriptionReplies, String>;
 
-    /// Switches to another server; called when this one lost its leader or stopped responding.
+    /// Switches to another server. Called when the current server has lost its leader or stopped responding.
     fn switch_server(&self);
 
-    /// Secret of the agent's token, which decides on the views that the agent may have; empty: none.
+    /// Returns the secret of the agent token, which determines the views that the agent may subscribe to. Empty if
+    /// there is no token.
     fn agent_token(&self) -> Arc<str>;
 
-    /// Secrets of the other tokens in whose name this agent reads, in a stable order. It gets the views that any of them
-    /// allows, and decides for each reader what that one sees.
+    /// Returns the secrets of the additional tokens that this agent reads on behalf of, in a stable order. The agent
+    /// receives every view that any of these tokens allows, and filters the content for each reader.
     fn further_tokens(&self) -> Vec<Arc<str>> {
         Vec::new()
     }
 
-    /// Called when the servers have another state than before: a restored one, or that of a new cluster.
+    /// Called when the servers' state has been replaced, by a snapshot restore or by a new cluster.
     fn state_replaced(&self) {}
 }
 
-/// Content of a view at one moment.
+/// A point-in-time snapshot of a view.
 #[derive(Clone, Debug)]
 pub struct ViewSnapshot {
     pub state: Arc<CatalogState>,
-    /// Time since it last matched the servers' state.
+    /// Time since the view was last in sync with the servers.
     pub age: Duration,
-    /// Whether a server that knows the leader currently keeps it up to date.
+    /// True if the view is being kept up to date by a server that has a leader.
     pub connected: bool,
 }
 
-/// Why a view has no content. This does not mean that the requested thing does not exist.
+/// The reason that a view has no content. This does not imply that the requested resource does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ViewUnavailable {
-    /// No server has answered yet, or not in time.
+    /// No server has responded yet, or the wait timed out.
     #[error("no server has answered for this name yet (views.unknown)")]
     NotYet,
-    /// A server refused to serve the view.
+    /// A server rejected the subscription to the view.
     #[error("{message} ({reason})")]
     Refused {
         /// Stable reason id.
@@ -172,7 +176,7 @@ struct CatalogViewsInner {
     disk: Option<ViewStore>,
     ids: AtomicU64,
     last_change_age: Mutex<Option<Duration>>,
-    /// Tasks for the session with the server.
+    /// Pending work for the subscription session.
     work: Mutex<ViewSessionTasks>,
     changed: Notify,
 }
@@ -185,7 +189,8 @@ struct ViewSessionTasks {
 }
 
 impl CatalogViews {
-    /// Whether there are views, and they are from another cluster than this one. An empty id is not known.
+    /// Returns `true` if there are cached views from a cluster other than `cluster_id`. Returns `false` if either
+    /// cluster ID is empty (unknown).
     #[must_use]
     pub fn are_foreign_to(&self, cluster_id: &str) -> bool {
         let own = self.inner.contact.frontier().0;
@@ -224,7 +229,7 @@ impl CatalogViews {
         metrics::collect(registry, self.clone());
     }
 
-    /// Keeps the views up to date until `stop`, then stores them on disk before it returns.
+    /// Keeps the views up to date until `stop` is cancelled, then flushes them to disk.
     pub fn run(
         self,
         streams: Arc<dyn SubscriptionStreams>,
@@ -236,7 +241,8 @@ impl CatalogViews {
         })
     }
 
-    /// Current content of a view; `None` if unknown. The first call for a topic creates the view. Never blocks.
+    /// Returns the current content of a view, or `None` if it is not available yet. The first call for a topic creates
+    /// the view. Never blocks.
     #[must_use]
     pub fn look(&self, topic: &ViewTopic) -> Option<ViewSnapshot> {
         let now = self.inner.now();
@@ -246,7 +252,8 @@ impl CatalogViews {
         self.inner.seen(&view, now)
     }
 
-    /// Why the servers refuse a view, if they do. It has no content then: what it had is no longer kept up to date.
+    /// Returns the reason that the servers rejected a view, if they did. A rejected view has no content, because the
+    /// content would no longer be updated.
     #[must_use]
     pub fn refusal(&self, topic: &ViewTopic) -> Option<ViewUnavailable> {
         self.inner.table.read().get(topic)?.refusal()
@@ -275,7 +282,8 @@ impl CatalogViews {
     /// Waits until all views contain every change made before this call.
     ///
     /// # Errors
-    /// Why that is not certain.
+    ///
+    /// Returns an error message if a server cannot confirm this within `limit`.
     pub async fn sync(&self, limit: Duration) -> Result<(), String> {
         let (done, synced) = oneshot::channel();
         {
@@ -293,21 +301,22 @@ impl CatalogViews {
         }
     }
 
-    /// All views contain every change up to this catalog index, except those whose content has not arrived yet.
-    /// [`CatalogViews::sync`] brings it up to date; without that, it is about a second old.
+    /// Returns the catalog index up to which all loaded views are complete. The index lags by about a second unless
+    /// [`CatalogViews::sync`] is called first.
     #[must_use]
     pub fn complete_index(&self) -> u64 {
         self.inner.contact.complete_index()
     }
 
-    /// How long the last change took from its server to here, by the clocks of the two machines. `None`: a whole content came last.
+    /// Returns the propagation delay of the last change, measured between the server's clock and the local clock.
+    /// Returns `None` if the last update was a full copy of a view.
     #[must_use]
     pub fn last_change_age(&self) -> Option<Duration> {
         *self.inner.last_change_age.lock()
     }
 
-    /// What the server that serves the views requests this agent to observe. As long as a receiver exists, a server is
-    /// contacted also without views.
+    /// Subscribes to the observation demands of the connected server. While a receiver exists, the agent stays
+    /// connected to a server even if there are no views.
     #[must_use]
     pub fn demands(&self) -> ObservationDemands {
         let demands = self.inner.demand.subscribe();
@@ -315,31 +324,31 @@ impl CatalogViews {
         demands
     }
 
-    /// The stream on which the last demand arrived.
+    /// Returns the stream on which the last observation demand arrived.
     #[must_use]
     pub fn serving_stream(&self) -> ServingStream {
         self.inner.demand.stream()
     }
 
-    /// Notifies waiting readers of changes in any view.
+    /// Returns the hub that notifies waiting readers of changes to any view.
     #[must_use]
     pub fn hub(&self) -> &WatchHub {
         &self.inner.hub
     }
 
-    /// Longest time that the first read of a view waits for the servers.
+    /// Returns the maximum time that the first read of a view waits for the servers.
     #[must_use]
     pub fn first_wait(&self) -> Duration {
         self.inner.config.first_wait
     }
 
-    /// Number of views.
+    /// Returns the number of views.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.table.read().len()
     }
 
-    /// Whether there are no views.
+    /// Returns `true` if there are no views.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -362,7 +371,7 @@ impl CatalogViews {
 }
 
 impl CatalogViewsInner {
-    /// Milliseconds on the monotonic clock.
+    /// Returns the current monotonic time in milliseconds.
     fn now(&self) -> i64 {
         i64::try_from(self.clock.monotonic().as_millis()).unwrap_or(i64::MAX)
     }
@@ -382,7 +391,7 @@ impl CatalogViewsInner {
         })
     }
 
-    /// The view of a topic, which is created if it does not exist.
+    /// Returns the view for `topic`, creating it if necessary.
     fn get_or_create(&self, topic: &ViewTopic, now: i64) -> Arc<CachedView> {
         let mut table = self.table.write();
         if let Some(view) = table.get(topic) {
@@ -402,7 +411,7 @@ impl CatalogViewsInner {
         view
     }
 
-    /// Removes the view that is least useful.
+    /// Evicts the view with the lowest `usefulness`.
     fn evict<K: Ord>(
         &self,
         table: &mut HashMap<ViewTopic, Arc<CachedView>>,
@@ -425,7 +434,7 @@ impl CatalogViewsInner {
         }
     }
 
-    /// Removes idle views, and others while the size limit is exceeded.
+    /// Removes idle views, then evicts further views until the total size is within the limit.
     fn remove_unused(&self, now: i64) {
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let some = millis(self.config.idle_ttl);
@@ -442,7 +451,8 @@ impl CatalogViewsInner {
         });
         let mut bytes: usize = table.values().map(|view| view.bytes()).sum();
         while bytes > self.config.max_bytes && !table.is_empty() {
-            // By size too: one large view must not push out many small ones, which free nearly nothing.
+            // Weight idle time by size, so that one large view does not evict many small views that would free almost
+            // no memory.
             self.evict(&mut table, &mut work, "bytes", |view| {
                 let idle = now.saturating_sub(view.last_used()).max(millis(RECENT_USE));
                 Reverse(u128::from(idle.unsigned_abs()) * view.bytes() as u128)
@@ -454,7 +464,8 @@ impl CatalogViewsInner {
         }
     }
 
-    /// Whether there is a reason for a stream to a server.
+    /// Returns `true` if a subscription stream is needed, because there are views or subscribers to observation
+    /// demands.
     fn needs_server(&self) -> bool {
         self.demand.has_subscribers() || !self.table.read().is_empty()
     }

@@ -1,6 +1,6 @@
-//! The observations that a server requests of this agent, and the stream with which it does so.
+//! Tracks which observations a server has requested from this agent, and the stream on which the request arrived.
 //!
-//! Owns: when a demand ends. Never: observes anything, or sends a report.
+//! This module only stores and expires the demand. It does not collect observations or send reports.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,22 +10,23 @@ use tokio::sync::watch;
 use weft_cluster::ObservationDemands;
 use weft_proto::v1;
 
-/// A demand ends if it is not repeated within this time, in milliseconds: servers do so with each bookmark.
+/// Time in milliseconds after which an observation demand expires unless it is renewed. Servers renew the demand with
+/// each bookmark.
 const DEMAND_TTL_MILLIS: i64 = 20_000;
 
-/// A stream on which a server serves the views and requests observations.
+/// Identifies a subscription stream on which a server sends views and requests observations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServingStream {
-    /// Differs for each stream; 0: none has been opened yet.
+    /// Sequence number of the stream, or 0 if no stream has been opened yet.
     pub number: u64,
     /// Node name of the server.
     pub server_name: String,
 }
 
-/// The current demand of the servers.
+/// The most recent observation demand received from the servers.
 pub(super) struct ReceivedDemand {
     demand: watch::Sender<Option<Arc<v1::ObservationDemand>>>,
-    /// When it was last received, in milliseconds on the monotonic clock.
+    /// Time at which the demand was last received, in monotonic milliseconds.
     received_at: AtomicI64,
     stream: Mutex<ServingStream>,
 }
@@ -49,7 +50,7 @@ impl ReceivedDemand {
         self.demand.receiver_count() > 0
     }
 
-    /// Called when a server begins to serve the views.
+    /// Records that a server has accepted a new subscription stream.
     pub(super) fn begin_stream(&self, server_name: &str) {
         let mut stream = self.stream.lock();
         stream.number += 1;
@@ -60,7 +61,7 @@ impl ReceivedDemand {
         self.stream.lock().clone()
     }
 
-    /// Applies the demand of a bookmark; one without a demand ends it.
+    /// Stores the demand from a bookmark. A bookmark without a demand clears the current demand.
     pub(super) fn receive(&self, demand: Option<&v1::ObservationDemand>, now: i64) {
         let Some(demand) = demand else {
             return self.end();
@@ -69,7 +70,8 @@ impl ReceivedDemand {
         self.demand.send_replace(Some(Arc::new(demand.clone())));
     }
 
-    /// Ends a demand that was not repeated in time: a stream may be busy with the content of views for long.
+    /// Clears the demand if it was not renewed in time. This can happen while the stream is busy transferring view
+    /// content.
     pub(super) fn end_if_expired(&self, now: i64) {
         let age = now.saturating_sub(self.received_at.load(Ordering::Relaxed));
         if age >= DEMAND_TTL_MILLIS {
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_demand_ends_unless_it_is_repeated() {
+    fn demand_expires_unless_renewed() {
         let received = ReceivedDemand::default();
         let mut demands = received.subscribe();
         let demand = v1::ObservationDemand {

@@ -1,7 +1,7 @@
-//! The subscription stream to a server: sends topics, receives the content of views.
+//! The subscription stream to a server, which sends topics and receives view content.
 //!
-//! Owns: reconnecting with jitter, and applying changes to views. Never: gives up, or shows a view of which only a part
-//! has arrived.
+//! Reconnects indefinitely with jittered backoff, and applies changes to the views. A partially received view is never
+//! exposed to readers.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -28,33 +28,36 @@ use super::{CatalogViewsInner, SubscriptionReplies, SubscriptionStreams, ViewUna
 
 /// Maximum number of requests queued for the server.
 const REQUESTS_MAX: usize = 64;
-/// A server that was silent for this long counts as lost: it sends a bookmark every second.
+/// Time without a message after which the server is considered unreachable. A healthy server sends a bookmark every
+/// second.
 const SILENCE: Duration = Duration::from_secs(4);
 /// Timeout for opening a stream.
 const BEGIN: Duration = Duration::from_secs(10);
-/// Pauses before a new stream; up to half of each is added at random.
+/// Backoff before reopening a stream. Up to 50% jitter is added to each delay.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// After this time, plus up to half of it at random, the agent opens a new stream, so that servers that were restarted
-/// get their share of agents.
+/// Maximum age of a stream, extended by up to 50% jitter. Reopening streams periodically gives restarted servers their
+/// share of agents.
 const STREAM_AGE: Duration = Duration::from_mins(20);
-/// A server without a leader for this long is exchanged for another one.
+/// The agent switches to another server when the current server has had no leader for this long.
 const LEADERLESS: Duration = Duration::from_millis(1_500);
-/// Shortest and longest time to stay at the next server if it has no leader either: perhaps there is none.
+/// Minimum and maximum backoff between server switches when the next server has no leader either, because the whole
+/// cluster may be leaderless.
 const STAY: Duration = Duration::from_secs(2);
 const STAY_MAX: Duration = Duration::from_secs(60);
-/// Interval for removing idle views, for retrying refused ones, and for noticing a new token of the agent. It is
-/// done with the first message after the shorter time, so that it needs no wake-up of its own.
+/// Minimum and maximum interval for housekeeping: removing idle views, retrying rejected views and detecting a new
+/// agent token. Housekeeping normally runs on the first message after the minimum interval, which avoids a separate
+/// wakeup.
 const TIDY_AFTER_MIN: Duration = Duration::from_millis(800);
 const TIDY_AFTER_MAX: Duration = Duration::from_millis(1_250);
 
-/// Pause before a view whose complete content could not be read is requested again.
+/// Delay before requesting a view again after its full content could not be read.
 const UNREADABLE_PAUSE_MILLIS: u64 = 5_000;
-/// Reason id of a view that the agent's token does not allow.
+/// Reason ID returned when the agent token does not permit a view.
 const DENIED: &str = "subscribe.denied";
-/// Reason id of new servers that have no data yet.
+/// Reason ID returned by new servers that have no data yet.
 const AWAITING_RESTORE: &str = "subscribe.awaiting_restore";
 
-/// Keeps a stream to a server open until `stop`.
+/// Keeps a stream to a server open until `stop` is cancelled.
 pub(super) async fn run(
     inner: Arc<CatalogViewsInner>,
     streams: Arc<dyn SubscriptionStreams>,
@@ -111,20 +114,20 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until there is a view, or a part of the agent that waits for demands.
+/// Waits until there is at least one view or one subscriber to observation demands.
 async fn wait_until_needed(inner: &CatalogViewsInner) {
     while !inner.needs_server() {
         inner.changed.notified().await;
     }
 }
 
-/// Logs once that no server keeps the views up to date.
+/// Logs, once per outage, that no server is keeping the views up to date.
 fn log_no_server(inner: &CatalogViewsInner, why: &str) {
     let views = inner.all();
     if views.is_empty() {
         return;
     }
-    // Views from disk may have lost their server before this agent started.
+    // Views loaded from disk may have become stale before this agent started.
     let known = views.iter().filter(|view| view.state().is_some());
     let since = known.map(|view| view.as_of(&inner.contact)).max();
     if inner
@@ -137,17 +140,17 @@ fn log_no_server(inner: &CatalogViewsInner, why: &str) {
     }
 }
 
-/// Switches between servers while they know no leader.
+/// Decides when to switch away from a server that has no leader.
 #[derive(Debug, Default)]
 struct LeaderSearch {
-    /// Since when the current server has no leader.
+    /// Time at which the current server was first seen without a leader.
     without: Option<Duration>,
     left_at: Option<Duration>,
     stay: Duration,
 }
 
 impl LeaderSearch {
-    /// Records whether the server has a leader at `now`. Returns whether to switch to another server.
+    /// Records whether the server has a leader at `now`. Returns `true` if the agent should switch to another server.
     fn should_switch(&mut self, now: Duration, has_leader: bool) -> bool {
         if has_leader {
             *self = Self::default();
@@ -169,11 +172,11 @@ impl LeaderSearch {
 
 enum ViewSessionEnd {
     Stop,
-    /// No view is left, and no part of the agent waits for demands.
+    /// There are no views and no subscribers to observation demands.
     Idle,
     /// The stream has reached its maximum age.
     Old,
-    /// The agent has another token, which may allow other views.
+    /// The agent token has changed, so different views may be permitted.
     NewToken,
     Lost(String),
     Refused(v1::SubscribeRefused),
@@ -186,26 +189,27 @@ struct ViewSession<'a> {
     opened: bool,
     /// Secret of the token with which the stream was opened.
     token: Arc<str>,
-    /// The other tokens, as they were last sent.
+    /// The additional tokens that were last sent to the server.
     further_tokens: Vec<Arc<str>>,
-    /// Whether it was logged that the token does not allow a view.
+    /// True if the warning about a view denied by ACLs has already been logged.
     is_denial_logged: bool,
     views: HashMap<u64, SubscribedView>,
     outgoing: VecDeque<Request>,
-    /// Number of the latest sync request, and the callers that wait for it.
+    /// Sequence number of the latest sync request, and the callers waiting for it.
     sync: (u64, Vec<oneshot::Sender<Result<(), String>>>),
     synced_at: i64,
     search: &'a mut LeaderSearch,
-    /// Refused views, and when to request them again.
+    /// Rejected views, each with the time at which to retry.
     refused: Vec<(Duration, Arc<CachedView>)>,
 }
 
-/// A view within the stream.
+/// Per-stream state of a subscribed view.
 struct SubscribedView {
     view: Arc<CachedView>,
-    /// The parts of a complete content that have arrived so far.
+    /// The chunks of a full transfer that have been received so far.
     parts: Option<CatalogState>,
-    /// Whether the stream has sent the view's content. Changes count only after that.
+    /// True once this stream has delivered the view's content. Until then, deltas that do not match the cached content
+    /// are ignored.
     has_content: bool,
 }
 
@@ -245,7 +249,7 @@ impl<'a> ViewSession<'a> {
             index,
             last_fields: RecordSchema::own_last_fields(),
         };
-        // The channel is new, so there is room.
+        // This cannot fail, because the channel is new and empty.
         let _ = requests.try_send(request(Request::Open(open)));
         let begun = tokio::time::timeout(BEGIN, self.streams.subscribe(sent)).await;
         let mut replies = match begun {
@@ -285,7 +289,7 @@ impl<'a> ViewSession<'a> {
                     return end;
                 }
                 tidied_at = Instant::now();
-                // Not `reset`, after which the runtime still wakes at the earlier time.
+                // Replace the timer instead of calling `reset`, which would still wake the runtime at the old deadline.
                 timer.set(tokio::time::sleep_until(
                     (tidied_at + TIDY_AFTER_MAX).min(received_at + SILENCE),
                 ));
@@ -334,7 +338,8 @@ impl<'a> ViewSession<'a> {
         (!self.inner.needs_server()).then_some(ViewSessionEnd::Idle)
     }
 
-    /// The server accepted the stream: subscribe to every view, with the fingerprint of its current content.
+    /// Handles the server accepting the stream. Subscribes to every view, sending the fingerprint of its cached
+    /// content.
     fn open(&mut self, opened: &v1::SubscribeOpened) {
         let inner = self.inner;
         let now = inner.now();
@@ -363,7 +368,7 @@ impl<'a> ViewSession<'a> {
         }
     }
 
-    /// Sends the further tokens if they have changed.
+    /// Sends the additional tokens to the server if they have changed.
     fn send_tokens(&mut self) {
         let tokens = self.streams.further_tokens();
         if tokens != self.further_tokens {
@@ -390,7 +395,7 @@ impl<'a> ViewSession<'a> {
         self.views.insert(seat.view.id, seat);
     }
 
-    /// Picks up tasks from other parts of the agent.
+    /// Processes the subscribe, unsubscribe and sync requests queued by the rest of the agent.
     fn take_tasks(&mut self) {
         let (join, leave) = {
             let mut work = self.inner.work.lock();
@@ -404,7 +409,7 @@ impl<'a> ViewSession<'a> {
                 std::mem::take(&mut work.leave),
             )
         };
-        // A new service brings its token and its views together.
+        // Send the tokens first, because a newly registered service adds its token and its views at the same time.
         if !join.is_empty() {
             self.send_tokens();
         }
@@ -466,7 +471,7 @@ impl<'a> ViewSession<'a> {
                 Err(error) => self.request_from_scratch(id, &error.to_string()),
             };
         }
-        // A change to older content, sent before the view was requested again.
+        // Ignore a delta for older content that was sent before the view was requested again.
         let known = seat.view.state();
         let fits = frame.base == known.as_ref().map_or(0, |known| known.view_fingerprint());
         if !whole && !seat.has_content && !fits {
@@ -475,7 +480,7 @@ impl<'a> ViewSession<'a> {
         match known.unwrap_or_default().with_view_frame(frame) {
             Ok((taken, _)) if more => seat.parts = Some(taken),
             Ok((taken, touched)) => self.swap(id, taken, touched, (!whole).then_some(bytes)),
-            // Requesting it again at once would bring the same content.
+            // Delay the retry, because an immediate request would return the same unreadable content.
             Err(error) if whole => self.refuse(v1::SubscribeRefused {
                 id,
                 reason: "views.mismatch".to_owned(),
@@ -486,7 +491,8 @@ impl<'a> ViewSession<'a> {
         }
     }
 
-    /// Replaces the content of a view and notifies its readers. `change`: the encoded frame, unless the content came whole.
+    /// Replaces the content of a view and notifies its readers. `change` is the encoded delta frame, or `None` after a
+    /// full transfer.
     fn swap(
         &mut self,
         id: u64,
@@ -512,8 +518,8 @@ impl<'a> ViewSession<'a> {
         }
     }
 
-    /// The received change does not fit the view's content: requests the view from scratch. Until then the old content
-    /// stays, with its true age.
+    /// Requests the full content of a view after a delta could not be applied. The old content is served as stale until
+    /// the new content arrives.
     fn request_from_scratch(&mut self, id: u64, why: &str) {
         let Some(seat) = self.views.remove(&id) else {
             return;
@@ -603,7 +609,8 @@ impl<'a> ViewSession<'a> {
         let had_content = seat.view.state().is_some();
         let was_refused = seat.view.refusal().is_some();
         seat.view.refuse(unknown, self.inner.contact.last_contact());
-        // Also without content: a proxy waits for a view until it arrives or is refused.
+        // Notify watchers even if the view had no content, because a proxy waits until a view either arrives or is
+        // rejected.
         if !was_refused {
             self.inner.hub.publish(&TouchedTopics::all_topics());
         }
@@ -615,7 +622,7 @@ impl<'a> ViewSession<'a> {
         self.refused.push((at, seat.view));
     }
 
-    /// Requests the refused views again whose time has come at `now`.
+    /// Resubscribes to the rejected views that are due for a retry at `now`.
     fn retry_refused(&mut self, now: Duration) {
         let due: Vec<_> = self
             .refused
@@ -629,7 +636,7 @@ impl<'a> ViewSession<'a> {
         }
     }
 
-    /// Ends the session. The age of its views counts from the server's last message.
+    /// Closes the session and marks its views as stale, as of the last contact with the server.
     fn close(self) {
         self.inner.demand.end();
         let contact = &self.inner.contact;
@@ -652,7 +659,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_without_a_leader_are_left_soon_and_then_ever_more_slowly() {
+    fn switching_between_leaderless_servers_backs_off_exponentially() {
         let mut search = LeaderSearch::default();
         let at = Duration::from_secs;
         let left: Vec<_> = (0..=200)

@@ -1,4 +1,4 @@
-//! Cached views with a server whose messages the test controls.
+//! Tests for cached views, using a mock server controlled by the test.
 
 use std::sync::atomic::AtomicI64;
 
@@ -18,7 +18,7 @@ use super::*;
 mod large_services;
 mod migration;
 
-/// A clock that the test sets.
+/// A clock that the test advances manually.
 #[derive(Default)]
 struct ManualClock(AtomicI64);
 
@@ -37,7 +37,7 @@ type StreamEnds = (
     mpsc::UnboundedSender<v1::SubscribeReply>,
 );
 
-/// Hands each stream to the test, or fails while the servers are "down".
+/// A mock stream factory that passes each new stream to the test, or fails while the servers are marked as down.
 struct TestStreams {
     links: Mutex<Option<mpsc::UnboundedSender<StreamEnds>>>,
     token: Mutex<Arc<str>>,
@@ -168,7 +168,7 @@ impl World {
         self.running.await.unwrap();
     }
 
-    /// Waits for the content of a view, also after a refusal.
+    /// Waits until the view has content, even if it was rejected earlier.
     async fn until_known(&self, topic: &ViewTopic) -> ViewSnapshot {
         self.until(|views| views.look(topic).is_some()).await;
         self.views.look(topic).unwrap()
@@ -240,7 +240,7 @@ fn instances(seen: &ViewSnapshot, service: &str) -> usize {
 }
 
 #[tokio::test]
-async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
+async fn view_is_unknown_until_loaded_and_then_receives_updates() {
     let mut world = World::new(ViewsConfig::default());
     world.register("n1", "web");
     let web = ViewTopic::service("web");
@@ -254,7 +254,7 @@ async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
     server.whole(id, &before);
     let seen = world.views.wait(&web, WAIT).await.unwrap();
     assert_eq!(instances(&seen, "web"), 1);
-    // A change of the view wakes its watchers.
+    // A change to the view wakes its watchers.
     let trace = ReadTrace::on();
     drop(seen.state.read(&trace).service_instances("web"));
     let woken = world.views.hub().watch(&trace.into_topics());
@@ -263,7 +263,7 @@ async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
     server.part(id, after.change_from(&before).unwrap().frame);
     woken.await;
     assert_eq!(instances(&world.views.look(&web).unwrap(), "web"), 2);
-    // There is also a view, and an answer, for a service that does not exist.
+    // A nonexistent service also has a view, which is known and empty.
     assert!(world.views.look(&none).is_none());
     let id = server.topic().await.id;
     server.whole(id, &world.slice(&none));
@@ -273,7 +273,7 @@ async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
 }
 
 #[tokio::test]
-async fn a_mismatched_view_is_requested_again_and_a_partial_one_is_not_used() {
+async fn view_is_refetched_when_delta_does_not_match() {
     let mut world = World::new(ViewsConfig::default());
     world.register("n1", "web");
     let web = ViewTopic::service("web");
@@ -287,12 +287,12 @@ async fn a_mismatched_view_is_requested_again_and_a_partial_one_is_not_used() {
     let second = world.slice(&web);
     world.register("n3", "web");
     let third = world.slice(&web);
-    // The change before this one got lost.
+    // Simulate a lost delta by skipping the change from `first` to `second`.
     server.part(id, third.change_from(&second).unwrap().frame);
     assert_eq!(server.request().await, Request::Leave(id));
     assert_eq!(server.topic().await.fingerprint, 0);
     assert_eq!(world.views.inner.metrics.mismatches.get(), 1);
-    // The old content stays, with its age. A further late change is ignored.
+    // The old content is still served as stale, and another late delta is ignored.
     assert_eq!(instances(&world.views.look(&web).unwrap(), "web"), 1);
     assert!(!world.views.look(&web).unwrap().connected);
     server.part(id, third.change_from(&second).unwrap().frame);
@@ -305,7 +305,7 @@ async fn a_mismatched_view_is_requested_again_and_a_partial_one_is_not_used() {
 }
 
 #[tokio::test]
-async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
+async fn stale_view_survives_restart_and_resumes_on_reconnect() {
     let dir = tempfile::tempdir().unwrap();
     let config = ViewsConfig {
         dir: Some(dir.path().join("views")),
@@ -387,7 +387,7 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
 }
 
 #[tokio::test]
-async fn at_the_bound_what_is_missed_least_goes() {
+async fn least_useful_view_is_evicted_at_limit() {
     let config = ViewsConfig {
         max: 3,
         ..ViewsConfig::default()
@@ -414,7 +414,7 @@ async fn at_the_bound_what_is_missed_least_goes() {
     for topic in &topics {
         assert!(world.views.look(topic).is_some(), "{topic:?}");
     }
-    // Views that are not read are removed; those of missing things sooner.
+    // Idle views are removed. Views of nonexistent services expire sooner.
     world.pass(Duration::from_mins(11));
     for topic in &topics {
         let _ = world.views.look(topic);
@@ -426,7 +426,7 @@ async fn at_the_bound_what_is_missed_least_goes() {
 }
 
 #[tokio::test]
-async fn the_refusal_of_a_view_without_content_wakes_its_watchers() {
+async fn rejecting_unloaded_view_wakes_watchers() {
     let mut world = World::new(ViewsConfig::default());
     assert!(world.views.look(&ViewTopic::service("web")).is_none());
     let mut server = world.serve().await;
@@ -446,7 +446,7 @@ async fn the_refusal_of_a_view_without_content_wakes_its_watchers() {
 }
 
 #[tokio::test]
-async fn a_sync_waits_for_the_server_and_returns_its_refusal() {
+async fn sync_waits_for_server_and_propagates_errors() {
     let mut world = World::new(ViewsConfig::default());
     let web = ViewTopic::service("web");
     assert!(world.views.look(&web).is_none());
@@ -491,7 +491,7 @@ async fn a_sync_waits_for_the_server_and_returns_its_refusal() {
 }
 
 #[tokio::test]
-async fn a_denied_view_is_requested_again_with_the_agents_next_token() {
+async fn denied_view_is_requested_again_when_agent_token_changes() {
     let mut world = World::new(ViewsConfig::default());
     world.register("n1", "web");
     let web = ViewTopic::service("web");
@@ -515,9 +515,9 @@ async fn a_denied_view_is_requested_again_with_the_agents_next_token() {
 }
 
 #[tokio::test]
-async fn a_demand_lasts_as_long_as_bookmarks_have_it() {
+async fn demand_is_active_only_while_bookmarks_include_it() {
     let mut world = World::new(ViewsConfig::default());
-    // An agent without views has to report, too.
+    // An agent must receive demands even if it has no views.
     let mut demands = world.views.demands();
     let server = world.serve().await;
     let bookmark = |index, is_observed: bool| {

@@ -1,9 +1,10 @@
-//! The format of a view's file: its whole content at one moment, followed by the changes since.
+//! The on-disk format of a view: a full snapshot of its content, followed by subsequent changes.
 //!
-//! A file is a magic, a SHA-256 digest, and protobuf fields: first those of [`StoredView`], which the digest covers, then
-//! one for each batch of changes. Version 0.1 takes a file with changes for damaged, so it never uses an outdated content.
+//! A file consists of a magic number, a SHA-256 digest and protobuf fields. The fields of [`StoredView`] come first and
+//! are covered by the digest. Each batch of changes is appended as one more field. Version 0.1 treats a file with
+//! appended changes as corrupt, so it never uses outdated content.
 //!
-//! Never: reads or writes the disk.
+//! This module performs no I/O.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -30,14 +31,14 @@ struct StoredView {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AppendedBatch {
-    /// [`StoredChanges`] with a digest of their own.
+    /// Encoded [`StoredChanges`], prefixed with a separate digest.
     #[prost(bytes = "vec", tag = "4")]
     sealed: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct StoredChanges {
-    /// Encoded [`ViewFrame`]s, as the server has sent them.
+    /// Encoded [`ViewFrame`]s, exactly as received from the server.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     frames: Vec<Bytes>,
     #[prost(uint64, tag = "2")]
@@ -48,15 +49,15 @@ struct StoredChanges {
 pub(super) struct DecodedView {
     pub(super) topic: ViewTopic,
     pub(super) state: CatalogState,
-    /// Unix milliseconds at which it last matched the servers' state.
+    /// Time at which the view was last in sync with the servers, in Unix milliseconds.
     pub(super) as_of_millis: u64,
-    /// Size of the file without its changes.
+    /// Size of the file, excluding appended changes.
     pub(super) content_bytes: usize,
-    /// Whether later changes were lost.
+    /// True if the file ends in a torn or corrupt batch, so that later changes were lost.
     pub(super) is_torn: bool,
 }
 
-/// A file without changes.
+/// Encodes a view file that contains `state` and no appended changes.
 pub(super) fn encode_content(
     topic: &ViewTopic,
     state: &CatalogState,
@@ -70,7 +71,7 @@ pub(super) fn encode_content(
     with_digest(&stored.encode_to_vec())
 }
 
-/// What to append to a file.
+/// Encodes a batch of changes for appending to a view file.
 pub(super) fn encode_changes(frames: Vec<Bytes>, as_of_millis: u64) -> Vec<u8> {
     let sealed = with_digest(
         &StoredChanges {
@@ -82,7 +83,8 @@ pub(super) fn encode_changes(frames: Vec<Bytes>, as_of_millis: u64) -> Vec<u8> {
     AppendedBatch { sealed }.encode_to_vec()
 }
 
-/// The view with all changes before the first damaged one; `None`: its content is damaged.
+/// Decodes a view file, applying all changes up to the first corrupt batch. Returns `None` if the base content is
+/// corrupt.
 pub(super) fn decode(file: &[u8]) -> Option<DecodedView> {
     let mut rest = file.get(HEADER_BYTES..)?;
     while let Some((..BATCH_FIELD, length)) = first_field(rest) {
@@ -125,7 +127,7 @@ impl DecodedView {
     }
 }
 
-/// Number and encoded length of the first protobuf field, if that is complete.
+/// Returns the field number and encoded length of the first protobuf field, or `None` if the field is truncated.
 fn first_field(bytes: &[u8]) -> Option<(u32, usize)> {
     let mut rest = bytes;
     let (number, wire_type) = decode_key(&mut rest).ok()?;
@@ -137,7 +139,7 @@ pub(super) fn with_digest(body: &[u8]) -> Vec<u8> {
     [MAGIC, Sha256::digest(body).as_slice(), body].concat()
 }
 
-/// The inverse of [`with_digest`]; `None`: the digest is wrong.
+/// Verifies and strips the header added by [`with_digest`]. Returns `None` if the digest does not match.
 pub(super) fn verified(bytes: &[u8]) -> Option<&[u8]> {
     let (header, body) = bytes.split_at_checked(HEADER_BYTES)?;
     (header.strip_prefix(MAGIC)? == Sha256::digest(body).as_slice()).then_some(body)

@@ -1,6 +1,6 @@
-//! Lists the cached views for operators.
+//! Lists the cached views and their status for operators.
 //!
-//! Owns: the names of a view's states. Never: counts as a use of a view.
+//! Listing a view does not update its last-used time.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use weft_catalog::view::ViewTopic;
 use super::cached_view::{CachedView, ServerContact};
 use super::{CatalogViews, ViewUnavailable};
 
-/// Age from which a view is stale: servers send a bookmark every second.
+/// Age after which a view is reported as stale. A healthy server sends a bookmark every second.
 const STALE_MILLIS: i64 = 5_000;
 
 /// Whether a view is up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ViewFreshness {
-    /// It matches the servers' state, or nearly so.
+    /// The view is in sync with the servers, or only slightly behind.
     Current,
-    /// It shows an earlier state of the servers.
+    /// The view may be behind the servers.
     Stale,
     /// No content has arrived yet.
     Unknown,
 }
 
 impl ViewFreshness {
-    /// The name in metrics and API responses.
+    /// Returns the name used in metrics and API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,20 +40,20 @@ impl ViewFreshness {
 pub struct ViewStatus {
     pub topic: ViewTopic,
     pub standing: ViewFreshness,
-    /// Time since it last matched the servers' state; `None` if it has no content.
+    /// Time since the view was last in sync with the servers, or `None` if it has no content.
     pub age: Option<Duration>,
-    /// Catalog index of its content; 0 if it has none.
+    /// Catalog index of the view's content, or 0 if there is no content.
     pub index: u64,
-    /// Approximate memory.
+    /// Approximate memory usage in bytes.
     pub bytes: usize,
-    /// Time since it was last read.
+    /// Time since the view was last read.
     pub unused: Duration,
-    /// Why a server refused to serve it, if so.
+    /// The error, if a server rejected the view.
     pub refused: Option<ViewUnavailable>,
 }
 
 impl CatalogViews {
-    /// All views, ordered by topic.
+    /// Returns the status of all views, ordered by topic.
     #[must_use]
     pub fn list(&self) -> Vec<ViewStatus> {
         let now = self.inner.now();

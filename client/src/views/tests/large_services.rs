@@ -1,4 +1,4 @@
-//! What a large service costs on disk and in memory.
+//! Tests for the disk and memory usage of views of large services.
 
 use std::path::Path;
 
@@ -37,7 +37,7 @@ fn register(world: &mut World, number: usize, service: &str, output: String) {
     world.register_with_checks(&node, service, vec![check]);
 }
 
-/// The clock is paused, so this takes no time.
+/// Waits for the periodic background work to run. The clock is paused, so no real time passes.
 async fn wait_for_periodic_work(server: &Server) {
     server.bookmark(Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -98,7 +98,7 @@ impl StoringAgent {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_appends_its_own_size() {
+async fn bytes_appended_per_change_do_not_depend_on_view_size() {
     for count in [3, 1_000] {
         let mut agent = StoringAgent::with_instances(count).await;
         let before = agent.file();
@@ -110,7 +110,7 @@ async fn a_change_appends_its_own_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_stays_bounded_and_returns_after_its_removal() {
+async fn view_file_has_bounded_size_and_is_recreated_after_deletion() {
     let mut agent = StoringAgent::with_instances(3).await;
     for round in 0..40 {
         if round == 30 {
@@ -123,7 +123,7 @@ async fn a_file_stays_bounded_and_returns_after_its_removal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_torn_change_loses_only_itself() {
+async fn torn_write_loses_only_last_change() {
     let mut agent = StoringAgent::with_instances(3).await;
     for output in ["first", "second"] {
         let length = agent.file().len();
@@ -142,7 +142,7 @@ async fn a_torn_change_loses_only_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_release_accepts_a_file_only_after_a_stop() {
+async fn previous_release_can_read_view_file_only_after_clean_shutdown() {
     let mut agent = StoringAgent::with_instances(3).await;
     agent.change("slow").await;
     assert!(view_file::verified(&agent.file()).is_none());
@@ -153,7 +153,7 @@ async fn the_last_release_accepts_a_file_only_after_a_stop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_outgrows_the_memory_does_not_push_out_small_ones() {
+async fn oversized_view_does_not_evict_small_views() {
     let mut world = World::new(ViewsConfig {
         max_bytes: 2 << 20,
         ..ViewsConfig::default()

@@ -1,4 +1,5 @@
-//! The migration of stored views. `tests/e2e/cluster/offline_upgrade.rs` starts agents on the files of real releases.
+//! Tests for the migration of stored views. See `tests/e2e/cluster/offline_upgrade.rs` for tests that use files from
+//! real releases.
 
 use std::path::Path;
 
@@ -19,7 +20,7 @@ fn all_namespaces() -> ViewTopic {
     ViewTopic::config_entry(Kind::ServiceIntentions, "*/*")
 }
 
-/// A directory with an empty view of each of these config entries.
+/// Creates a directory containing an empty view for each of the given config entries.
 fn stored(entries: &[(Kind, &str)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (kind, name) in entries {
@@ -51,7 +52,7 @@ fn all_namespaces_entry(views: &CatalogViews) -> Option<Arc<ParsedConfigEntry>> 
 }
 
 #[test]
-fn only_the_views_that_the_stored_proxies_need_are_added() {
+fn migration_adds_only_views_needed_by_existing_proxies() {
     let router = ViewTopic::config_entry(Kind::ServiceRouter, "db");
     let resolver = ViewTopic::config_entry(Kind::ServiceResolver, "web");
     for (other, added) in [
@@ -74,7 +75,7 @@ fn only_the_views_that_the_stored_proxies_need_are_added() {
 }
 
 #[test]
-fn intentions_that_were_requested_and_are_lost_stay_unknown() {
+fn migration_does_not_create_placeholder_for_lost_intentions() {
     let file = file_of(&all_namespaces());
     let contact = |contact: StoredContact| {
         let content = view_file::with_digest(&contact.encode_to_vec());
@@ -97,7 +98,7 @@ fn intentions_that_were_requested_and_are_lost_stay_unknown() {
 }
 
 #[test]
-fn callers_of_other_namespaces_are_denied_as_before_the_upgrade() {
+fn callers_from_other_namespaces_are_still_denied_after_upgrade() {
     let policy = DefaultPolicy::Allow;
     let entry = intentions_before_namespaces(policy, ["east"]).unwrap();
     for (label, is_allowed) in [
@@ -115,7 +116,7 @@ fn callers_of_other_namespaces_are_denied_as_before_the_upgrade() {
 }
 
 #[tokio::test]
-async fn a_server_replaces_the_placeholder_for_good() {
+async fn placeholder_is_permanently_replaced_by_server_content() {
     let dir = stored(&SIDECAR[..1]);
     migrate_stored_views(dir.path()).unwrap();
     let mut world = World::new(config(dir.path()));
