@@ -1,4 +1,4 @@
-//! The replicated state: writes, reads and how fresh they are.
+//! The interface to the replicated state: writes, reads and read consistency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use weft_catalog::{CatalogState, WatchHub};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-/// How fresh a read must be (Consul docs, "Consistency modes").
+/// Consistency level of a read. See "Consistency modes" in the Consul docs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// Linearizable by ReadIndex; `default` and `consistent` give the same guarantee in weft.
+    /// A linearizable read using ReadIndex. In weft, `default` and `consistent` give the same guarantee.
     Default,
-    /// Like `Default`; a separate variant because the response names the mode.
+    /// Same guarantee as `Default`. This is a separate variant because the response reports the mode.
     Consistent,
-    /// The state of this server, however old.
+    /// Reads this server's local state, which may be arbitrarily stale.
     Stale,
 }
 
-/// Freshness of a response, for its headers.
+/// Staleness information reported in the response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateFreshness {
     /// Whether a leader is known (`X-Consul-KnownLeader`).
@@ -28,7 +28,7 @@ pub struct StateFreshness {
     pub last_contact: Duration,
 }
 
-/// Why a write was not acknowledged.
+/// The reason that a write was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// No leader was found in time. Nothing was proposed; safe to retry.
@@ -59,62 +59,63 @@ pub enum WriteError {
     Unreachable(String),
 }
 
-/// Why a read was not answered.
+/// The reason that a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No leader was found within the hold time, and the read did not allow `stale`.
     #[error("No cluster leader")]
     NoLeader,
-    /// The leader could not confirm its leadership, or this server could not catch up, in time.
+    /// Timed out waiting for the leader to confirm its leadership or for this server to catch up.
     #[error("{0}")]
     Timeout(String),
     /// The server role is shutting down or has failed.
     #[error("{0}")]
     Stopped(String),
-    /// No server answered.
+    /// No server responded.
     #[error("{0}")]
     Unreachable(String),
 }
 
-/// Keeps a node's rows up to date until it is dropped.
+/// A guard that keeps a node's rows up to date until the guard is dropped.
 pub type NodeFollowGuard = Box<dyn Send + Sync>;
 
-/// The replicated state: written through the log, read from published snapshots.
+/// The replicated state, which is written through the log and read from published snapshots.
 ///
-/// On a client agent the state holds only the rows of this node and of the nodes that are followed.
+/// On a client agent, the state contains only the rows of the local node and of nodes passed to `follow`.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Has the leader stamp and propose the command, and waits until it is applied on the answering server, so that a
-    /// later read here sees it. A [`v1::Refusal`] inside the outcome is a result, not an error.
+    /// Sends the command to the leader, which stamps and proposes it. Waits until the responding server has applied the
+    /// command, so that subsequent reads see the write. A [`v1::Refusal`] is returned as part of the outcome, not as an
+    /// error.
     async fn write(&self, command: v1::stamped::Command) -> Result<v1::Outcome, WriteError>;
 
-    /// As [`Backend::write`], and records in the log entry for whom the command is written. `accessor`: accessor id of
-    /// the caller's token, which the caller of this function has authorized; empty: no token.
+    /// Like [`Backend::write`], but also records the author in the log entry. `accessor` is the accessor ID of the
+    /// requester's token, or empty if there is no token. The caller must already have authorized that token.
     async fn write_as(
         &self,
         command: v1::stamped::Command,
         accessor: &str,
     ) -> Result<v1::Outcome, WriteError> {
-        // Backends without a log of their own have nothing to record.
+        // Backends without a log have nowhere to record the accessor.
         let _ = accessor;
         self.write(command).await
     }
 
-    /// As [`Backend::write_as`], for a token whose rights were checked on the ACL tables at `acl_index`. `None`: nothing
-    /// was proposed, because the leader has newer tables.
+    /// Like [`Backend::write_as`], for a token that was authorized against the ACL tables at `acl_index`. Returns
+    /// `None` without proposing the command if the leader has newer ACL tables.
     async fn write_checked(
         &self,
         command: v1::stamped::Command,
         accessor: &str,
         acl_index: u64,
     ) -> Result<Option<v1::Outcome>, WriteError> {
-        // Backends without replicas are never behind.
+        // Backends without replicas never have stale ACL tables.
         let _ = acl_index;
         self.write_as(command, accessor).await.map(Some)
     }
 
-    /// Registers or deregisters entries of this node. The server that accepts the command checks the rights of `token`,
-    /// a secret (empty: the anonymous token), and refuses with [`WriteError::Denied`].
+    /// Registers or deregisters entries of the local node. `token` is a token secret, or empty for the anonymous token.
+    /// The receiving server checks the token's permissions and returns [`WriteError::Denied`] if they are insufficient.
     async fn register(
         &self,
         command: v1::stamped::Command,
@@ -128,46 +129,46 @@ pub trait Backend: Send + Sync + 'static {
     /// Waits until this server's state is as fresh as `consistency` requires.
     async fn barrier(&self, consistency: ReadConsistency) -> Result<StateFreshness, ReadError>;
 
-    /// Begins a default read that relies on the leader's lease (`performance.lease_reads`): the leader's term, if
-    /// [`Backend::state`] is current. `None`: use [`Backend::barrier`].
+    /// Begins a default-consistency read that relies on the leader lease (`performance.lease_reads`). Returns the
+    /// leader's term if [`Backend::state`] is current, or `None` if the caller must use [`Backend::barrier`] instead.
     fn begin_lease_read(&self) -> Option<u64> {
         None
     }
 
-    /// Whether the lease of `term` held until the state was read. Called before the response leaves; if false, the read
-    /// must be repeated after [`Backend::barrier`].
+    /// Returns `true` if the lease for `term` was still valid when the state was read. Call this before sending the
+    /// response. If it returns `false`, repeat the read after [`Backend::barrier`].
     fn end_lease_read(&self, term: u64) -> bool {
-        // Backends without a lease never begin such a read.
+        // Backends without a lease never begin a lease read.
         let _ = term;
         false
     }
 
-    /// Accepts a node's network coordinate, which is written soon, together with others.
+    /// Queues a node's network coordinate for the next batched write.
     fn report_coordinate(&self, coordinate: v1::Coordinate) -> Result<(), WriteError>;
 
-    /// Brings the rows of `node` in [`Backend::state`] up to date, and keeps them so until the returned value is
+    /// Refreshes the rows of `node` in [`Backend::state`] and keeps them up to date until the returned guard is
     /// dropped.
     async fn follow(&self, node: &str) -> Result<NodeFollowGuard, ReadError>;
 
-    /// The secret of a token, if it is stored and this is a server.
+    /// Returns the secret of a token. Returns `None` if the secret is not stored or this agent is not a server.
     fn token_secret(&self, _token: &v1::AclToken) -> Option<String> {
         None
     }
 
-    /// Number of nodes in the whole catalog.
+    /// Returns the number of nodes in the whole catalog.
     fn nodes(&self) -> usize {
         self.state().counts().nodes
     }
 
-    /// The newest published state. O(1), never blocks.
+    /// Returns the latest published state. Runs in O(1) and never blocks.
     fn state(&self) -> Arc<CatalogState>;
 
-    /// Now, by the clock of session TTLs and lock-delays.
+    /// Returns the current time on the clock used for session TTLs and lock delays.
     fn cluster_time(&self) -> UnixMillis {
-        // Only servers continue the clock of the leader.
+        // Only servers extrapolate the leader's clock, so default to the time stored in the state.
         self.state().cluster_time()
     }
 
-    /// Notifies watchers of topics after each publication of [`Backend::state`].
+    /// Returns the hub that notifies topic watchers each time a new [`Backend::state`] is published.
     fn hub(&self) -> &WatchHub;
 }

@@ -9,11 +9,11 @@ use weft_catalog::view::ViewTopic;
 
 /// Result of reading a catalog view.
 pub enum CatalogViewState {
-    /// No state has been received yet: if it does not arrive in time, DNS responds with SERVFAIL.
+    /// No state has been received yet. DNS responds with SERVFAIL if the state does not arrive in time.
     Unknown,
-    /// The newest state that this agent has.
+    /// The latest state available on this agent.
     Ready {
-        /// A state with at least the entries of the requested topic.
+        /// A state that contains at least the entries of the requested topic.
         state: Arc<CatalogState>,
         /// Time since the state's source was last known to be in contact with a leader.
         age: Duration,
@@ -22,20 +22,19 @@ pub enum CatalogViewState {
 
 /// The catalogs of other datacenters.
 pub trait DatacenterDirectory: Send + Sync + 'static {
-    /// Names of the other datacenters, the nearest first; `None` while they are not known yet.
+    /// Returns the names of the remote datacenters, nearest first, or `None` if they are not known yet.
     fn names(&self) -> Option<Vec<String>>;
 
-    /// The catalog of a datacenter; `None`: there is no such datacenter.
+    /// Returns the catalog of `datacenter`, or `None` if the datacenter does not exist.
     fn catalog(&self, datacenter: &str) -> Option<Arc<dyn CatalogView>>;
 }
 
-/// Access to the catalog. On a server, this is its own copy of the replicated state; on a client agent, the cached
-/// views.
+/// Read access to the catalog. Backed by the local replica on a server, and by the cached views on a client agent.
 #[async_trait]
 pub trait CatalogView: Send + Sync + 'static {
     /// Returns the state for `topic` in constant time, without blocking.
     fn read_topic(&self, topic: &ViewTopic) -> CatalogViewState;
 
-    /// Waits until an unknown view may have become available, or until further waiting is pointless.
+    /// Waits until the view for `topic` may be available, or until the wait times out or fails.
     async fn wait(&self, topic: &ViewTopic);
 }

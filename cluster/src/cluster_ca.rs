@@ -1,8 +1,10 @@
-//! Changes of the CA that issues the certificates of servers and agents.
+//! Rotation of the CA that issues server and agent certificates.
 
-/// A step that an operator requests. Each can be repeated. `force`: do not wait for machines, and lock them out.
+/// A CA rotation step requested by an operator. Each step is idempotent. With `force`, the step does not wait for
+/// lagging machines, which are then locked out.
 pub enum ClusterCaChange {
-    /// Trusts `root`, and signs with `signer` once all machines trust it. All texts are PEM.
+    /// Adds `root` to the trusted CAs, and starts signing with `signer` once all machines trust it. All strings are
+    /// PEM-encoded.
     SetSigner {
         root: String,
         signer: String,
@@ -10,19 +12,19 @@ pub enum ClusterCaChange {
         may_replace: bool,
         force: bool,
     },
-    /// Ends the trust in earlier CAs, once no machine needs them.
+    /// Stops trusting the previous CAs once no machine depends on them.
     Retire { force: bool },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterCaStatus {
-    /// The current CA, then the replaced ones that are still trusted.
+    /// The current CA, followed by any previous CAs that are still trusted.
     pub roots: Vec<ClusterRoot>,
     /// Whether the servers sign with the current CA.
     pub has_signer: bool,
-    /// Machines that do not trust the current CA, or do not say so.
+    /// Machines that have not confirmed that they trust the current CA.
     pub not_trusting: Vec<String>,
-    /// Machines whose certificate is of a replaced CA, or that do not say.
+    /// Machines that still use a certificate from a previous CA, or have not reported their issuer.
     pub not_renewed: Vec<String>,
 }
 

@@ -1,8 +1,8 @@
 //! Sorts rows by network distance (round-trip time) from a node.
 //!
-//! Owns: the order. Never: computes coordinates; they are part of the state. Readers that wait for changes are not
-//! woken by new coordinates.
-//! Source: Consul HTTP API, parameter `near`; Consul docs, "Network coordinates".
+//! Coordinates are read from the catalog state, not computed here. Coordinate updates do not wake blocking queries.
+//!
+//! See the `near` parameter of the Consul HTTP API, and "Network coordinates" in the Consul docs.
 
 use std::net::IpAddr;
 
@@ -10,17 +10,16 @@ use rand::seq::SliceRandom as _;
 use weft_catalog::{CatalogState, InstanceHealth, ReadTrace};
 use weft_proto::coordinate::Coordinate;
 
-/// Value of `near` that stands for the agent that handles the request.
+/// Special `near` value that refers to the agent handling the request.
 pub const NEAR_AGENT: &str = "_agent";
 
-/// Value of `DistanceOrder` in a prepared query that stands for the client that sent the request.
+/// Special `near` value in a prepared query that refers to the client that sent the request.
 pub const NEAR_CLIENT: &str = "_ip";
 
-/// Sorts the instances that a prepared query selected as its `DistanceOrder` requires: first those on the node itself, then by
-/// distance, and at random if the distance is equal. Returns false, and leaves the order unchanged, if `near` names no
-/// known node.
+/// Sorts the results of a prepared query by distance from the node selected by `near`. Instances on that node come
+/// first, and ties are broken randomly. Returns `false` without reordering if `near` does not select a node.
 ///
-/// `here`: the name of the agent's node. `client`: the address of the client.
+/// `here` is the name of the local node, and `client` is the client's address.
 pub fn nearest_first(
     rows: &mut [InstanceHealth<'_>],
     near: &str,
@@ -42,7 +41,7 @@ pub fn nearest_first(
     let Some(node) = node else { return false };
     rows.shuffle(rng);
     DistanceOrder::from_node(node, state).sort(rows, |row| &row.node.name);
-    // This must also hold if no coordinates are known.
+    // Instances on the node itself must come first even if no coordinates are known.
     rows.sort_by_key(|row| !row.node.name.eq_ignore_ascii_case(node));
     true
 }
@@ -65,8 +64,8 @@ impl<'a> DistanceOrder<'a> {
         }
     }
 
-    /// Sorts rows by the node they are on: `node` itself, then the others by distance, then those without a coordinate.
-    /// Rows with equal distance keep their order; without a coordinate of `node`, all do.
+    /// Sorts rows by the distance of their node from `node`. Rows on `node` itself come first, and rows without a
+    /// coordinate come last. The sort is stable, and is a no-op if `node` has no coordinate.
     pub fn sort<T>(&self, rows: &mut [T], on: impl Fn(&T) -> &str) {
         let Some(from) = &self.from else { return };
         rows.sort_by_cached_key(|row| self.nanoseconds(from, on(row)));
@@ -77,8 +76,8 @@ impl<'a> DistanceOrder<'a> {
             return 0;
         }
         coordinate_of(self.state, node).map_or(u64::MAX, |place| {
-            // Casting from float saturates. The node itself stays first (0), and nodes without a coordinate last
-            // (`u64::MAX`).
+            // The float cast saturates. Clamp the result, because 0 is reserved for the node itself and `u64::MAX` for
+            // nodes without a coordinate.
             let distance = (from.distance(&place) * 1e9) as u64;
             distance.saturating_add(1).min(u64::MAX - 1)
         })

@@ -1,11 +1,12 @@
-//! The interfaces through which the agent reaches the cluster.
+//! The interfaces through which the agent accesses the cluster.
 //!
-//! Owns: the traits ([`Backend`], [`CatalogView`], [`DatacenterDirectory`], [`RequestRelay`], [`ClusterOperator`],
-//! [`PoolMembership`], [`TokenDirectory`], [`AuditSink`], [`ClusterObserver`], [`ObservationSink`], [`PeeringOperator`])
-//! and their errors; and what servers and agents must judge or encode alike, such as the rights that a registration
-//! needs, and the headers of forwarded reads.
-//! Never: implements them. The agent connects them to the in-process server role or, on a client agent, to the client
-//! role with its pooled connections to the servers.
+//! Defines the traits ([`Backend`], [`CatalogView`], [`DatacenterDirectory`], [`RequestRelay`], [`ClusterOperator`],
+//! [`PoolMembership`], [`TokenDirectory`], [`AuditSink`], [`ClusterObserver`], [`ObservationSink`],
+//! [`PeeringOperator`]) and their errors. Also contains logic that must be identical on servers and agents, such as the
+//! permissions required for a registration and the header encoding of forwarded reads.
+//!
+//! The traits are implemented elsewhere. The agent wires them to the in-process server role or, on a client agent, to
+//! the client role and its connection pool.
 
 mod audit;
 mod backend;

@@ -1,8 +1,8 @@
-//! The limits that a growing cluster approaches, as the metrics `weft_limit_*` and `weft check` name them.
+//! Names of the capacity limits reported by the `weft_limit_*` metrics and `weft check`.
 //!
-//! Never: enforces a limit or knows its value. Each component reports both when the metrics are read.
+//! Each component enforces its own limits, and reports the maximum and the current usage when metrics are scraped.
 
-/// A limit whose use is reported.
+/// A capacity limit for which usage is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CapacityLimit {
     AclTokens,
@@ -57,7 +57,7 @@ impl CapacityLimit {
         Self::VirtualAddresses,
     ];
 
-    /// Value of the label `limit`.
+    /// Returns the value for the `limit` metric label.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -98,18 +98,18 @@ impl CapacityLimit {
     }
 }
 
-/// How much of a limit is in use.
+/// Current usage of a capacity limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitUsage {
     pub limit: CapacityLimit,
-    /// The peer or proxy, if each has its own limit; otherwise empty.
+    /// Name of the peer or proxy for per-peer and per-proxy limits. Empty for other limits.
     pub subject: String,
     pub used: usize,
     pub max: usize,
 }
 
 impl LimitUsage {
-    /// Sets the subject.
+    /// Sets the peer or proxy that this usage applies to.
     #[must_use]
     pub fn of(self, subject: &str) -> Self {
         Self {

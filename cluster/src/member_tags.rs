@@ -1,16 +1,16 @@
-//! Gossip tags that one crate writes and others read.
+//! Gossip tags that are shared between crates.
 
 use std::collections::BTreeMap;
 
-/// The highest cluster version that the member's program supports.
+/// Tag containing the highest cluster version that the member's binary supports.
 pub const VERSION: &str = "weft_vsn";
-/// Present after a reboot, until the catalog has the new status of the member's checks.
+/// Tag that is set after a reboot, until the member's health checks have been updated in the catalog.
 pub const BOOTING: &str = "booting";
 
-/// The highest cluster version that a member supports. Those before 4 cannot be told from 4.
+/// Returns the highest cluster version that a member supports. Versions before 4 are indistinguishable from 4.
 #[must_use]
 pub fn supported_version(tags: &BTreeMap<String, String>) -> u32 {
     let announced = tags.get(VERSION).and_then(|version| version.parse().ok());
-    // Version 5 has brought the id of the cluster.
+    // The `cluster` tag was added in version 5.
     announced.unwrap_or(if tags.contains_key("cluster") { 5 } else { 4 })
 }

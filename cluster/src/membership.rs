@@ -8,22 +8,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use weft_proto::coordinate::Coordinate;
 
-/// Status of a member, with Consul's numbers.
+/// Status of a member. The discriminants match Consul's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SerfMemberStatus {
-    /// Not known yet.
+    /// The status is not known yet.
     None = 0,
     /// Responds to probes.
     Alive = 1,
-    /// Has announced that it leaves, and is shutting down.
+    /// The member has announced that it is leaving and is shutting down.
     Leaving = 2,
     Left = 3,
     /// Does not respond to probes.
     Failed = 4,
 }
 
-/// A member of the gossip pool, as the API shows it.
+/// A member of the gossip pool, as exposed by the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolMember {
     pub name: String,
@@ -33,13 +33,13 @@ pub struct PoolMember {
     pub status: SerfMemberStatus,
 }
 
-/// Why a user event was not sent. No member has received it.
+/// The reason that a user event could not be sent. The event was not delivered to any member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UserEventError {
     /// The event is larger than the pool allows.
     #[error("{0}")]
     TooLarge(String),
-    /// Too many events wait to be sent; retry later.
+    /// Too many events are queued. Retry later.
     #[error("{0}")]
     Waiting(String),
     /// The pool has stopped.
@@ -51,11 +51,11 @@ pub enum UserEventError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyringAction {
     List,
-    /// Accept messages encrypted with a further key.
+    /// Add a key that is accepted for decrypting messages.
     Install,
     /// Encrypt with this key from now on.
     Use,
-    /// No longer accept this key.
+    /// Stop accepting this key.
     Remove,
 }
 
@@ -76,50 +76,52 @@ pub struct KeyringReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MemberDiagnosis {
     pub name: String,
-    /// Time since the last change of its status.
+    /// Time since the member's status last changed.
     pub since: Duration,
     /// SWIM incarnation number.
     pub incarnation: u64,
-    /// Number of suspicions that it has refuted in this incarnation.
+    /// Number of suspicions that the member has refuted in this incarnation.
     pub refutations: u16,
-    /// Whether it is suspected: it did not respond and has some time left to refute that.
+    /// True if the member is suspect: it failed to respond but still has time to refute the suspicion.
     pub suspected: bool,
-    /// Members that suspect it, and how long ago each reported it.
+    /// The members that suspect this member, each with the time since its report.
     pub accusers: Vec<(String, Duration)>,
-    /// Time until this agent declares it failed.
+    /// Time until this agent declares the member failed.
     pub fails_in: Option<Duration>,
-    /// Time since this agent's last probe, and the round-trip time if it responded.
+    /// Time since this agent last probed the member, and the round-trip time if the member responded.
     pub probed: Option<(Duration, Option<Duration>)>,
-    /// Probes in a row to which it did not respond.
+    /// Number of consecutive probes that the member did not respond to.
     pub missed_probes: u16,
     /// Addresses of live nodes with the same name, which are excluded from the pool.
     pub same_name_nodes: Vec<SocketAddr>,
-    /// Difference between its clock and this agent's, in milliseconds; negative if its clock is behind.
+    /// Clock skew of the member relative to this agent, in milliseconds. Negative if the member's clock is behind.
     pub clock_ahead_millis: Option<i64>,
-    /// Its network coordinate, in the pool of all datacenters' servers.
+    /// The member's network coordinate in the WAN pool.
     pub coordinate: Option<Coordinate>,
 }
 
-/// A gossip pool: that of the datacenter (LAN), or that of all datacenters' servers (WAN).
+/// A gossip pool: either the datacenter's LAN pool, or the WAN pool of the servers in all datacenters.
 #[async_trait]
 pub trait PoolMembership: Send + Sync + 'static {
-    /// All known members, including this node.
+    /// Returns all known members, including this node.
     fn members(&self) -> Vec<PoolMember>;
-    /// This node's own entry in the pool.
+    /// Returns the local node's entry in the pool.
     fn local(&self) -> PoolMember;
-    /// Consul's `serf_lan` section of the statistics: key → value.
+    /// Returns the key-value pairs of Consul's `serf_lan` statistics section.
     fn pool_stats(&self) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
-    /// Contacts the addresses. Returns how many could be reached, or the reasons if none could.
+    /// Joins the pool through the given addresses. Returns the number of addresses reached, or an error if all of them
+    /// failed.
     async fn join(&self, addresses: Vec<String>) -> Result<usize, String>;
-    /// Marks a failed node as left; `prune` removes it from the list. A node that is alive keeps its status.
+    /// Marks a failed node as left. With `prune`, also removes it from the member list. A live node keeps its status.
     async fn force_leave(&self, node: &str, prune: bool) -> Result<(), String>;
-    /// Performs an operation with a key (base64) on every member. Fails if no member could perform it.
+    /// Performs a keyring operation on every member, using the base64-encoded `key`. Fails if the operation succeeded
+    /// on no member.
     async fn keyring(&self, action: KeyringAction, key: &str) -> Result<KeyringReport, String>;
-    /// Diagnostic details of each member; empty if the pool has stopped.
+    /// Returns diagnostic details for each member, or an empty list if the pool has stopped.
     async fn diagnose(&self) -> Vec<MemberDiagnosis>;
-    /// Network coordinate of this node; `None` if coordinates are disabled.
+    /// Returns this node's network coordinate, or `None` if coordinates are disabled.
     fn coordinate(&self) -> Option<Coordinate>;
     /// Sends a user event to every member, including this one.
     async fn send_user_event(&self, id: [u8; 16], body: Bytes) -> Result<(), UserEventError>;

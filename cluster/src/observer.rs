@@ -1,4 +1,4 @@
-//! Observations of all agents, and recent changes of the catalog, for people who look at the cluster.
+//! Interfaces that let operators inspect the agents' observations and recent catalog changes.
 
 use std::sync::Arc;
 
@@ -8,79 +8,83 @@ use weft_proto::v1;
 
 use crate::backend::ReadError;
 
-/// What the servers request of this agent at present; `None`: there is no demand, and nothing is reported.
+/// Watches which observations the servers currently request from this agent. While the value is `None`, the agent sends
+/// no reports.
 pub type ObservationDemands = watch::Receiver<Option<Arc<v1::ObservationDemand>>>;
 
 /// Receives the reports of this agent.
 #[async_trait]
 pub trait ObservationSink: Send + Sync + 'static {
-    /// The current demand. It ends by itself when there was no query for 20 seconds.
+    /// Subscribes to the current observation demand. The demand expires after 20 seconds without a query.
     fn demands(&self) -> ObservationDemands;
 
-    /// Delivers a report. If that fails, the next report repeats what matters. A server that replies
-    /// [`v1::ReportReply::wants_complete`] has not seen the node before: this counts as a failure.
+    /// Delivers a report. After a failure, the next report must resend the relevant data. A reply with
+    /// [`v1::ReportReply::wants_complete`] counts as a failure, because the server has no previous report from this
+    /// node.
     async fn report(&self, report: v1::NodeReport) -> Result<(), ReadError>;
 }
 
-/// Observations of all agents that have reported.
+/// The observations from all agents that have sent a report.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterObservations {
-    /// Replies of all servers, combined: one report per node, and one series per call.
+    /// The merged replies of all servers, with one report per node and one series per call.
     pub reply: v1::ObserveReply,
     /// Servers that did not reply, with the reason.
     pub unreachable: Vec<(String, String)>,
 }
 
-/// Observes the cluster. Only servers can; client agents forward requests to them.
+/// Collects cluster-wide observations. Available only on servers: client agents forward these requests.
 #[async_trait]
 pub trait ClusterObserver: Send + Sync + 'static {
-    /// Collects observations through all servers. The first request makes agents report, so its result may be empty;
-    /// repeat it after a second.
+    /// Collects observations from all servers. Agents only start reporting after the first request, so the first result
+    /// may be empty. Repeat the request after a second.
     async fn observe(&self, request: v1::ObserveRequest) -> ClusterObservations;
 
-    /// Recent changes of the catalog, newest first.
+    /// Returns recent catalog changes, newest first.
     fn changes(&self, query: &ChangeQuery) -> ChangePage;
 }
 
-/// Selects changes.
+/// A filter for catalog changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeQuery {
-    /// Only changes with a higher catalog index.
+    /// Matches only changes with a catalog index greater than this value.
     pub since: u64,
-    /// Only this kind; `None`: all.
+    /// If set, matches only changes of this kind.
     pub kind: Option<ChangedKind>,
-    /// Only records with this name, without regard to letter case; empty: all. Config entries are also found without
-    /// their kind, such as `db` for `service-resolver/db`.
+    /// If not empty, matches only records with this name, ignoring case. Config entries also match without their kind
+    /// prefix, so `db` matches `service-resolver/db`.
     pub name: String,
     pub limit: usize,
 }
 
-/// Recent changes.
+/// A page of recent catalog changes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChangePage {
-    /// Changes up to this catalog index are not known: the server has started or restored its state since.
+    /// Catalog index at which the change history starts. Earlier changes are unavailable, because the server has since
+    /// restarted or restored a snapshot.
     pub known_after: u64,
     /// Catalog index of the state.
     pub index: u64,
-    /// Newest first.
+    /// The matching changes, newest first.
     pub changes: Vec<Arc<CatalogChange>>,
 }
 
 /// The kind of record that was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangedKind {
-    /// A config entry; `name` is `kind/name`.
+    /// A config entry. `name` has the form `kind/name`.
     ConfigEntry,
-    /// A service instance; `name` is that of the service.
+    /// A service instance. `name` is the service name.
     Service,
-    /// The status of a check; `name` is that of the service, or of the node.
+    /// The status of a check. `name` is the service name, or the node name for a node check.
     Check,
     Node,
-    /// Another server leads; `name` is that of the server.
+    /// A leader change. `name` is the name of the new leader.
     Leader,
-    /// A token (by accessor id), policy, role, auth method, or binding rule (by id). Tokens of logins are left out.
+    /// A token (by accessor ID), policy, role, auth method or binding rule (by ID). Tokens created by logins are
+    /// omitted.
     Acl,
-    /// The certificate authority of the mesh; `name` is the id of its new root, or an identity that was cut off.
+    /// The mesh CA. `name` is the ID of the new root, or a revoked identity.
     Ca,
 }
 
@@ -95,7 +99,7 @@ impl ChangedKind {
         Self::Ca,
     ];
 
-    /// The name in the HTTP API.
+    /// Returns the name used in the HTTP API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -110,26 +114,27 @@ impl ChangedKind {
     }
 }
 
-/// A change of the catalog.
+/// A recorded change to the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CatalogChange {
     pub index: u64,
-    /// Cluster time, Unix time in milliseconds.
+    /// Cluster time of the change, in Unix milliseconds.
     pub at_millis: u64,
     pub kind: ChangedKind,
-    /// See [`ChangedKind`].
+    /// Name of the changed record. The format depends on the [`ChangedKind`].
     pub name: String,
-    /// Node of a service, check or node; empty: none.
+    /// Node name for a service, check or node change. Empty for other kinds.
     pub node: String,
-    /// It is about a check of a node, whose name [`Self::name`] is. A service may have the same name.
+    /// True if the change is to a node check, in which case [`Self::name`] is a node name. This distinguishes the node
+    /// from a service with the same name.
     pub is_node_check: bool,
-    /// Accessor id of the token with which it was changed, for registrations usually that of the agent; empty: a
-    /// server's own duty, or ACLs are disabled.
+    /// Accessor ID of the token that made the change. For registrations, this is usually the agent token. Empty if a
+    /// server made the change internally or ACLs are disabled.
     pub accessor: String,
-    /// One sentence about the difference, such as `db-2 on n7 is critical: connection refused`.
+    /// A one-sentence summary of the change, such as `db-2 on n7 is critical: connection refused`.
     pub summary: String,
-    /// The record before the change as JSON; empty: there was none, or it is not shown.
+    /// The record before the change, as JSON. Empty if the record did not exist or is not shown.
     pub before: String,
-    /// The record after the change as JSON; empty: there is none any more, or it is not shown.
+    /// The record after the change, as JSON. Empty if the record was deleted or is not shown.
     pub after: String,
 }

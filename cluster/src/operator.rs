@@ -7,13 +7,13 @@ use weft_proto::v1;
 
 use crate::{ClusterCaChange, ClusterCaStatus, PoolMember};
 
-/// Why an operator's request failed.
+/// The reason that an operator request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorError {
     /// No leader was found in time.
     #[error("No cluster leader")]
     NoLeader,
-    /// The request names something that does not exist, or contradicts itself.
+    /// The request is inconsistent or refers to something that does not exist.
     #[error("{0}")]
     Invalid(String),
     /// The archive or stream was rejected; the state is unchanged.
@@ -24,28 +24,28 @@ pub enum OperatorError {
         "the outcome of this write is not known ({0}): it may or may not have been applied; read before retrying"
     )]
     Unknown(String),
-    /// Any other failure or refusal of the server role, with an explanation for the user.
+    /// Any other error from the server role, with a message for the user.
     #[error("{0}")]
     Failed(String),
 }
 
 /// A new join token.
 pub struct JoinTicket {
-    /// The complete token with its secret, for the user who requested it.
+    /// The complete token, including its secret, to return to the requesting user.
     pub text: String,
     /// SHA-256 of the secret, for the replicated state.
     pub secret_hash: Bytes,
 }
 
-/// How far an upgrade of the servers is.
+/// Progress of a server upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpgradeStatus {
     pub cluster_version: u32,
-    /// The version after the upgrade: the highest that a server supports.
+    /// The cluster version after the upgrade, which is the highest version supported by any server.
     pub target_version: u32,
-    /// A sentence for each server that prevents the end of the upgrade.
+    /// One message for each server that is blocking the upgrade.
     pub waiting_for: Vec<String>,
-    /// When the leader finalizes it by itself.
+    /// Time at which the leader will finalize the upgrade automatically.
     pub finalize_at: Option<UnixMillis>,
 }
 
@@ -57,11 +57,12 @@ pub type SnapshotStream = tokio::sync::mpsc::Receiver<Result<Bytes, std::io::Err
 /// Raft membership, leadership and snapshots.
 #[async_trait]
 pub trait ClusterOperator: Send + Sync + 'static {
-    /// `host:port` of the leader's RPC address, if this server knows the leader.
+    /// Returns the leader's RPC address as `host:port`, or `None` if no leader is known.
     fn leader(&self) -> Option<String>;
-    /// `host:port` of every Raft peer.
+    /// Returns the `host:port` address of every Raft peer.
     fn peers(&self) -> Vec<String>;
-    /// The Raft configuration with each server's role, and its log index. `stale` answers without a leader.
+    /// Returns the Raft configuration, including each server's role and the log index. With `stale`, no leader is
+    /// required.
     async fn raft_configuration(&self, stale: bool) -> Result<v1::RaftPeers, OperatorError>;
     /// Removes a peer by either its id or its address; exactly one must be given.
     async fn remove_peer(
@@ -71,29 +72,33 @@ pub trait ClusterOperator: Send + Sync + 'static {
     ) -> Result<(), OperatorError>;
     /// Transfers leadership to `id`, or to the most up-to-date voter.
     async fn transfer_leader(&self, id: Option<String>) -> Result<(), OperatorError>;
-    /// Streams an archive in Consul's format (gzip-compressed tar of meta.json, state.bin, SHA256SUMS), with its index.
+    /// Returns a snapshot's index and a stream of its archive in Consul's format (a gzip-compressed tar of `meta.json`,
+    /// `state.bin` and `SHA256SUMS`).
     async fn snapshot_save(&self, stale: bool) -> Result<(u64, SnapshotStream), OperatorError>;
-    /// Verifies such an archive and restores it through the log: the state changes completely, in one commit, or not at
-    /// all. Returns a sentence for each secret that could not be restored. `without_keys`: accepts that, although a recovery
-    /// key would prevent it.
+    /// Verifies a snapshot archive and restores it atomically through the log. Returns warnings, such as one for each
+    /// secret that could not be restored. If `without_keys` is true, the restore proceeds even if a missing recovery
+    /// key causes secrets to be lost.
     async fn snapshot_restore(
         &self,
         source: SnapshotSource,
         without_keys: bool,
     ) -> Result<Vec<String>, OperatorError>;
-    /// Creates a join token with a new secret. `wanted` has its node or prefix, its end, and optionally addresses of servers.
-    /// The caller has to store it in the replicated state.
+    /// Creates a join token with a new secret. `wanted` specifies the node name or prefix, the expiry time and,
+    /// optionally, server addresses. The caller must store the token in the replicated state.
     ///
     /// # Errors
-    /// This server issues no certificates, or none for this name.
+    ///
+    /// Returns an error if this server does not issue certificates, or does not issue them for this name.
     async fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError>;
-    /// Sends a request to the mesh's CA, on whichever server it runs. A refusal by the CA is a result, not an error.
+    /// Sends a request to the mesh CA, on whichever server it runs. A rejection by the CA is returned in the reply, not
+    /// as an error.
     async fn ca(&self, op: v1::ca_request::Op) -> Result<v1::CaReply, OperatorError>;
-    /// The status of the upgrade, after it was finalized if `finalize` is set.
+    /// Returns the upgrade status. If `finalize` is set, finalizes the upgrade first.
     async fn upgrade(&self, _finalize: bool) -> Result<UpgradeStatus, OperatorError> {
         Err(OperatorError::Failed("this agent is not a server".into()))
     }
-    /// The status of the cluster's CA, after `change`. `members`: all that connect to the servers.
+    /// Applies `change`, if any, and returns the status of the cluster CA. `members` lists all members that connect to
+    /// the servers.
     async fn cluster_ca(
         &self,
         _change: Option<ClusterCaChange>,
@@ -101,11 +106,11 @@ pub trait ClusterOperator: Send + Sync + 'static {
     ) -> Result<ClusterCaStatus, OperatorError> {
         Err(OperatorError::Failed("this agent is not a server".into()))
     }
-    /// How the leader of a secondary datacenter follows the primary one; `None`: this is the primary datacenter.
+    /// Returns the status of replication from the primary datacenter, or `None` if this is the primary datacenter.
     async fn replication(&self) -> Result<Option<v1::ReplicationReport>, OperatorError> {
         Ok(None)
     }
-    /// Consul's `Stats` sections for `/v1/agent/self` and `weft info`: section → key → value.
+    /// Returns Consul's `Stats` sections for `/v1/agent/self` and `weft info`, as key-value pairs grouped by section.
     fn stats(
         &self,
     ) -> std::collections::BTreeMap<String, std::collections::BTreeMap<String, String>>;

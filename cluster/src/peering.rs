@@ -1,31 +1,32 @@
-//! Peered clusters: tokens, connections, and the diagnosis of a connection that does not come up.
+//! Cluster peering: tokens, connections and diagnosis of connection failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-/// A request for a token with which another cluster can connect to this one.
+/// A request to generate a peering token, which another cluster uses to connect to this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeeringTokenRequest {
-    /// What this cluster calls the other one.
+    /// Local name for the peer cluster.
     pub peer: String,
     pub meta: BTreeMap<String, String>,
-    /// `host:port` at which the other cluster reaches the peering ports, if these are not the servers' own addresses.
+    /// External `host:port` addresses at which the peer can reach the peering ports, if they differ from the servers'
+    /// addresses.
     pub server_external_addresses: Vec<String>,
 }
 
-/// A request to connect to the cluster that has made a token.
+/// A request to connect to the cluster that generated a peering token.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PeeringEstablishRequest {
-    /// What this cluster calls the other one.
+    /// Local name for the peer cluster.
     pub peer: String,
     pub token: String,
     pub meta: BTreeMap<String, String>,
 }
 
 impl std::fmt::Debug for PeeringEstablishRequest {
-    /// Without the token, which contains a secret.
+    /// Omits the token, because it contains a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PeeringEstablishRequest")
             .field("peer", &self.peer)
@@ -34,10 +35,10 @@ impl std::fmt::Debug for PeeringEstablishRequest {
     }
 }
 
-/// Why a request about a peering failed. The text is for users.
+/// The reason that a peering request failed. The message is shown to users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeeringError {
-    /// The request cannot succeed as it is. Nothing changed.
+    /// The request is invalid. Nothing changed.
     #[error("{0}")]
     Invalid(String),
     /// No leader was found in time. Nothing changed.
@@ -46,16 +47,17 @@ pub enum PeeringError {
     /// No server of the other cluster could be reached. Nothing changed.
     #[error("{0}")]
     Unreachable(String),
-    /// Any other failure; the text says whether something changed.
+    /// Any other failure. The message states whether anything changed.
     #[error("{0}")]
     Failed(String),
 }
 
-/// The connection to a peer, as the server that has it knows it. Ages in place of times; `None`: never.
+/// Status of the connection to a peer, as seen by the server that holds the connection. The `last_*` durations are the
+/// time since the event, or `None` if it never happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeeringStreamStatus {
     pub is_connected: bool,
-    /// Name of the server that has, or had, the connection; empty: none has.
+    /// Name of the server that holds or last held the connection, or empty if there has been no connection.
     pub server: String,
     pub last_heartbeat: Option<Duration>,
     pub last_receive: Option<Duration>,
@@ -64,32 +66,33 @@ pub struct PeeringStreamStatus {
     pub imported: Vec<String>,
     /// Names of the services exported to the peer.
     pub exported: Vec<String>,
-    /// Why the last connection ended or failed.
+    /// Reason that the last connection closed or failed.
     pub last_error: Option<String>,
 }
 
 /// The result of one step of a diagnosis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeeringFinding {
-    /// What was tried, such as `TLS 192.0.2.1:8503`.
+    /// Description of the step, such as `TLS 192.0.2.1:8503`.
     pub step: String,
     pub is_ok: bool,
     pub detail: String,
-    /// What to do; empty: nothing.
+    /// Suggested fix, or empty if no action is needed.
     pub remedy: String,
 }
 
-/// Connects this cluster to others. Only servers can; client agents forward requests to them.
+/// Manages peerings with other clusters. Available only on servers: client agents forward these requests.
 #[async_trait]
 pub trait PeeringOperator: Send + Sync + 'static {
-    /// Makes a token, which voids the earlier one unless that was used. An open connection stays.
+    /// Generates a peering token, which invalidates any earlier unused token. An established connection remains open.
     async fn generate_token(&self, request: PeeringTokenRequest) -> Result<String, PeeringError>;
-    /// Trades the secret of a token for a lasting one. The connection then opens by itself.
+    /// Exchanges the secret in a peering token for a long-lived secret. The connection is then opened automatically.
     async fn establish(&self, request: PeeringEstablishRequest) -> Result<(), PeeringError>;
-    /// Begins to delete a peering and everything imported from the peer. One that does not exist is deleted already.
+    /// Starts deleting a peering and everything imported from the peer. Succeeds if the peering does not exist.
     async fn delete(&self, peer: &str) -> Result<(), PeeringError>;
-    /// The connections of all servers, by name of the peer. Peers without a connection are included.
+    /// Returns the connection status of every peer across all servers, keyed by peer name. Disconnected peers are
+    /// included.
     async fn streams(&self) -> BTreeMap<String, PeeringStreamStatus>;
-    /// Tries each step of a connection to the peer from this server.
+    /// Tests each step of connecting to the peer from this server, and returns the results.
     async fn diagnose(&self, peer: &str) -> Vec<PeeringFinding>;
 }

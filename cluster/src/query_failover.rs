@@ -1,8 +1,9 @@
-//! Where a prepared query is executed if it finds no instance here.
+//! Failover targets for a prepared query that finds no local instances.
 //!
-//! Owns: the order of the datacenters and peers, and which view of theirs has the instances.
-//! Never: executes the query.
-//! Source: Consul HTTP API, "Prepared queries", `Failover`.
+//! Determines the order of datacenters and peers, and the view that contains their instances. The caller executes the
+//! query.
+//!
+//! See `Failover` under "Prepared queries" in the Consul HTTP API.
 
 use std::time::Duration;
 
@@ -10,18 +11,19 @@ use weft_catalog::prepared_query::service_key;
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1::PreparedQuery;
 
-/// Maximum age of another datacenter's view for a failover. A datacenter that is away would only have old instances.
+/// Maximum age of a remote datacenter's view for use in failover. An unreachable datacenter would only provide stale
+/// instances.
 pub const FAILOVER_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// A catalog other than that of this datacenter.
+/// A failover target: a remote datacenter or a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryPlace {
     Datacenter(String),
     Peer(String),
 }
 
-/// The places to which `query` fails over, in this order and each once. `known`: all other datacenters, the nearest
-/// first; those that a query names in vain are left out.
+/// Returns the failover targets of `query`, in order and without duplicates. `known` lists all remote datacenters,
+/// nearest first. Datacenters that are not in `known` are skipped.
 pub fn failover_places(query: &PreparedQuery, known: &[String]) -> Vec<QueryPlace> {
     let Some(failover) = &query.failover else {
         return Vec::new();
@@ -56,7 +58,7 @@ pub fn failover_places(query: &PreparedQuery, known: &[String]) -> Vec<QueryPlac
     order
 }
 
-/// The view that has the instances among which a rendered query selects.
+/// Returns the topic of the view that contains the candidate instances for a rendered query.
 #[must_use]
 pub fn instances_topic(query: &PreparedQuery) -> ViewTopic {
     if query.connect {
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_come_first_and_each_datacenter_once() {
+    fn failover_targets_are_ordered_nearest_first_without_duplicates() {
         let known = ["near", "mid", "far"].map(str::to_owned);
         let order = |failover: QueryFailover| {
             let query = PreparedQuery {

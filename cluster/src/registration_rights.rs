@@ -1,16 +1,18 @@
-//! The rights that registrations and deregistrations in the catalog need.
+//! Computes the ACL permissions required to register and deregister catalog entries.
 //!
-//! Owns: which nodes and services a command affects. An existing row counts by its stored name, because a command may
-//! identify it by id and give any other name.
-//! Never: decides; callers check the rights with the token's authorizer. If another write changes a row before the
-//! command is applied, the rights were those on the earlier row.
-//! Source: Consul docs, "ACL rules reference", "Node rules" and "Service rules".
+//! Determines which nodes and services a command affects. For an existing row, the stored name is used, because a
+//! command may identify the row by ID and supply a different name.
+//!
+//! The caller checks the permissions with the token's authorizer. If another write changes a row before the command is
+//! applied, the check will have used the earlier row.
+//!
+//! See "Node rules" and "Service rules" in Consul's ACL rules reference.
 
 use weft_catalog::acl::AclResource;
 use weft_catalog::{CatalogState, ReadTrace, StateReader, mesh};
 use weft_proto::v1;
 
-/// The check that gossip maintains for a node.
+/// ID of the node check that is maintained by gossip.
 const GOSSIP_CHECK: &str = "serfHealth";
 
 /// Write access to a node, or to the instances of a service.
@@ -23,7 +25,7 @@ pub struct CatalogRight {
 }
 
 impl CatalogRight {
-    /// The right to write a node.
+    /// Returns the write permission for the node `name`.
     #[must_use]
     pub fn node(name: &str) -> Self {
         Self {
@@ -39,7 +41,8 @@ impl CatalogRight {
         }
     }
 
-    /// The right on a check in the catalog: that on its service, or on its node.
+    /// Returns the permission required to modify an existing check: write access to its service, or to its node for a
+    /// node check.
     fn owner_of(check: &v1::Check) -> Self {
         if check.service_id.is_empty() {
             Self::node(&check.node)
@@ -49,10 +52,11 @@ impl CatalogRight {
     }
 }
 
-/// The rights that a registration needs, all of them. The first one is that on the registered entry.
+/// Returns the permissions required for a registration. The token must have all of them. The permission for the
+/// registered entry comes first.
 #[must_use]
 pub fn registration_rights(state: &CatalogState, register: &v1::Register) -> Vec<CatalogRight> {
-    // The catalog refuses a registration without a node.
+    // The catalog rejects a registration without a node, so no permissions are needed.
     let Some(node) = &register.node else {
         return Vec::new();
     };
@@ -73,8 +77,8 @@ pub fn registration_rights(state: &CatalogState, register: &v1::Register) -> Vec
     rights
 }
 
-/// The rights on a service that is registered: on its name, on the service that a sidecar proxy receives requests for,
-/// and on the name of the instance that it replaces.
+/// Returns the permissions required to register a service: write access to the service, to the destination service of a
+/// sidecar proxy, and to the service of any instance that is replaced.
 fn service_rights(
     reader: &StateReader<'_>,
     node: &str,
@@ -98,8 +102,8 @@ fn service_rights(
         .collect()
 }
 
-/// The rights on a check that is registered: on its service or node, and on those of the check that it replaces.
-/// `registered`: the service of the same command.
+/// Returns the permissions required to register a check: write access to its service or node, and to the service or
+/// node of any check that it replaces. `registered` is the service registered by the same command.
 fn check_rights(
     reader: &StateReader<'_>,
     node: &str,
@@ -116,7 +120,7 @@ fn check_rights(
         .or_else(|| reader.txn_service(node, &by_id).map(|row| &**row));
     let owner = match service {
         Some(service) if !id.is_empty() => CatalogRight::service(&service.qualified_name()),
-        // A check of the node, or of an unknown service, which the catalog refuses.
+        // This is either a node check, or a check for an unknown service, which the catalog rejects.
         _ => CatalogRight::node(node),
     };
     let replaced = reader.txn_check(&v1::Check {
@@ -129,7 +133,7 @@ fn check_rights(
     std::iter::once(owner).chain(replaced).collect()
 }
 
-/// The rights on a node that is created or changed; none if it stays as it is.
+/// Returns the permissions required to create or update a node. The list is empty if the node is unchanged.
 fn node_rights(
     reader: &StateReader<'_>,
     wanted: &v1::Node,
@@ -139,8 +143,8 @@ fn node_rights(
     if known.is_some_and(|known| skip_node_update || is_unchanged(known, wanted)) {
         return Vec::new();
     }
-    // A node with the same id and another name is removed. That needs a right on it while its machine is alive; a
-    // machine that was renamed has left the pool under its old name.
+    // Registering a node removes any node with the same ID and a different name. That requires write access to the old
+    // node only while it is alive, because a renamed machine has already left the gossip pool under its old name.
     let renamed = Some(&wanted.id).filter(|id| !id.is_empty());
     let renamed = renamed.and_then(|id| reader.node_by_id(id).rows);
     let renamed = renamed.filter(|old| !has_failed(reader, &old.name));
@@ -149,7 +153,7 @@ fn node_rights(
     names.map(|name| CatalogRight::node(name)).collect()
 }
 
-/// Whether a registration leaves the node as it is. Without an id, a node keeps the one that it has.
+/// Returns `true` if the registration does not change the node. An empty ID in the registration keeps the existing ID.
 fn is_unchanged(known: &v1::Node, wanted: &v1::Node) -> bool {
     let mut wanted = wanted.clone();
     if wanted.id.is_empty() {
@@ -177,8 +181,8 @@ fn id_of(service: &v1::Service) -> &str {
     }
 }
 
-/// The rights of which a deregistration needs one: that on the removed service or check, or that on the node. `None`:
-/// the service or check does not exist, so there is nothing to remove.
+/// Returns the permissions that allow a deregistration: write access to the affected service, or to the node. Either
+/// one is sufficient. Returns `None` if the service or check does not exist, so there is nothing to remove.
 #[must_use]
 pub fn deregistration_rights(
     state: &CatalogState,
@@ -187,7 +191,7 @@ pub fn deregistration_rights(
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let node = CatalogRight::node(&deregister.node);
-    // The order in which the catalog evaluates these fields.
+    // Check the fields in the same order as the catalog.
     let removed = if !deregister.service_id.is_empty() {
         let by_id = v1::Service {
             id: deregister.service_id.clone(),
@@ -254,7 +258,8 @@ mod tests {
         }
     }
 
-    /// Node `n1` with the services `web` (id `w1`) and `db` (id `d1`), a check of each, and two of its own.
+    /// Builds a catalog with node `n1`, services `web` (ID `w1`) and `db` (ID `d1`), one check per service, and two
+    /// node checks.
     fn catalog(gossip: &str) -> Arc<CatalogState> {
         let mut catalog = Catalog::new();
         let checks = vec![
@@ -279,7 +284,7 @@ mod tests {
         catalog.publish().0
     }
 
-    /// The rights as `node:n1 service:web`.
+    /// Formats permissions as a string such as `node:n1 service:web`.
     fn text(rights: &[CatalogRight]) -> String {
         let rights = rights.iter();
         let rights = rights.map(|right| format!("{}:{}", right.resource.as_str(), right.name));
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_needs_the_rights_on_all_that_it_changes() {
+    fn registration_requires_permission_for_every_affected_entry() {
         let state = catalog("passing");
         let proxy = v1::Service {
             kind: mesh::CONNECT_PROXY.into(),
@@ -357,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_needs_its_own_right_only_if_it_is_new_or_changes() {
+    fn node_permission_is_required_only_for_new_or_changed_node() {
         let rights = |state: &CatalogState, node: v1::Node, skip_node_update| {
             let register = v1::Register {
                 node: Some(node),
@@ -389,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deregistration_needs_the_right_on_the_entry_or_on_its_node() {
+    fn deregistration_requires_service_or_node_permission() {
         let state = catalog("passing");
         for (service_id, check_id, expected) in [
             ("", "", Some("node:n1")),

@@ -6,12 +6,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Address of the client for which an agent forwards a request. A server accepts it only on connections from agents.
+/// Header containing the original client's address in a forwarded request. Servers accept it only on connections from
+/// agents.
 pub const CLIENT_HEADER: HeaderName = HeaderName::from_static("x-weft-client");
-/// Node of the agent that forwards a request. Accepted on the same connections as [`CLIENT_HEADER`].
+/// Header containing the node name of the forwarding agent. Like [`CLIENT_HEADER`], it is accepted only from agents.
 pub const NODE_HEADER: HeaderName = HeaderName::from_static("x-weft-node");
 
-/// Headers that most shared reads have. Decoding their names allocates nothing.
+/// Header names that appear in most batched reads. These are decoded without allocating.
 static FREQUENT_NAMES: [HeaderName; 10] = [
     CLIENT_HEADER,
     NODE_HEADER,
@@ -25,33 +26,33 @@ static FREQUENT_NAMES: [HeaderName; 10] = [
     HeaderName::from_static("x-cache"),
 ];
 
-/// An HTTP request that a server is to answer.
+/// An HTTP request to forward to a server.
 pub struct RelayCall {
     /// Method, path, query and the headers that the server needs.
     pub head: http::request::Parts,
     pub body: RelayBody,
-    /// Timeout for the response to begin.
+    /// Timeout for receiving the response headers.
     pub limit: RelayTimeout,
 }
 
-/// Metadata by which a server says that it accepts writes among the requests that an agent sends together.
+/// gRPC metadata key that a server sets to advertise support for writes in batched requests.
 pub const SHARED_WRITES_METADATA: &str = "x-weft-writes";
 
 /// The body of a [`RelayCall`].
 #[derive(Debug)]
 pub enum RelayBody {
-    /// Buffered: can be sent again if no server accepted it.
+    /// A buffered body, which can be resent if no server accepted it.
     Whole(Bytes),
-    /// Streamed from the client: can be sent only once.
+    /// A body streamed from the client, which can be sent only once.
     Streamed(hyper::body::Incoming),
 }
 
-/// Timeout for the response to a [`RelayCall`] to begin.
+/// Timeout for receiving the response headers of a [`RelayCall`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RelayTimeout {
-    /// The longest time that servers need for an ordinary request.
+    /// The default timeout for non-blocking requests.
     Ordinary,
-    /// The duration of a blocking query, plus the usual time.
+    /// The wait time of a blocking query plus the default timeout.
     Blocking(Duration),
     /// No timeout, as long as the server responds to probes.
     Unlimited,
@@ -60,7 +61,7 @@ pub enum RelayTimeout {
 /// The body of a server's response, streamed as it arrives.
 pub type RelayedBody = http_body_util::combinators::UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// Why a [`RelayCall`] got no response.
+/// The reason that a [`RelayCall`] received no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RelayError {
     /// No server is known. Nothing was sent.
@@ -72,13 +73,13 @@ pub enum RelayError {
     /// The request was sent, but there was no response. It may have been executed.
     #[error("{0}")]
     Unknown(String),
-    /// The request was sent, but there was no response. It changes nothing; safe to retry.
+    /// The request was sent, but there was no response. The request is idempotent, so it is safe to retry.
     #[error("{0}")]
     Unanswered(String),
     /// Too many requests are in flight. Nothing was sent; retry later.
     #[error("{0}")]
     TooMany(String),
-    /// The client did not send the body it announced.
+    /// The client's request body ended early.
     #[error("The request body ended early")]
     Body,
 }
@@ -86,12 +87,11 @@ pub enum RelayError {
 /// Forwards requests from a client agent to the HTTP API of a server.
 #[async_trait]
 pub trait RequestRelay: Send + Sync + 'static {
-    /// Returns a server's response unchanged.
+    /// Forwards the request and returns the server's response unchanged.
     async fn relay(&self, call: RelayCall) -> Result<http::Response<RelayedBody>, RelayError>;
 }
 
-/// Encodes the headers of a request or response that shares a message with others: `name:value` and a line feed for
-/// each.
+/// Encodes the headers of a batched request or response as newline-terminated `name:value` lines.
 #[must_use]
 pub fn encode_headers(headers: &HeaderMap) -> Bytes {
     let mut block = Vec::with_capacity(512);
@@ -104,7 +104,7 @@ pub fn encode_headers(headers: &HeaderMap) -> Bytes {
     block.into()
 }
 
-/// Decodes what [`encode_headers`] has encoded. The values share its memory. `None`: it is not valid.
+/// Decodes a block produced by [`encode_headers`], without copying the values. Returns `None` if the block is invalid.
 #[must_use]
 pub fn decode_headers(block: &Bytes) -> Option<HeaderMap> {
     let count = block.iter().filter(|byte| **byte == b'\n').count();
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_arrive_as_they_were_sent() {
+    fn headers_round_trip_through_encoding() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("x-consul-token", "a:b: c"),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn more_headers_than_a_map_holds_are_invalid() {
+    fn decoding_fails_when_header_count_exceeds_map_capacity() {
         assert_eq!(decode_headers(&"a:b\n".repeat(40_000).into()), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The interface through which an agent looks up tokens, and the text of refusals.
+//! The interface for looking up ACL tokens, and the related error messages.
 
 use async_trait::async_trait;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclAccess, AclResource};
@@ -6,29 +6,29 @@ use weft_proto::v1;
 
 use crate::backend::ReadError;
 
-/// The tokens of the cluster. On a server, they are in its own copy of the replicated state; a client agent asks a
-/// server.
+/// Looks up ACL tokens. A server reads them from its local replica, and a client agent queries a server.
 #[async_trait]
 pub trait TokenDirectory: Send + Sync + 'static {
-    /// The permissions of the token whose secret has this SHA-256 hash; empty: of the anonymous token. `None`: there is
-    /// no such token.
+    /// Resolves a token's permissions from the SHA-256 hash of its secret. An empty hash selects the anonymous token.
+    /// Returns `None` if the token does not exist.
     ///
     /// # Errors
-    /// No server could be reached, or none that knows the newest tokens.
+    ///
+    /// Returns an error if no server with up-to-date tokens is reachable.
     async fn resolve_token(
         &self,
         secret_hash: &[u8],
     ) -> Result<Option<v1::AclResolvedToken>, ReadError>;
 
-    /// Index of the last change of the ACL tables, on servers: permissions resolved at this index are current. `None`
-    /// on client agents.
+    /// Returns the index of the last change to the ACL tables, or `None` on client agents. Permissions resolved at this
+    /// index are up to date.
     fn acl_index(&self) -> Option<u64>;
 }
 
-/// What an agent logs if the servers do not know its token.
+/// Message that an agent logs when the servers do not recognize its token.
 pub const AGENT_TOKEN_UNKNOWN: &str = "the servers do not know this agent's token. If they are new, restore their snapshot. Otherwise it was deleted, has expired, or is newer than the snapshot: restart the agent with a new join token, or set one with `weft acl set-agent-token agent`";
 
-/// The text of a refusal, as in Consul: it names the token by its accessor id, the missing permission, and the
+/// Formats a Consul-compatible "Permission denied" message with the token's accessor ID, the missing permission and the
 /// resource.
 ///
 /// `name` is empty for resources without a name.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_token_permission_and_resource() {
+    fn denial_message_includes_token_permission_and_resource() {
         let text = |accessor, resource, name| {
             permission_denied_text(accessor, resource, name, AclAccess::Write)
         };
