@@ -7,10 +7,10 @@ use std::path::Path;
 
 use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
-/// Messages whose maps are of the type `CompactMap` (ADR 44).
+/// Messages that use `CompactMap` for their map fields (ADR 44).
 const WITH_COMPACT_MAPS: [&str; 2] = ["Node", "Service"];
 
-/// The records that views contain.
+/// The record types that can appear in views.
 const IN_VIEWS: [&str; 8] = [
     "Node",
     "Service",
@@ -59,7 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(std::fs::write(generated, code)?)
 }
 
-/// Changes the maps of one message in the generated code, because prost has no setting for their type.
+/// Rewrites the generated code so that the map fields of `message` use `CompactMap`. prost has no option for a custom
+/// map type.
 fn with_compact_maps(code: &str, message: &str) -> Option<String> {
     let head = format!("\npub struct {message} {{");
     let (before, rest) = code.split_once(&head)?;
@@ -78,7 +79,7 @@ fn with_compact_maps(code: &str, message: &str) -> Option<String> {
     Some(format!("{before}{attributes}{head}{fields}\n}}{after}"))
 }
 
-/// The table of `schema.rs`: the records of views, and all messages in them.
+/// Generates the table for `schema.rs`, which lists the record types in views and all their nested messages.
 fn view_schema(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut waiting: Vec<MessageDescriptor> = Vec::new();
     for name in IN_VIEWS {

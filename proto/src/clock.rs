@@ -1,4 +1,4 @@
-//! The time source: drivers hold a [`Clock`], cores take `now` as a parameter.
+//! Time sources. I/O drivers hold a [`Clock`], while pure logic takes `now` as a parameter.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -6,19 +6,20 @@ use crate::ids::UnixMillis;
 
 /// A time source. Implemented by the system clock and by the simulator.
 pub trait Clock: Send + Sync + 'static {
-    /// Monotonic time since an arbitrary start. Never decreases.
+    /// Returns the monotonic time since an arbitrary starting point. Never decreases.
     fn monotonic(&self) -> Duration;
-    /// Wall-clock time. May jump in either direction.
+    /// Returns the wall-clock time, which may jump in either direction.
     fn wall(&self) -> UnixMillis;
 
-    /// Time until the next multiple of `period`. Loops that pause this long wake together, and waking is most of what an idle
-    /// process costs (ADR 68).
+    /// Returns the time until the next multiple of `period`. Periodic tasks that sleep for this duration wake up
+    /// together, which matters because wakeups dominate the CPU usage of an idle process (ADR 68).
     fn until_tick(&self, period: Duration) -> Duration {
         until_multiple(self.monotonic(), period)
     }
 }
 
-/// Time from `now` to the next multiple of `period`, or to the one after it for a timer that has fired slightly early.
+/// Returns the time from `now` to the next multiple of `period`. If that multiple is imminent, it is skipped, because
+/// the timer probably fired slightly early.
 #[must_use]
 pub fn until_multiple(now: Duration, period: Duration) -> Duration {
     let passed = now.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
@@ -37,7 +38,7 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// A clock whose monotonic time starts now.
+    /// Creates a clock with its monotonic time starting at zero.
     #[must_use]
     #[expect(
         clippy::disallowed_methods,
@@ -73,7 +74,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// RFC 3339 in UTC with milliseconds: `2026-11-23T09:31:53.250Z`.
+/// Formats a time as RFC 3339 in UTC with millisecond precision, such as `2026-11-23T09:31:53.250Z`.
 #[must_use]
 pub fn rfc3339(at: UnixMillis) -> String {
     let seconds = at.get() / 1000;
@@ -84,7 +85,7 @@ pub fn rfc3339(at: UnixMillis) -> String {
     let hour = of_day / 3600;
     let minute = of_day / 60 % 60;
     let second = of_day % 60;
-    // Formatted by hand because every log line has one: a general formatter takes ten times as long.
+    // Format by hand, because this runs for every log line and a general-purpose formatter is ten times slower.
     let mut text = *b"0000-00-00T00:00:00.000Z";
     for (from, to, number) in [
         (0, 4, year),
@@ -123,7 +124,7 @@ pub fn from_http_date(text: &str) -> Option<UnixMillis> {
     Some(UnixMillis((minutes * 60 + number(second, 61)?) * 1_000))
 }
 
-/// Parses an RFC 3339 time, as Go writes it: with or without a fraction, in UTC or with an offset.
+/// Parses an RFC 3339 timestamp as produced by Go, with optional fractional seconds and either `Z` or a UTC offset.
 #[must_use]
 pub fn from_rfc3339(text: &str) -> Option<UnixMillis> {
     let (date, time) = text.split_once('T')?;
@@ -134,7 +135,7 @@ pub fn from_rfc3339(text: &str) -> Option<UnixMillis> {
         return None;
     };
     let month = MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?;
-    // An HTTP date has the same parts in another order.
+    // Reuse the HTTP date parser, which takes the same components in a different order.
     let seconds = from_http_date(&format!(", {day} {month} {year} {time} GMT"))?;
     let fraction: String = fraction.chars().chain("000".chars()).take(3).collect();
     let millis = seconds.get() + fraction.parse::<u64>().ok()?;
@@ -143,7 +144,7 @@ pub fn from_rfc3339(text: &str) -> Option<UnixMillis> {
         .map(UnixMillis)
 }
 
-/// Milliseconds by which a time zone is ahead of UTC: `Z`, `+02:00`.
+/// Parses a UTC offset such as `Z` or `+02:00` into milliseconds ahead of UTC.
 fn offset_millis(zone: &str) -> Option<i64> {
     if zone == "Z" {
         return Some(0);
@@ -155,7 +156,8 @@ fn offset_millis(zone: &str) -> Option<i64> {
     Some(if zone.starts_with('-') { -ahead } else { ahead })
 }
 
-/// The inverse of [`civil`]; `None` before 1970.
+/// Returns the number of days from 1970-01-01 to the given date, or `None` for earlier dates. This is the inverse of
+/// [`civil`].
 fn days_until(year: u64, month: u64, day: u64) -> Option<u64> {
     let year = year.checked_sub(u64::from(month <= 2))?;
     let era = year / 400;
@@ -165,10 +167,10 @@ fn days_until(year: u64, month: u64, day: u64) -> Option<u64> {
     (era * 146_097 + of_era).checked_sub(719_468)
 }
 
-/// Year, month and day of a day counted from 1970-01-01, by eras of 400 years that begin in March.
+/// Converts days since 1970-01-01 to a year, month and day. The algorithm uses 400-year eras that start in March.
 fn civil(days: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
-    // From 0000-03-01 to 1970-01-01.
+    // Shift the epoch from 1970-01-01 to 0000-03-01.
     let shifted = days + 719_468;
     let era = shifted / DAYS_PER_ERA;
     let of_era = shifted % DAYS_PER_ERA;
@@ -189,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_match_the_calendar() {
+    fn rfc3339_formats_known_dates() {
         for (millis, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999, "2000-02-28T23:59:59.999Z"),
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_fractions_and_zones() {
+    fn from_rfc3339_parses_fractional_seconds_and_offsets() {
         for (text, millis) in [
             ("2026-11-23T09:31:53.250Z", Some(1_795_426_313_250)),
             ("2026-11-23T09:31:53.250999999Z", Some(1_795_426_313_250)),
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn http_dates_are_read_as_they_are_written() {
+    fn from_http_date_parses_valid_dates_and_rejects_invalid_dates() {
         for (text, millis) in [
             ("Thu, 01 Jan 1970 00:00:00 GMT", Some(0)),
             ("Sun, 06 Nov 1994 08:49:37 GMT", Some(784_111_777_000)),
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn loops_with_any_start_wake_at_the_same_time() {
+    fn until_multiple_aligns_wakeups_to_period() {
         let millis = Duration::from_millis;
         for (now, wake) in [
             (0, 1_000),

@@ -1,19 +1,20 @@
-//! The metadata and tagged addresses of nodes and services (ADR 44).
+//! A memory-efficient map for the metadata and tagged addresses of nodes and services (ADR 44).
 //!
-//! A catalog has several such maps for each instance, mostly with a few entries. A `BTreeMap` allocates room for eleven.
+//! The catalog holds several such maps per instance, and most have only a few entries, whereas a `BTreeMap` allocates
+//! space for eleven.
 //!
-//! Owns: [`CompactMap`]. The module `protobuf` has its encoding.
-//! Never: limits the number of entries, or validates them.
+//! [`CompactMap`] does not limit or validate its entries. Its encoding is implemented in the `protobuf` module.
 
 pub(crate) mod protobuf;
 
 use std::collections::{BTreeMap, btree_map};
 use std::{fmt, slice};
 
-/// Maximum number of entries in a list. Inserting many into one, out of order, would take quadratic time.
+/// Maximum number of entries stored in a sorted list before switching to a tree. Out-of-order inserts into a longer
+/// list would take quadratic time.
 const LISTED_MAX: usize = 64;
 
-/// A map that is sorted by its keys, and has no unused room while it is small.
+/// A sorted map that allocates no spare capacity while it is small.
 #[derive(Clone)]
 pub struct CompactMap<V = String>(MapStorage<V>);
 
@@ -26,13 +27,13 @@ enum MapStorage<V> {
 }
 
 impl<V> CompactMap<V> {
-    /// An empty map. It does not allocate.
+    /// Creates an empty map without allocating.
     #[must_use]
     pub const fn new() -> Self {
         Self(MapStorage::List(Vec::new()))
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -41,13 +42,13 @@ impl<V> CompactMap<V> {
         }
     }
 
-    /// Whether there is no entry.
+    /// Returns `true` if the map is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value of a key.
+    /// Returns the value for `key`, if any.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&V> {
         match &self.0 {
@@ -56,13 +57,13 @@ impl<V> CompactMap<V> {
         }
     }
 
-    /// Whether there is an entry with this key.
+    /// Returns `true` if the map contains `key`.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
         self.get(key).is_some()
     }
 
-    /// Sets the value of a key, and returns the former one.
+    /// Inserts a key-value pair and returns the previous value, if any.
     pub fn insert(&mut self, key: String, value: V) -> Option<V> {
         let list = match &mut self.0 {
             MapStorage::List(list) => list,
@@ -95,7 +96,7 @@ impl<V> CompactMap<V> {
         *self = Self::new();
     }
 
-    /// The entries, sorted by key.
+    /// Returns an iterator over the entries, sorted by key.
     pub fn iter(&self) -> CompactMapIter<'_, V> {
         match &self.0 {
             MapStorage::List(list) => CompactMapIter::List(list.iter()),
@@ -103,18 +104,18 @@ impl<V> CompactMap<V> {
         }
     }
 
-    /// The keys, sorted.
+    /// Returns an iterator over the keys, in sorted order.
     pub fn keys(&self) -> impl Iterator<Item = &String> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// The values, sorted by their keys.
+    /// Returns an iterator over the values, sorted by key.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 }
 
-/// The index of a key in a sorted list. The error is the index at which it belongs.
+/// Searches a sorted list for `key`. Returns `Ok` with its index, or `Err` with the insertion point.
 fn position<V>(list: &[(String, V)], key: &str) -> Result<usize, usize> {
     list.binary_search_by(|(listed, _)| listed.as_str().cmp(key))
 }
@@ -125,7 +126,8 @@ impl<V> Default for CompactMap<V> {
     }
 }
 
-// Not derived: a tree stays one when entries are removed.
+// Implemented manually, because equal maps can have different storage: a tree is not converted back to a list when
+// entries are removed.
 impl<V: PartialEq> PartialEq for CompactMap<V> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other)
@@ -205,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_tree(
+        fn compact_map_behaves_like_btree_map(
             changes in prop::collection::vec((0..2 * LISTED_MAX, any::<Option<u8>>()), 0..600)
         ) {
             let (mut map, mut model) = (CompactMap::new(), BTreeMap::new());
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn small_maps_have_no_unused_room_and_large_ones_are_trees() {
+    fn map_has_no_spare_capacity_until_it_switches_to_tree() {
         let mut map = CompactMap::new();
         for length in 1..=LISTED_MAX {
             map.insert(length.to_string(), ());

@@ -1,18 +1,19 @@
 //! Network coordinates and the distance between them.
 //!
-//! Owns: [`Coordinate`], its distance, and its stored form (bits, so that replicas never round).
-//! Never: updates a coordinate from round-trip times; the gossip pool does.
-//! Source: Serf docs, "Network coordinates".
+//! A [`Coordinate`] is stored as raw bits, so that replicas never round it. The gossip pool updates coordinates from
+//! measured round-trip times.
+//!
+//! See "Network coordinates" in the Serf docs.
 
 use crate::v1;
 
 /// Number of dimensions of a coordinate's vector.
 pub const DIMENSIONS: usize = 8;
-/// Largest error estimate; the initial value of a coordinate without measurements.
+/// Maximum error estimate. This is also the initial error of a coordinate without measurements.
 pub const ERROR_MAX: f64 = 1.5;
-/// Largest absolute value of each number, in seconds. Coordinates beyond it (11 days) are invalid.
+/// Maximum absolute value of each component, in seconds (about 11 days). Coordinates that exceed it are invalid.
 pub const SECONDS_MAX: f64 = 1.0e6;
-/// Smallest height, in seconds: the access link is assumed to cost at least this much.
+/// Minimum height in seconds, which is the lowest assumed latency of an access link.
 pub const HEIGHT_MIN: f64 = 10.0e-6;
 
 /// A position in the Vivaldi coordinate space. Distances are round-trip times in seconds.
@@ -21,7 +22,8 @@ pub struct Coordinate {
     pub vector: [f64; DIMENSIONS],
     /// Relative error estimate; [`ERROR_MAX`] if nothing was measured yet.
     pub error: f64,
-    /// Correction in seconds that is added to every distance, for what the model cannot express.
+    /// Correction in seconds that is added to every distance, to compensate for effects that the model cannot
+    /// represent.
     pub adjustment: f64,
     /// Latency of the node's access link, in seconds.
     pub height: f64,
@@ -39,14 +41,14 @@ impl Default for Coordinate {
 }
 
 impl Coordinate {
-    /// Whether every number is finite and within [`SECONDS_MAX`].
+    /// Returns `true` if every component is finite and within [`SECONDS_MAX`], and the height is not negative.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let sized = |number: &f64| number.abs() <= SECONDS_MAX;
         self.numbers().iter().all(sized) && self.height >= 0.0
     }
 
-    /// Estimated round-trip time to `other`, in seconds.
+    /// Returns the estimated round-trip time to `other`, in seconds.
     #[must_use]
     pub fn distance(&self, other: &Self) -> f64 {
         let raw = self.raw_distance(other);
@@ -54,13 +56,13 @@ impl Coordinate {
         if adjusted > 0.0 { adjusted } else { raw }
     }
 
-    /// The estimated distance without the adjustments.
+    /// Returns the estimated distance to `other`, without the adjustments.
     #[must_use]
     pub fn raw_distance(&self, other: &Self) -> f64 {
         self.vector_distance(other) + self.height + other.height
     }
 
-    /// Euclidean distance between the two vectors.
+    /// Returns the Euclidean distance between the two vectors.
     #[must_use]
     pub fn vector_distance(&self, other: &Self) -> f64 {
         let squares = self
@@ -71,7 +73,7 @@ impl Coordinate {
         squares.sum::<f64>().sqrt()
     }
 
-    /// Vector, error, adjustment, height.
+    /// Returns all components as an array: the vector, followed by the error, adjustment and height.
     #[must_use]
     pub fn numbers(&self) -> [f64; DIMENSIONS + 3] {
         std::array::from_fn(|n| match n {
@@ -82,7 +84,7 @@ impl Coordinate {
         })
     }
 
-    /// The inverse of [`Self::numbers`].
+    /// Builds a coordinate from an array returned by [`Self::numbers`].
     #[must_use]
     pub fn from_numbers(numbers: [f64; DIMENSIONS + 3]) -> Self {
         Self {
@@ -93,7 +95,7 @@ impl Coordinate {
         }
     }
 
-    /// The stored form of `node`'s coordinate.
+    /// Converts the coordinate to a catalog record for `node`.
     #[must_use]
     pub fn to_record(&self, node: &str) -> v1::Coordinate {
         v1::Coordinate {
@@ -106,7 +108,7 @@ impl Coordinate {
         }
     }
 
-    /// The inverse of [`Self::to_record`]; `None` if the record is not a valid coordinate.
+    /// Decodes a record created by [`Self::to_record`]. Returns `None` if it is not a valid coordinate.
     #[must_use]
     pub fn from_record(record: &v1::Coordinate) -> Option<Self> {
         let bits: [u64; DIMENSIONS + 3] = record.number_bits.as_slice().try_into().ok()?;
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distance_is_vectors_heights_and_adjustments() {
+    fn distance_sums_vector_distance_heights_and_adjustments() {
         let near = |a: f64, b: f64| (a - b).abs() < 1e-12;
         assert!(near(at(0.3, 0.0, 0.0).distance(&at(0.1, 0.0, 0.0)), 0.2));
         assert!(near(at(0.3, 0.01, 0.0).distance(&at(0.1, 0.02, 0.0)), 0.23));
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_keeps_every_bit() {
+    fn coordinate_round_trips_losslessly_through_record() {
         let place = Coordinate {
             error: 0.1 + 0.2,
             ..at(-1.0 / 3.0, 1e-300, -0.0)

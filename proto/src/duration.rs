@@ -1,9 +1,9 @@
-//! Go duration text: `1h30m`, `10s`, `1.5h`, `250ms`.
+//! Parses and formats Go duration strings such as `1h30m`, `10s`, `1.5h` and `250ms`.
 //!
-//! Owns: parsing and printing durations exactly as Go's `time` package does, because configuration files, JSON bodies
-//! and query strings of Consul users are written in that notation.
-//! Never: decides which durations a setting allows.
-//! Source: Go documentation, `time.ParseDuration` and `time.Duration.String`.
+//! The behavior matches Go's `time` package exactly, because Consul users write durations in this notation in
+//! configuration files, JSON bodies and query strings. Callers validate the allowed range for each setting.
+//!
+//! See `time.ParseDuration` and `time.Duration.String` in the Go documentation.
 
 use std::time::Duration;
 
@@ -12,26 +12,29 @@ const SECOND: u64 = 1_000_000_000;
 /// The largest magnitude that a Go duration holds (about 292 years).
 const NANOS_MAX: u64 = i64::MAX as u64;
 
-/// Why a text is not a duration. The messages are Go's, because users search for them.
+/// Error returned when parsing a duration fails. The messages match Go's, because users search for them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
-    /// Not of the form number-unit, or out of range.
+    /// The string is malformed or out of range.
     #[error("time: invalid duration {0:?}")]
     Invalid(String),
     /// A number without a unit, as in `10`.
     #[error("time: missing unit in duration {0:?}")]
     MissingUnit(String),
-    /// A unit that is none of ns, us, µs, ms, s, m, h.
+    /// The unit is not one of ns, us, µs, ms, s, m or h.
     #[error("time: unknown unit {unit:?} in duration {text:?}")]
     UnknownUnit { unit: String, text: String },
-    /// A negative duration where only a non-negative one makes sense.
+    /// The duration is negative, but a non-negative duration is required.
     #[error("duration {0:?} must not be negative")]
     Negative(String),
 }
 
 /// Parses a non-negative duration.
 ///
-/// Errors: [`DurationError`]; `-1s` is refused here and accepted by [`parse_nanos`].
+/// # Errors
+///
+/// Returns a [`DurationError`] if the string is invalid or negative. Use [`parse_nanos`] to accept negative durations
+/// such as `-1s`.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let nanos = parse_nanos(text)?;
     match u64::try_from(nanos) {
@@ -123,7 +126,7 @@ fn unit_nanos(unit: &str) -> Option<u64> {
     })
 }
 
-/// Nanoseconds of the digits after the decimal point; digits below one nanosecond are dropped.
+/// Converts the digits after the decimal point to nanoseconds, truncating any sub-nanosecond remainder.
 fn fraction_nanos(digits: &str, unit_nanos: u64) -> u64 {
     let mut value = 0_u128;
     let mut scale = 1_u128;
@@ -134,13 +137,13 @@ fn fraction_nanos(digits: &str, unit_nanos: u64) -> u64 {
     u64::try_from(value * u128::from(unit_nanos) / scale).unwrap_or(u64::MAX)
 }
 
-/// Prints as Go does: `0s`, `1.5s`, `250ms`, `1h0m0s`.
+/// Formats a duration like Go, for example `0s`, `1.5s`, `250ms` or `1h0m0s`.
 #[must_use]
 pub fn format(duration: Duration) -> String {
     format_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// Prints signed nanoseconds as Go does.
+/// Formats a signed number of nanoseconds as a Go duration string.
 #[must_use]
 pub fn format_nanos(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
@@ -168,7 +171,7 @@ pub fn format_nanos(nanos: i64) -> String {
     }
 }
 
-/// `whole.fraction` where `fraction` counts parts of `unit`, without trailing zeros.
+/// Formats `whole + fraction / unit` as a decimal number without trailing zeros.
 fn decimal(whole: u64, fraction: u64, unit: u64) -> String {
     if fraction == 0 {
         return whole.to_string();
@@ -185,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_go_reads() {
+    fn parse_accepts_go_duration_syntax() {
         for (text, nanos) in [
             ("0", 0),
             ("0s", 0),
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_durations_get_gos_error_texts() {
+    fn parse_errors_match_go_error_messages() {
         for (text, message) in [
             ("", "time: invalid duration \"\""),
             ("-", "time: invalid duration \"-\""),
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn prints_as_go_prints() {
+    fn format_matches_go_output() {
         for (nanos, text) in [
             (0, "0s"),
             (1, "1ns"),
@@ -258,12 +261,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_formatted_duration_parses_back(nanos: i64) {
+        fn duration_round_trips_through_format_and_parse(nanos: i64) {
             prop_assert_eq!(parse_nanos(&format_nanos(nanos)), Ok(nanos));
         }
 
         #[test]
-        fn no_text_panics(text in "[-+0-9.nuµmsh ]{0,24}") {
+        fn parser_does_not_panic_on_arbitrary_input(text in "[-+0-9.nuµmsh ]{0,24}") {
             let _ = parse_nanos(&text);
         }
     }

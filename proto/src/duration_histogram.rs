@@ -1,23 +1,24 @@
-//! A lock-free histogram of durations, for parts that have no metrics registry.
+//! A lock-free duration histogram for components that have no metrics registry.
 //!
-//! Owns: counts by buckets that double from 10 µs to 10 s, and their sum.
-//! Never: reads a clock or prints anything.
+//! Records the sum of all durations, and counts in buckets that double in size from 10 µs to 10 s. The caller measures
+//! the durations and exports the results.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bound of the first bucket; each further one is twice as large.
+/// Upper bound of the first bucket. Each subsequent bound is twice the previous bound.
 const FIRST_BOUND_MICROS: u64 = 10;
-/// Number of buckets: 21 with a bound (the last ends at 10.5 s), and one for longer durations.
+/// Number of buckets: 21 bounded buckets (up to 10.5 s) and one overflow bucket.
 const BUCKETS: usize = 22;
 
-/// Upper bounds of the buckets for request durations that proxies report, in microseconds; one more bucket is unbounded.
+/// Upper bounds, in microseconds, of the request duration buckets that proxies report. An additional overflow bucket
+/// has no upper bound.
 pub const REQUEST_BOUNDS_MICROS: [u64; 12] = [
     500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000,
     30_000_000,
 ];
 
-/// Counts of durations by bucket, and their sum.
+/// A histogram that tracks the count of durations per bucket and their sum.
 #[derive(Debug, Default)]
 pub struct DurationHistogram {
     counts: [AtomicU64; BUCKETS],
@@ -25,7 +26,7 @@ pub struct DurationHistogram {
 }
 
 impl DurationHistogram {
-    /// Counts one duration.
+    /// Records one duration.
     pub fn observe(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (0..BUCKETS - 1).find(|bucket| micros <= FIRST_BOUND_MICROS << bucket);
@@ -33,7 +34,7 @@ impl DurationHistogram {
         self.micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// Upper bound in seconds and count of each bucket, not cumulative; the last bound is infinite.
+    /// Returns the upper bound in seconds and the non-cumulative count of each bucket. The last bound is infinite.
     #[must_use]
     pub fn buckets(&self) -> Vec<(f64, u64)> {
         let bounds = (0..BUCKETS - 1).map(|bucket| (FIRST_BOUND_MICROS << bucket) as f64 / 1e6);
@@ -44,7 +45,7 @@ impl DurationHistogram {
         bounds.chain([f64::INFINITY]).zip(counts).collect()
     }
 
-    /// The sum of all durations, in seconds.
+    /// Returns the sum of all durations, in seconds.
     #[must_use]
     pub fn total_seconds(&self) -> f64 {
         self.micros.load(Ordering::Relaxed) as f64 / 1e6
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_duration_is_in_the_first_bucket_that_holds_it() {
+    fn durations_are_counted_in_smallest_matching_bucket() {
         let durations = DurationHistogram::default();
         for micros in [0, 10, 11, 20, 1_000_000, 60_000_000] {
             durations.observe(Duration::from_micros(micros));

@@ -1,4 +1,4 @@
-//! Newtypes for numbers that must not be mixed up, and random ids.
+//! Newtypes for terms, indexes and timestamps, and random ID generation.
 
 use std::fmt;
 
@@ -32,8 +32,8 @@ number! {
     LogIndex
 }
 number! {
-    /// What users see as `X-Consul-Index`, `CreateIndex` and `ModifyIndex`: a replicated base plus the log index, so
-    /// that it never decreases, not even after a restore (ADR 7).
+    /// The index exposed as `X-Consul-Index`, `CreateIndex` and `ModifyIndex`. It is the log index plus a replicated
+    /// base, so it never decreases, even after a restore (ADR 7).
     CatalogIndex
 }
 number! {
@@ -41,14 +41,15 @@ number! {
     UnixMillis
 }
 
-/// The random UUID (version 4) made of these bits, for callers with an RNG of their own.
+/// Builds a version 4 UUID from the given random bits, for callers that supply their own RNG.
 #[must_use]
 pub fn uuid_from_random_bits(bits: u128) -> String {
     let random = uuid::Builder::from_random_bytes(bits.to_be_bytes());
     random.into_uuid().to_string()
 }
 
-/// Creates a random UUID in lower-case text. The only source of new ids; cores never call it.
+/// Generates a random UUID as a lowercase string. This is the only source of new IDs, and deterministic code must not
+/// call it.
 #[must_use]
 #[expect(
     clippy::disallowed_methods,

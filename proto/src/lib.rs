@@ -1,9 +1,17 @@
-//! Types shared by all crates: ids, indexes, domain records, commands, and their encodings.
+//! Types shared by all crates: IDs, indexes, domain records, commands and their encodings.
 //!
-//! Owns: the protobuf records of [`v1`] and their maps ([`compact_map`]), distinct types for terms and indexes ([`ids`]), the time source ([`clock`]),
-//! network coordinates ([`coordinate`]), the locality of nodes ([`locality`]), Go's duration text ([`duration`]), a histogram of durations ([`duration_histogram`])
-//! names of services with their namespace ([`service_name`]), and Consul's JSON forms ([`json`]).
-//! Never: does IO, spawns a task, or contains rules of the domain.
+//! - [`v1`]: the protobuf records.
+//! - [`compact_map`]: the map type used in those records.
+//! - [`ids`]: newtypes for terms and indexes.
+//! - [`clock`]: time sources.
+//! - [`coordinate`]: network coordinates.
+//! - [`locality`]: the region and zone of nodes.
+//! - [`duration`]: Go duration strings.
+//! - [`duration_histogram`]: a histogram of durations.
+//! - [`service_name`]: namespaced service names.
+//! - [`json`]: Consul-compatible JSON encoding.
+//!
+//! This crate performs no I/O, spawns no tasks and contains no domain logic.
 
 pub mod clock;
 pub mod compact_map;
@@ -19,7 +27,7 @@ pub mod schema;
 pub mod service_name;
 pub mod traffic_names;
 
-/// Records, commands and RPC as compiled from `proto/weft/v1/*.proto`.
+/// Records, commands and RPC services generated from `proto/weft/v1/*.proto`.
 #[allow(
     missing_docs,
     clippy::all,

@@ -1,9 +1,9 @@
 //! The region and zone of a node.
 //!
-//! Owns: their place in the node's metadata. There, clients can select nodes by them, and servers and agents of older
-//! versions keep them.
-//! Never: decides what is near.
-//! Source: Consul docs, "Route traffic to local upstreams".
+//! Both are stored in the node's metadata, so that clients can filter nodes by them and older servers and agents
+//! preserve them. Locality-aware routing is implemented elsewhere.
+//!
+//! See "Route traffic to local upstreams" in the Consul docs.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::v1;
 
 /// Metadata key of a node's region.
 pub const REGION_META: &str = "weft-region";
-/// Metadata key of a node's zone. Names of zones are unique within a region.
+/// Metadata key of a node's zone. Zone names are unique within a region.
 pub const ZONE_META: &str = "weft-zone";
 
-/// The locality of a node; `None` if its region is not known.
+/// Returns the locality of a node, or `None` if the node has no region.
 #[must_use]
 pub fn of_node(node: &v1::Node) -> Option<v1::Locality> {
     let text = |key| node.meta.get(key).cloned().unwrap_or_default();
@@ -25,7 +25,7 @@ pub fn of_node(node: &v1::Node) -> Option<v1::Locality> {
     (!locality.region.is_empty()).then_some(locality)
 }
 
-/// Stores a locality in the metadata of a node. Empty names are left out.
+/// Stores a locality in a node's metadata. An empty region or zone is omitted.
 pub fn add_to_meta(meta: &mut BTreeMap<String, String>, locality: v1::Locality) {
     let pairs = [(REGION_META, locality.region), (ZONE_META, locality.zone)];
     let named = pairs.into_iter().filter(|(_, name)| !name.is_empty());

@@ -1,20 +1,23 @@
-//! What servers and `weft migrate` both need to know about a migration from Consul.
+//! Definitions for the migration from Consul that are shared by the servers and `weft migrate`.
 
 use crate::v1::{Migration, MigrationPhase};
 
-/// Request header that names the cluster which is to answer, whichever owns the data: [`WEFT`] or [`CONSUL`].
+/// Request header that selects which cluster serves the request, regardless of which cluster owns the data. The value
+/// is [`WEFT`] or [`CONSUL`].
 pub const CLUSTER_HEADER: &str = "x-weft-migration-cluster";
 /// Value of [`CLUSTER_HEADER`] for weft's copy of the data.
 pub const WEFT: &str = "weft";
 /// Value of [`CLUSTER_HEADER`] for Consul's catalog.
 pub const CONSUL: &str = "consul";
 
-/// The check that shows whether the agent of a node is alive.
+/// ID of the check that reports whether a node's agent is alive.
 pub const AGENT_CHECK: &str = "serfHealth";
-/// [`AGENT_CHECK`] on the mirror of a node. Consul's leader removes a node with the former if it is no member.
+/// Check ID used instead of [`AGENT_CHECK`] on mirrored nodes. Consul's leader removes nodes that have a `serfHealth`
+/// check but are not gossip members.
 pub const MIRRORED_AGENT_CHECK: &str = "weft-migrate-agent";
 
-/// The kinds of config entries that Consul's community edition can have, after those that they may refer to.
+/// The config entry kinds supported by Consul's community edition, in dependency order: each kind is listed after the
+/// kinds that it may refer to.
 pub const CONSUL_ENTRY_KINDS: [&str; 16] = [
     "proxy-defaults",
     "mesh",
@@ -35,13 +38,13 @@ pub const CONSUL_ENTRY_KINDS: [&str; 16] = [
 ];
 
 impl MigrationPhase {
-    /// Whether Consul owns keys, sessions, ACLs and config entries.
+    /// Returns `true` if Consul owns the keys, sessions, ACLs and config entries in this phase.
     #[must_use]
     pub const fn is_owned_by_consul(self) -> bool {
         matches!(self, Self::Bridged | Self::WritesPaused | Self::AllPaused)
     }
 
-    /// The name in the API.
+    /// Returns the name of the phase in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -54,7 +57,7 @@ impl MigrationPhase {
 }
 
 impl Migration {
-    /// Whether an import has written what has this index.
+    /// Returns `true` if the data at `index` was written by an import.
     #[must_use]
     pub fn is_imported(&self, index: u64) -> bool {
         self.imports
@@ -62,7 +65,7 @@ impl Migration {
             .any(|range| (range.first..=range.last).contains(&index))
     }
 
-    /// Whether the last import runs, or was interrupted.
+    /// Returns `true` if the last import is still running or was interrupted.
     #[must_use]
     pub fn has_open_import(&self) -> bool {
         self.imports.last().is_some_and(|range| range.last == 0)

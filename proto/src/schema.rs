@@ -1,10 +1,10 @@
-//! Which fields of the records in views an agent knows, so that a server sends it no others (ADR 47).
+//! Tracks which record fields an agent supports, so that a server omits newer fields from views (ADR 47).
 //!
-//! An agent drops fields that it does not know. Its view would then differ from the server's, and it would refuse it.
-//! Fields are only added, each with a higher number, so the last number of each message describes a version.
+//! An agent drops unknown fields when decoding. Its copy of the view would then differ from the server's, and the agent
+//! would reject the view. New fields always have higher numbers, so the highest field number of each message identifies
+//! a schema version.
 //!
-//! Owns: these numbers, and removing later fields from a record.
-//! Never: needs a change when a field is added: the table is generated from the `.proto` files.
+//! This module needs no change when a field is added, because the table is generated from the `.proto` files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use prost::encoding::{
 struct MessageSchema {
     name: &'static str,
     last_field: u32,
-    /// The fields that are messages, with their names.
+    /// Field number and type name of each message-typed field.
     nested: &'static [(u32, &'static str)],
 }
 
 const MESSAGES: &[MessageSchema] = include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 
-/// The fields of cluster version 4, whose agents do not send theirs. This list never changes.
+/// The highest field numbers in cluster version 4. Agents of that version do not report their schema. This list must
+/// never change.
 const VERSION_4: [(&str, u32); 22] = [
     ("AcmeAccount", 5),
     ("AcmeIssuedCertificate", 6),
@@ -49,20 +50,21 @@ const VERSION_4: [(&str, u32); 22] = [
     ("Weights", 2),
 ];
 
-/// Number of the field `namespace` of `Service`.
+/// Field number of `Service.namespace`.
 const NAMESPACE_FIELD: u32 = 18;
 
-/// The fields that an agent knows, and the namespaces that it may have. The default is all of this version.
+/// The fields that an agent supports and the namespaces that it may receive. The default allows all fields of this
+/// version and all namespaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RecordSchema {
-    /// The last known field of each message of which this version has more.
+    /// The agent's highest supported field number, for each message that has newer fields in this version.
     shorter: Arc<BTreeMap<&'static str, u32>>,
-    /// Besides `default`; `None`: all.
+    /// The allowed namespaces in addition to `default`, or `None` to allow all namespaces.
     namespaces: Option<Arc<BTreeSet<String>>>,
 }
 
 impl RecordSchema {
-    /// The last field of each message in this version, as an agent sends them.
+    /// Returns the highest field number of each message in this version. Agents send this map to the server.
     #[must_use]
     pub fn own_last_fields() -> BTreeMap<String, u32> {
         MESSAGES
@@ -71,7 +73,7 @@ impl RecordSchema {
             .collect()
     }
 
-    /// The schema of an agent that has sent these numbers.
+    /// Builds the schema for an agent from the field numbers that it reported.
     #[must_use]
     pub fn of_agent(last_fields: &BTreeMap<String, u32>) -> Self {
         let known = |name: &str| {
@@ -84,7 +86,8 @@ impl RecordSchema {
                 last_fields.get(name).copied()
             }
         };
-        // A message that the agent does not know at all is in a field that it does not know.
+        // Messages that the agent does not list can be skipped, because they only occur in fields that are removed
+        // anyway.
         let shorter = MESSAGES.iter().filter_map(|message| {
             let last = known(message.name).filter(|last| *last < message.last_field)?;
             Some((message.name, last))
@@ -95,15 +98,15 @@ impl RecordSchema {
         }
     }
 
-    /// Whether the agent is of a version with namespaces. An older one gets none of their rows, to which it would apply the
-    /// ACL rules of `default`.
+    /// Returns `true` if the agent's version supports namespaces. Older agents receive no namespaced rows, because they
+    /// would apply the ACL rules of `default` to them.
     #[must_use]
     pub fn knows_namespaces(&self) -> bool {
         let last = self.shorter.get("Service");
         last.is_none_or(|last| *last >= NAMESPACE_FIELD)
     }
 
-    /// This schema without the rows of other namespaces than these and `default`.
+    /// Returns a copy of this schema that is restricted to `namespaces` and `default`.
     #[must_use]
     pub fn only_namespaces(&self, mut namespaces: BTreeSet<String>) -> Self {
         namespaces.retain(|namespace| self.has_namespace(namespace));
@@ -113,7 +116,7 @@ impl RecordSchema {
         }
     }
 
-    /// Whether the agent gets the rows of a namespace.
+    /// Returns `true` if the agent may receive rows from `namespace`.
     #[must_use]
     pub fn has_namespace(&self, namespace: &str) -> bool {
         let mut only = self.namespaces.iter();
@@ -121,7 +124,8 @@ impl RecordSchema {
             || (self.knows_namespaces() && only.all(|only| only.contains(namespace)))
     }
 
-    /// `record` without the fields that the agent does not know; `None` if it has none of them. `name`: of its message.
+    /// Returns a copy of `record` without the fields that the agent does not support, or `None` if there is nothing to
+    /// remove. `name` is the protobuf message name of the record.
     #[must_use]
     pub fn reduce<M: Message + Default>(&self, name: &str, record: &M) -> Option<M> {
         if self.shorter.is_empty() {
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_is_removed_at_any_depth() {
+    fn unsupported_field_is_removed_from_nested_message() {
         let address = |port| v1::ServiceAddress {
             address: "10.0.0.1".into(),
             port,
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_of_this_or_a_later_version_gets_everything() {
+    fn current_or_newer_agent_receives_all_fields() {
         let mut fields = RecordSchema::own_last_fields();
         assert_eq!(RecordSchema::of_agent(&fields), RecordSchema::default());
         fields.extend([("Node".to_owned(), 99), ("Future".to_owned(), 1)]);
@@ -196,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_names_no_fields_gets_those_of_version_4() {
+    fn agent_without_reported_schema_receives_version_4_fields() {
         let ca = |key: &str| v1::MeshCa {
             modify_index: 7,
             recovery_key: key.into(),

@@ -1,38 +1,38 @@
-//! The name of a service with its namespace (ADR 64).
+//! Namespaced service names (ADR 64).
 //!
-//! Owns: [`ServiceName`], its two forms as text, and which names a namespace may have.
-//! Never: knows which namespaces exist.
+//! Defines [`ServiceName`], its two string forms, and the rules for valid namespace names. Does not check whether a
+//! namespace exists.
 //!
-//! Records, topics, plans of proxies and metrics contain the **key** of a name: `db` in `default`, and `shop/db` elsewhere.
-//! Whatever compares names therefore keeps namespaces apart, also in an older version. Only the HTTP API, DNS, certificates
-//! and ACL rules have the two parts separately.
+//! Records, topics, proxy plans and metrics use the **key** form of a name: `db` in the `default` namespace, and
+//! `shop/db` in the namespace `shop`. Any code that compares names therefore distinguishes namespaces, even in older
+//! versions. Only the HTTP API, DNS, certificates and ACL rules handle the two parts separately.
 //!
-//! Names in `default` may contain a slash. The catalog refuses those that begin with an existing namespace, so keys are
-//! unique. Where a text has to be clear without the catalog, such a name is **qualified** as `default/team/api`. For all
-//! other names, and so for all in the mesh, both forms are the same.
+//! Names in `default` may contain a slash. The catalog rejects such a name if it starts with an existing namespace, so
+//! keys are unique. Where a name must be unambiguous without consulting the catalog, the **qualified** form
+//! `default/team/api` is used. For all other names, including all mesh services, the two forms are identical.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use crate::v1;
 
-/// The namespace of everything that names none.
+/// The namespace that is used when no namespace is specified.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// Stands for all namespaces, or for all services of one.
+/// Wildcard that matches all namespaces, or all services in a namespace.
 pub const WILDCARD: &str = "*";
-/// Maximum length of a namespace's name, which is that of a DNS label.
+/// Maximum length of a namespace name, equal to the maximum length of a DNS label.
 pub const NAMESPACE_BYTES_MAX: usize = 63;
 
-/// A service's name and its namespace. Either may be [`WILDCARD`]. It is displayed in its qualified form.
+/// A service name together with its namespace. Either part may be [`WILDCARD`]. `Display` prints the qualified form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceName<'a> {
-    /// Empty for `default`.
+    /// Empty for the `default` namespace.
     namespace: &'a str,
     name: &'a str,
 }
 
 impl<'a> ServiceName<'a> {
-    /// `name` in `namespace`; an empty namespace is `default`.
+    /// Creates a service name in `namespace`. An empty namespace is treated as `default`.
     #[must_use]
     pub fn new(namespace: &'a str, name: &'a str) -> Self {
         let namespace = if is_default(namespace) { "" } else { namespace };
@@ -45,7 +45,7 @@ impl<'a> ServiceName<'a> {
         Self::parse_in("", qualified)
     }
 
-    /// As [`Self::parse`], for a text that was written in the namespace `own`: a name without a namespace is in that one.
+    /// Like [`Self::parse`], but a name without a namespace prefix is placed in the namespace `own`.
     #[must_use]
     pub fn parse_in(own: &'a str, text: &'a str) -> Self {
         match text.split_once('/') {
@@ -54,7 +54,7 @@ impl<'a> ServiceName<'a> {
         }
     }
 
-    /// The name behind a key or an id whose namespace is known.
+    /// Creates a service name from a key or ID in a known `namespace`, stripping the namespace prefix if present.
     #[must_use]
     pub fn from_key(namespace: &'a str, key: &'a str) -> Self {
         let whole = Self::new(namespace, key);
@@ -64,7 +64,7 @@ impl<'a> ServiceName<'a> {
         name.map_or(whole, |(_, name)| Self { name, ..whole })
     }
 
-    /// The namespace; `default` is spelled out.
+    /// Returns the namespace. The default namespace is returned as `default`, not as an empty string.
     #[must_use]
     pub const fn namespace(self) -> &'a str {
         if self.is_in_default() {
@@ -74,39 +74,39 @@ impl<'a> ServiceName<'a> {
         }
     }
 
-    /// The name without its namespace.
+    /// Returns the name without its namespace.
     #[must_use]
     pub const fn name(self) -> &'a str {
         self.name
     }
 
-    /// Whether the namespace is `default`.
+    /// Returns `true` if the namespace is `default`.
     #[must_use]
     pub const fn is_in_default(self) -> bool {
         self.namespace.is_empty()
     }
 
-    /// Whether the namespace is this one, or `namespace` is the wildcard. Case does not matter.
+    /// Returns `true` if this name is in `namespace`, ignoring case, or if `namespace` is the wildcard.
     #[must_use]
     pub fn is_in(self, namespace: &str) -> bool {
         namespace == WILDCARD
             || (self.namespace).eq_ignore_ascii_case(ServiceName::new(namespace, "").namespace)
     }
 
-    /// Whether this name, which may have wildcards, stands for `other`. Case does not matter.
+    /// Returns `true` if this name, which may contain wildcards, matches `other`, ignoring case.
     #[must_use]
     pub fn covers(self, other: ServiceName<'_>) -> bool {
         other.is_in(self.namespace)
             && (self.name == WILDCARD || self.name.eq_ignore_ascii_case(other.name))
     }
 
-    /// Another name in the same namespace.
+    /// Returns a service name for `name` in the same namespace.
     #[must_use]
     pub const fn sibling(self, name: &'a str) -> Self {
         Self { name, ..self }
     }
 
-    /// The form in records, topics and plans: `db` or `shop/db`.
+    /// Returns the key form used in records, topics and plans, such as `db` or `shop/db`.
     #[must_use]
     pub fn key(self) -> Cow<'a, str> {
         if self.is_in_default() {
@@ -126,13 +126,13 @@ impl fmt::Display for ServiceName<'_> {
     }
 }
 
-/// Whether a namespace, as a user or a record gives it, is `default`.
+/// Returns `true` if `namespace` is empty or equals `default`, ignoring case.
 #[must_use]
 pub fn is_default(namespace: &str) -> bool {
     namespace.is_empty() || namespace.eq_ignore_ascii_case(DEFAULT_NAMESPACE)
 }
 
-/// The key of a name or an id in `namespace`. An empty text, and one that is such a key already, stay as they are.
+/// Prefixes a name or ID with `namespace` to form a key. Empty or already prefixed strings are returned unchanged.
 #[must_use]
 pub fn key_in(namespace: &str, text: &str) -> String {
     if text.is_empty() {
@@ -142,7 +142,7 @@ pub fn key_in(namespace: &str, text: &str) -> String {
     }
 }
 
-/// The qualified form of a key whose namespace is known. ACL rules decide by this form.
+/// Returns the qualified form of a key in `namespace`. ACL rules are matched against this form.
 #[must_use]
 pub fn qualified<'a>(namespace: &str, key: &'a str) -> Cow<'a, str> {
     if is_default(namespace) && key.contains('/') {
@@ -152,16 +152,18 @@ pub fn qualified<'a>(namespace: &str, key: &'a str) -> Cow<'a, str> {
     }
 }
 
-/// A text that cannot be the name of a namespace.
+/// Error returned for an invalid namespace name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid namespace {0:?}: use 1 to {NAMESPACE_BYTES_MAX} letters, digits and hyphens, with no hyphen at either end"
 )]
 pub struct InvalidNamespace(pub String);
 
-/// Checks the name of a namespace. Returns it as records have it: in lower case, and empty for `default`.
+/// Validates a namespace name and normalizes it for storage: lowercase, and empty for `default`.
 ///
-/// Errors: [`InvalidNamespace`] if it is not a DNS label.
+/// # Errors
+///
+/// Returns [`InvalidNamespace`] if the name is not a valid DNS label.
 pub fn parse_namespace(text: &str) -> Result<String, InvalidNamespace> {
     if is_default(text) {
         return Ok(String::new());
@@ -179,19 +181,19 @@ pub fn parse_namespace(text: &str) -> Result<String, InvalidNamespace> {
 }
 
 impl v1::Service {
-    /// The name with its namespace.
+    /// Returns the service name together with its namespace.
     #[must_use]
     pub fn service_name(&self) -> ServiceName<'_> {
         ServiceName::from_key(&self.namespace, &self.name)
     }
 
-    /// The name by which ACL rules decide.
+    /// Returns the qualified service name, which ACL rules are matched against.
     #[must_use]
     pub fn qualified_name(&self) -> Cow<'_, str> {
         qualified(&self.namespace, &self.name)
     }
 
-    /// The id as the user wrote it, without the namespace.
+    /// Returns the service ID without its namespace prefix.
     #[must_use]
     pub fn short_id(&self) -> &str {
         ServiceName::from_key(&self.namespace, &self.id).name()
@@ -199,25 +201,26 @@ impl v1::Service {
 }
 
 impl v1::Check {
-    /// The name of its service with its namespace. A check of a node has an empty name in `default`.
+    /// Returns the namespaced name of the check's service. For a node check, the name is empty and the namespace is
+    /// `default`.
     #[must_use]
     pub fn service(&self) -> ServiceName<'_> {
         ServiceName::from_key(&self.namespace, &self.service_name)
     }
 
-    /// The name of its service by which ACL rules decide.
+    /// Returns the qualified name of the check's service, which ACL rules are matched against.
     #[must_use]
     pub fn qualified_service_name(&self) -> Cow<'_, str> {
         qualified(&self.namespace, &self.service_name)
     }
 
-    /// The id as the user wrote it, without the namespace.
+    /// Returns the check ID without its namespace prefix.
     #[must_use]
     pub fn short_id(&self) -> &str {
         ServiceName::from_key(&self.namespace, &self.id).name()
     }
 
-    /// The id of its service as the user wrote it.
+    /// Returns the ID of the check's service without its namespace prefix.
     #[must_use]
     pub fn short_service_id(&self) -> &str {
         ServiceName::from_key(&self.namespace, &self.service_id).name()
@@ -229,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_without_a_namespace_is_in_the_own_one() {
+    fn unqualified_name_is_parsed_into_given_namespace() {
         for (own, text, key, qualified) in [
             ("", "db", "db", "db"),
             ("shop", "db", "shop/db", "shop/db"),
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_loses_only_its_own_namespace() {
+    fn from_key_strips_only_matching_namespace_prefix() {
         assert_eq!(ServiceName::from_key("shop", "shop/a/b").name(), "a/b");
         assert_eq!(ServiceName::from_key("shop", "mail/db").name(), "mail/db");
         assert_eq!(ServiceName::from_key("", "shop/db").name(), "shop/db");
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_covers_only_its_namespace() {
+    fn wildcard_matches_only_within_namespace() {
         let covers = |pattern, name| ServiceName::parse(pattern).covers(ServiceName::parse(name));
         assert!(covers("*", "db") && covers("shop/*", "Shop/db") && covers("*/*", "shop/db"));
         assert!(covers("*/*", "db") && covers("shop/DB", "shop/db"));
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_a_dns_label() {
+    fn namespace_must_be_valid_dns_label() {
         assert_eq!(parse_namespace("Shop-2").unwrap(), "shop-2");
         assert_eq!(parse_namespace("DEFAULT").unwrap(), "");
         for text in ["*", "a_b", "a.b", "a/b", "-a", "a-", "é", &"a".repeat(64)] {

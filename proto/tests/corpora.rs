@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the inputs found by the fuzz targets in `fuzz/`.
 
 #[path = "../../fuzz/checks/proto.rs"]
 pub mod checks;
@@ -8,6 +8,6 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn durations() {
+fn duration_fuzz_corpus_replays_without_failure() {
     replay("duration", checks::duration);
 }

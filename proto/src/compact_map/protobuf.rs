@@ -1,7 +1,9 @@
-//! Stands in for the crate `prost` in the derived code of messages with a [`CompactMap`](super::CompactMap); see `build.rs`.
+//! Replaces the `prost` crate in the derived code of messages that contain a [`CompactMap`](super::CompactMap). See
+//! `build.rs`.
 //!
-//! Owns: the three functions that this code calls for a map field. Everything else is prost's.
-//! Never: writes other bytes than prost does for a `BTreeMap`: the state hash is made of them.
+//! Overrides the three functions that the derived code calls for a map field, and re-exports everything else from
+//! prost. The encoding must be byte-identical to prost's encoding of a `BTreeMap`, because the state hash is computed
+//! from these bytes.
 
 pub(crate) use prost::{DecodeError, Message, alloc, bytes};
 
@@ -18,7 +20,7 @@ use encoding::{DecodeContext, WireType};
 
 use super::CompactMap;
 
-/// Field numbers within an entry.
+/// Field numbers of the key and the value in a protobuf map entry.
 const KEY: u32 = 1;
 const VALUE: u32 = 2;
 
@@ -58,7 +60,7 @@ pub(crate) fn encoded_len<V: Default + PartialEq>(
     entries.sum()
 }
 
-/// Size of a key or a value. 0: it is the default, which is omitted.
+/// Returns the encoded size of a key or value, or 0 if it is the default value and therefore omitted.
 fn field_bytes<T: Default + PartialEq>(
     field: u32,
     content: &T,
@@ -71,7 +73,7 @@ fn field_bytes<T: Default + PartialEq>(
     }
 }
 
-/// Reads one entry. It replaces an earlier one with the same key.
+/// Decodes one map entry, replacing any existing entry with the same key.
 pub(crate) fn merge<V: Default, B: Buf>(
     read_key: impl Fn(WireType, &mut String, &mut B, DecodeContext) -> Result<(), DecodeError>,
     read_value: impl Fn(WireType, &mut V, &mut B, DecodeContext) -> Result<(), DecodeError>,
@@ -101,7 +103,7 @@ mod tests {
     use super::Message as _;
     use crate::v1;
 
-    /// The maps of [`v1::Service`], as prost encodes them.
+    /// The map fields of [`v1::Service`] as plain `BTreeMap`s, used as the reference for prost's encoding.
     #[derive(Clone, PartialEq, prost::Message)]
     struct ServiceMaps {
         #[prost(btree_map = "string, string", tag = "6")]
@@ -110,7 +112,7 @@ mod tests {
         tagged_addresses: BTreeMap<String, v1::ServiceAddress>,
     }
 
-    /// Has empty keys and values, lengths of two bytes, and maps that are trees.
+    /// Generates maps that cover empty keys and values, two-byte length prefixes, and tree storage.
     fn maps() -> impl Strategy<Value = ServiceMaps> {
         let address =
             ("a?", 0..2_u32).prop_map(|(address, port)| v1::ServiceAddress { address, port });
@@ -133,14 +135,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn writes_the_bytes_of_a_tree(maps in maps()) {
+        fn encoding_matches_btree_map(maps in maps()) {
             let (expected, service) = (maps.encode_to_vec(), service(maps));
             prop_assert_eq!(service.encoded_len(), expected.len());
             prop_assert_eq!(service.encode_to_vec(), expected);
         }
 
         #[test]
-        fn reads_unsorted_repeated_and_truncated_entries_like_a_tree(
+        fn decoding_matches_btree_map_for_unsorted_duplicate_and_truncated_input(
             parts in [maps(), maps()], missing in 0..3_usize
         ) {
             // An entry of `meta` with the key "k" and the unknown field 3.

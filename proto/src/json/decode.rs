@@ -1,10 +1,10 @@
-//! Decoding of JSON request bodies with Consul's leniency.
+//! Lenient, Consul-compatible decoding of JSON request bodies.
 //!
-//! Owns: [`JsonObject`], a cursor over parsed JSON. Member names match without regard to case and underscores
-//! (`ServiceID`, `service_id`), and errors contain the path of the field with the wrong type. Unknown members are
-//! skipped here; the HTTP API reports them.
-//! Never: knows a record type.
-//! Source: Consul HTTP API ("Request decode failed"); Go documentation, `json.Unmarshal`.
+//! [`JsonObject`] is a cursor over parsed JSON and is independent of any record type. Field names are matched ignoring
+//! case and underscores (`ServiceID`, `service_id`), and type errors include the path of the field. Unknown fields are
+//! ignored here and reported by the HTTP API.
+//!
+//! See "Request decode failed" in the Consul HTTP API, and `json.Unmarshal` in the Go documentation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,32 +15,32 @@ use serde_json::{Map, Value};
 
 use crate::duration;
 
-/// Why a body could not be decoded. The message follows `Request decode failed: `.
+/// Error returned when a request body cannot be decoded. The message is appended to `Request decode failed: `.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Not valid JSON.
+    /// The body is not valid JSON.
     #[error("{0}")]
     Syntax(String),
-    /// A member has the wrong type.
+    /// A field has the wrong type.
     #[error("cannot decode {found} into field {field} of type {wanted}")]
     Type {
-        /// Path of the member, `Service.Port`.
+        /// Path of the field, such as `Service.Port`.
         field: String,
         found: &'static str,
         wanted: &'static str,
     },
-    /// A value of the right type that is not allowed.
+    /// A field has the correct type but an invalid value.
     #[error("field {field}: {why}")]
     Value {
-        /// Path of the member, `Service.Port`.
+        /// Path of the field, such as `Service.Port`.
         field: String,
         why: String,
     },
 }
 
-/// Parses a body. An empty one is an error, as in Go (`EOF`).
+/// Parses a JSON body. As in Go, an empty body is an error (`EOF`).
 pub fn parse(body: &[u8]) -> Result<Value, DecodeError> {
-    // Files that an editor has saved with a byte-order mark are sent as they are.
+    // Strip the byte-order mark, which some editors add to files that are then sent verbatim.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     if body.iter().all(u8::is_ascii_whitespace) {
         return Err(DecodeError::Syntax("EOF".to_owned()));
@@ -48,23 +48,23 @@ pub fn parse(body: &[u8]) -> Result<Value, DecodeError> {
     serde_json::from_slice(body).map_err(|error| DecodeError::Syntax(error.to_string()))
 }
 
-/// A JSON object and its path within the body.
+/// A JSON object together with its path within the request body.
 #[derive(Clone, Debug)]
 pub struct JsonObject<'a> {
     path: String,
     map: &'a Map<String, Value>,
 }
 
-/// Stands for `null` and absent objects.
+/// An empty map that represents `null` and absent objects.
 static NOTHING: std::sync::LazyLock<Map<String, Value>> = std::sync::LazyLock::new(Map::new);
 
 impl<'a> JsonObject<'a> {
-    /// The body as an object. `null` is treated as an empty object.
+    /// Interprets the body as an object. `null` is treated as an empty object.
     pub fn root(value: &'a Value) -> Result<Self, DecodeError> {
         Self::at(value, String::new())
     }
 
-    /// A value somewhere inside a body. `path` appears in errors.
+    /// Interprets a nested value as an object. `path` is used in error messages.
     pub fn at(value: &'a Value, path: String) -> Result<Self, DecodeError> {
         match value {
             Value::Object(map) => Ok(Self { path, map }),
@@ -76,13 +76,14 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// The members, as written.
+    /// Returns the underlying map with its original keys.
     #[must_use]
     pub fn map(&self) -> &'a Map<String, Value> {
         self.map
     }
 
-    /// The member's value; `null` counts as absent. An exact name takes precedence over one that differs in case.
+    /// Returns the value of a field, treating `null` as absent. An exact name match takes precedence over a
+    /// case-insensitive match.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&'a Value> {
         let found = self.map.get(name).or_else(|| {
@@ -94,14 +95,14 @@ impl<'a> JsonObject<'a> {
         found.filter(|value| !value.is_null())
     }
 
-    /// Whether the member is present with the value `null`.
+    /// Returns `true` if the field is present and set to `null`.
     #[must_use]
     pub fn is_null(&self, name: &str) -> bool {
         let mut members = self.map.iter();
         members.any(|(key, value)| value.is_null() && same_name(key, name))
     }
 
-    /// The path of a member, for errors.
+    /// Returns the path of a field, for use in error messages.
     #[must_use]
     pub fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() {
@@ -111,7 +112,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// An error about a member's value.
+    /// Builds an error for a field that has an invalid value.
     #[must_use]
     pub fn bad_value(&self, name: &str, why: impl std::fmt::Display) -> DecodeError {
         DecodeError::Value {
@@ -124,7 +125,7 @@ impl<'a> JsonObject<'a> {
         mismatch(self.path_of(name), found, wanted)
     }
 
-    /// A string, empty when absent.
+    /// Reads a string field. Returns an empty string if the field is absent.
     pub fn text(&self, name: &str) -> Result<String, DecodeError> {
         match self.get(name) {
             None => Ok(String::new()),
@@ -133,7 +134,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// Bytes that are written in base64, empty when absent.
+    /// Reads a base64-encoded field. Returns an empty vector if the field is absent.
     pub fn bytes(&self, name: &str) -> Result<Vec<u8>, DecodeError> {
         match self.get(name) {
             None => Ok(Vec::new()),
@@ -142,7 +143,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// A boolean, false when absent.
+    /// Reads a boolean field. Returns `false` if the field is absent.
     pub fn flag(&self, name: &str) -> Result<bool, DecodeError> {
         match self.get(name) {
             None => Ok(false),
@@ -151,7 +152,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// An unsigned number, 0 when absent.
+    /// Reads an unsigned integer field. Returns 0 if the field is absent.
     pub fn unsigned(&self, name: &str) -> Result<u64, DecodeError> {
         match self.get(name) {
             None => Ok(0),
@@ -162,13 +163,13 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// An unsigned number of 32 bits, 0 when absent.
+    /// Reads an unsigned 32-bit integer field. Returns 0 if the field is absent.
     pub fn unsigned32(&self, name: &str) -> Result<u32, DecodeError> {
         let value = self.unsigned(name)?;
         u32::try_from(value).map_err(|_| self.bad_value(name, format_args!("{value} is too large")))
     }
 
-    /// A signed number, 0 when absent.
+    /// Reads a signed integer field. Returns 0 if the field is absent.
     pub fn signed(&self, name: &str) -> Result<i64, DecodeError> {
         match self.get(name) {
             None => Ok(0),
@@ -179,7 +180,8 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// A duration: Go text, or an integer of nanoseconds. `None` when absent or empty text.
+    /// Reads a duration, given as a Go duration string or as an integer number of nanoseconds. Returns `None` if the
+    /// field is absent or an empty string.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, DecodeError> {
         match self.get(name) {
             None => Ok(None),
@@ -197,7 +199,8 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// A duration as text: as written, or formatted from an integer of nanoseconds.
+    /// Reads a duration field as a string. A string is validated and returned unchanged, and an integer number of
+    /// nanoseconds is formatted as a Go duration.
     pub fn duration_text(&self, name: &str) -> Result<String, DecodeError> {
         match self.get(name) {
             Some(Value::String(text)) => {
@@ -211,7 +214,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    /// A list of strings, empty when absent.
+    /// Reads a list of strings. Returns an empty list if the field is absent.
     pub fn texts(&self, name: &str) -> Result<Vec<String>, DecodeError> {
         self.items(name)?
             .iter()
@@ -223,7 +226,7 @@ impl<'a> JsonObject<'a> {
             .collect()
     }
 
-    /// A map of strings, empty when absent.
+    /// Reads a map of strings. Returns an empty map if the field is absent.
     pub fn text_map(&self, name: &str) -> Result<BTreeMap<String, String>, DecodeError> {
         let Some(object) = self.object(name)? else {
             return Ok(BTreeMap::new());
@@ -235,14 +238,14 @@ impl<'a> JsonObject<'a> {
             .collect()
     }
 
-    /// A nested object.
+    /// Reads a nested object. Returns `None` if the field is absent.
     pub fn object(&self, name: &str) -> Result<Option<JsonObject<'a>>, DecodeError> {
         self.get(name)
             .map(|value| JsonObject::at(value, self.path_of(name)))
             .transpose()
     }
 
-    /// A list of objects, empty when absent.
+    /// Reads a list of objects. Returns an empty list if the field is absent.
     pub fn objects(&self, name: &str) -> Result<Vec<JsonObject<'a>>, DecodeError> {
         let items = self.items(name)?.iter().enumerate();
         items
@@ -250,7 +253,7 @@ impl<'a> JsonObject<'a> {
             .collect()
     }
 
-    /// A list, empty when absent.
+    /// Reads a list of raw JSON values. Returns an empty slice if the field is absent.
     pub fn items(&self, name: &str) -> Result<&'a [Value], DecodeError> {
         match self.get(name) {
             None => Ok(&[]),
@@ -260,7 +263,7 @@ impl<'a> JsonObject<'a> {
     }
 }
 
-/// The elements of a body that is a list of objects. `null` is treated as an empty list.
+/// Interprets the body as a list of objects. `null` is treated as an empty list.
 pub fn rows(value: &Value) -> Result<Vec<JsonObject<'_>>, DecodeError> {
     match value {
         Value::Null => Ok(Vec::new()),
@@ -279,13 +282,14 @@ pub fn base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
         &base64::alphabet::STANDARD,
         general_purpose::PAD.with_decode_allow_trailing_bits(true),
     );
-    // Most values have no line breaks, and are decoded without a copy.
+    // Try decoding directly first, because most values contain no line breaks and need no copy.
     ENGINE
         .decode(text)
         .or_else(|_| ENGINE.decode(text.replace(['\r', '\n'], "")))
 }
 
-/// Clients with only one type of number write `8080.0`.
+/// Converts a float with no fractional part to an integer. Clients that have only one number type send integers such as
+/// `8080.0`.
 #[must_use]
 pub fn whole_float(value: &Value) -> Option<i64> {
     let float = value.as_f64()?;
@@ -313,7 +317,7 @@ fn mismatch(field: String, found: &Value, wanted: &'static str) -> DecodeError {
     }
 }
 
-/// Whether two names differ only in case and underscores: `ServiceID` and `service_id`.
+/// Returns `true` if two names are equal ignoring case and underscores, such as `ServiceID` and `service_id`.
 #[must_use]
 pub fn same_name(written: &str, wanted: &str) -> bool {
     fn folded(name: &str) -> impl Iterator<Item = u8> {
@@ -323,7 +327,8 @@ pub fn same_name(written: &str, wanted: &str) -> bool {
     folded(written).eq(folded(wanted))
 }
 
-/// A name in lower case and without underscores. It is equal for all names for which [`same_name`] is true.
+/// Normalizes a name by lowercasing it and removing underscores. Names that match under [`same_name`] have the same
+/// normalized form.
 #[must_use]
 pub fn folded_name(name: &str) -> String {
     name.to_ascii_lowercase().replace('_', "")
@@ -336,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_match_without_case_and_underscores() {
+    fn field_names_match_ignoring_case_and_underscores() {
         let body = json!({"serviceid": "a", "service_name": "b", "PORT": 3, "Extra": {"x": 1}});
         let object = JsonObject::root(&body).unwrap();
         assert_eq!(object.text("ServiceID").unwrap(), "a");
@@ -346,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_text_or_nanoseconds() {
+    fn durations_decode_from_strings_and_nanoseconds() {
         let body = json!({"A": "90s", "B": 1_000_000_000_u64, "C": "", "D": null, "E": "10.0s"});
         let object = JsonObject::root(&body).unwrap();
         assert_eq!(object.duration("A").unwrap(), Some(Duration::from_secs(90)));
@@ -358,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_can_have_line_breaks_but_no_spaces() {
+    fn base64_accepts_line_breaks_and_rejects_spaces() {
         for text in ["aGVsbG8=", "aGVs\nbG8=\n", "a\r\nGVsbG8\r\n=", "aGVsbG9="] {
             assert_eq!(base64(text).unwrap(), b"hello", "{text:?}");
         }
@@ -368,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_type_is_named_with_its_field() {
+    fn type_errors_include_field_path() {
         let body = json!({"Service": {"Port": "x", "Tags": [1], "Weights": 4}, "T": "10x"});
         let root = JsonObject::root(&body).unwrap();
         let service = root.object("Service").unwrap().unwrap();

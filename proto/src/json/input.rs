@@ -1,9 +1,9 @@
-//! Request bodies that are decoded into records.
+//! Decodes request bodies into records.
 //!
-//! Owns: the bodies of `/catalog/register`, `/catalog/deregister`, `/session/create` and autopilot's configuration;
-//! defaults that depend only on the body.
-//! Never: checks a rule that needs the replicated state.
-//! Source: Consul HTTP API, "Catalog", "Session", "Operator".
+//! Covers `/catalog/register`, `/catalog/deregister`, `/session/create` and the Autopilot configuration, and applies
+//! the defaults that depend only on the body. Validation that needs the replicated state happens elsewhere.
+//!
+//! See "Catalog", "Session" and "Operator" in the Consul HTTP API.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,16 @@ use crate::locality::add_to_meta;
 use crate::service_name::{key_in, parse_namespace};
 use crate::{duration, v1};
 
-/// `LockDelay` numbers below this are seconds instead of nanoseconds: early Consul clients sent `15` for 15 s.
+/// Numeric `LockDelay` values below this threshold are interpreted as seconds instead of nanoseconds, because early
+/// Consul clients sent `15` for 15 s.
 const LOCK_DELAY_SECONDS_BELOW: u64 = 1_000;
 
-/// A node with the member names that `/v1/txn` uses.
+/// Decodes a node, using the field names of `/v1/txn`.
 pub fn node(object: &JsonObject<'_>) -> Result<v1::Node, DecodeError> {
     node_with_meta(object, "Meta")
 }
 
-/// `meta`: name of the member with the node's metadata.
+/// Decodes a node, reading its metadata from the field named `meta`.
 fn node_with_meta(object: &JsonObject<'_>, meta: &str) -> Result<v1::Node, DecodeError> {
     let mut meta = object.text_map(meta)?;
     if let Some(inner) = object.object("Locality")? {
@@ -45,7 +46,7 @@ fn node_with_meta(object: &JsonObject<'_>, meta: &str) -> Result<v1::Node, Decod
     })
 }
 
-/// The member `Namespace` as records have it; `otherwise` if it is absent.
+/// Reads the `Namespace` field and normalizes it for storage. Uses `otherwise` if the field is absent.
 pub fn namespace(object: &JsonObject<'_>, otherwise: &str) -> Result<String, DecodeError> {
     let written = object.text("Namespace")?;
     parse_namespace(if written.is_empty() {
@@ -56,8 +57,8 @@ pub fn namespace(object: &JsonObject<'_>, otherwise: &str) -> Result<String, Dec
     .map_err(|error| object.bad_value("Namespace", error.to_string()))
 }
 
-/// The body of `/catalog/register`. The node's metadata is called `NodeMeta` there. `requested`: the namespace of a body
-/// that names none.
+/// Decodes the body of `/catalog/register`, in which node metadata is named `NodeMeta`. `requested` is the namespace to
+/// use if the body does not specify one.
 pub fn register(object: &JsonObject<'_>, requested: &str) -> Result<v1::Register, DecodeError> {
     let mut node = node_with_meta(object, "NodeMeta")?;
     node.create_index = 0;
@@ -90,7 +91,7 @@ pub fn register(object: &JsonObject<'_>, requested: &str) -> Result<v1::Register
     })
 }
 
-/// A service in the catalog's form. `ID` defaults to the name.
+/// Decodes a service in the catalog format. `ID` defaults to the service name.
 pub fn service(object: &JsonObject<'_>, requested: &str) -> Result<v1::Service, DecodeError> {
     let name = object.text("Service")?;
     let id = object.text("ID")?;
@@ -106,7 +107,7 @@ pub fn service(object: &JsonObject<'_>, requested: &str) -> Result<v1::Service, 
             .object("Weights")?
             .map(|weights| weights_of(&weights))
             .transpose()?
-            // Consul's Go client sends this if they are not set.
+            // Treat zero weights as unset, because Consul's Go client sends zeros when no weights are configured.
             .filter(|weights| *weights != v1::Weights::default()),
         enable_tag_override: object.flag("EnableTagOverride")?,
         kind: object.text("Kind")?,
@@ -173,7 +174,7 @@ fn locality(object: &JsonObject<'_>) -> Result<v1::Locality, DecodeError> {
     })
 }
 
-/// An object kept as canonical JSON; empty when absent or without members.
+/// Returns a nested object as canonical JSON, or an empty string if the object is absent or empty.
 fn section(object: &JsonObject<'_>, name: &str) -> Result<String, DecodeError> {
     let members = object.object(name)?.map(|inner| inner.map());
     Ok(match members {
@@ -182,7 +183,7 @@ fn section(object: &JsonObject<'_>, name: &str) -> Result<String, DecodeError> {
     })
 }
 
-/// A check in the catalog's form. `CheckID` defaults to the name, the status to critical.
+/// Decodes a check in the catalog format. `CheckID` defaults to the check name, and the status defaults to critical.
 pub fn check(object: &JsonObject<'_>, requested: &str) -> Result<v1::Check, DecodeError> {
     let name = object.text("Name")?;
     let id = object.text("CheckID")?;
@@ -214,7 +215,8 @@ pub fn check(object: &JsonObject<'_>, requested: &str) -> Result<v1::Check, Deco
     Ok(check)
 }
 
-/// `Definition` with Consul's spelling, durations as Go text, and without zero values.
+/// Returns the check's `Definition` as normalized JSON, with Consul's field names, Go duration strings and no zero
+/// values.
 fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
     const TEXTS: [&str; 9] = [
         "HTTP",
@@ -256,7 +258,8 @@ fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
         }
     }
     for name in DURATIONS {
-        // Older clients send the parsed form in addition to, or instead of, the text (`IntervalDuration`).
+        // Older clients send a numeric field such as `IntervalDuration` in addition to, or instead of, the duration
+        // string.
         let parsed = match inner.duration(name)? {
             Some(length) => Some(length),
             None => inner.duration(&format!("{name}Duration"))?,
@@ -280,12 +283,12 @@ fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
     })
 }
 
-/// The body of `/catalog/deregister`.
+/// Decodes the body of `/catalog/deregister`.
 pub fn deregister(object: &JsonObject<'_>, requested: &str) -> Result<v1::Deregister, DecodeError> {
     let namespace = namespace(object, requested)?;
     let service_id = object.text("ServiceID")?;
     let check_id = object.text("CheckID")?;
-    // Removing the node would also remove the services of other namespaces.
+    // Reject a node deregistration within a namespace, because it would also remove the services of other namespaces.
     if !namespace.is_empty() && service_id.is_empty() && check_id.is_empty() {
         return Err(object.bad_value(
             "Namespace",
@@ -300,10 +303,12 @@ pub fn deregister(object: &JsonObject<'_>, requested: &str) -> Result<v1::Deregi
     })
 }
 
-/// The body of `/session/create`. `id` was created by the caller; `node` is the default node.
+/// Decodes the body of `/session/create`. `id` is the new session ID, and `node` is used if the body does not specify a
+/// node.
 ///
-/// Checks default to `serfHealth`; an empty list means none. `Checks` is the old name of `NodeChecks`
-/// and wins; given alone it adds to the default, so that such a session still ends with its node, as in Consul.
+/// Node checks default to `serfHealth`, and an empty list disables them. `Checks` is the legacy name of `NodeChecks`
+/// and takes precedence. As in Consul, if only `Checks` is given, `serfHealth` is added to it so that the session is
+/// still invalidated when its node fails.
 pub fn session(
     object: &JsonObject<'_>,
     id: String,
@@ -354,7 +359,7 @@ pub fn session(
 }
 
 fn lock_delay_millis(object: &JsonObject<'_>) -> Result<u64, DecodeError> {
-    /// Consul's default.
+    /// Consul's default lock delay.
     const LOCK_DELAY_MILLIS: u64 = 15_000;
     let Some(delay) = object.duration("LockDelay")? else {
         return Ok(LOCK_DELAY_MILLIS);
@@ -367,7 +372,7 @@ fn lock_delay_millis(object: &JsonObject<'_>) -> Result<u64, DecodeError> {
     }
 }
 
-/// The body of `PUT /operator/autopilot/configuration`; absent members keep their value in `current`.
+/// Decodes the body of `PUT /operator/autopilot/configuration`. Absent fields keep their value from `current`.
 pub fn autopilot(
     object: &JsonObject<'_>,
     current: &v1::AutopilotConfig,
@@ -418,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_delay_below_a_thousand_means_seconds() {
+    fn lock_delay_below_1000_is_interpreted_as_seconds() {
         for (body, millis) in [
             (json!({}), 15_000),
             (json!({"LockDelay": 5}), 5_000),
@@ -432,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn session_checks_have_two_names_and_a_default() {
+    fn session_checks_default_to_serf_health_and_accept_legacy_field() {
         assert_eq!(session_of(&json!({})).node_checks, ["serfHealth"]);
         assert!(
             session_of(&json!({"NodeChecks": []}))
@@ -461,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_that_are_stored_as_json_must_have_the_right_type() {
+    fn raw_json_sections_with_wrong_type_are_rejected() {
         for (body, field) in [
             (json!({"Service": {"Proxy": "web"}}), "Service.Proxy"),
             (json!({"Service": {"Connect": true}}), "Service.Connect"),
@@ -483,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_fills_ids_from_names() {
+    fn registration_ids_default_to_names() {
         let body = json!({"Node": "n", "Address": "a", "NodeMeta": {"k": "v"}, "Service": {"Service": "pg"},
             "Check": {"Name": "c", "Definition": {"http": "http://x/<", "IntervalDuration": 10_000_000_000_u64}}});
         let register = register(&JsonObject::root(&body).unwrap(), "").unwrap();

@@ -1,9 +1,10 @@
-//! Consul's JSON forms of the domain records.
+//! Consul-compatible JSON encoding of the domain records.
 //!
-//! Owns: writing every record in Consul's field order and escaping ([`mod@write`], [`records`]), the case-insensitive
-//! decoder of request bodies ([`decode`]), and the request bodies that become records or commands ([`input`], [`txn`]).
-//! Never: knows HTTP, or decides whether a record may be stored.
-//! Source: Consul docs, "HTTP API"; Go documentation, `encoding/json`.
+//! [`mod@write`] and [`records`] serialize records with Consul's field order and escaping. [`decode`] is the
+//! case-insensitive decoder for request bodies, and [`input`] and [`txn`] convert request bodies to records and
+//! commands. This module is independent of HTTP and does not decide whether a record may be stored.
+//!
+//! See "HTTP API" in the Consul docs, and `encoding/json` in the Go documentation.
 
 pub mod decode;
 pub mod input;

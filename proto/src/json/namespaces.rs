@@ -1,8 +1,9 @@
-//! Instances and checks in a namespace: from the names that users write to keys, and back.
+//! Converts the names in services and checks between their user-facing form and namespaced keys.
 //!
-//! Owns: which fields of these records are keys, including those in `Proxy`.
-//! Never: checks whether a namespace exists.
-//! Source: Consul HTTP API, "Register Service"; Consul docs, "Upstream configuration".
+//! Defines which fields of these records hold keys, including the fields in `Proxy`. Does not check that a namespace
+//! exists.
+//!
+//! See "Register Service" in the Consul HTTP API, and "Upstream configuration" in the Consul docs.
 
 use std::borrow::Cow;
 
@@ -17,9 +18,12 @@ const UPSTREAM_NAME: &str = "DestinationName";
 const UPSTREAM_NAMESPACE: &str = "DestinationNamespace";
 
 impl v1::Service {
-    /// Puts the instance into a namespace, which [`parse_namespace`] has returned. Names and ids that are keys already stay.
+    /// Moves the instance into `namespace`, which must have been normalized by [`parse_namespace`]. Names and IDs that
+    /// already have the namespace prefix are unchanged.
     ///
-    /// Errors: [`InvalidNamespace`] of an upstream.
+    /// # Errors
+    ///
+    /// Returns [`InvalidNamespace`] if an upstream has an invalid namespace.
     pub fn move_to_namespace(&mut self, namespace: &str) -> Result<(), InvalidNamespace> {
         if !namespace.is_empty() {
             namespace.clone_into(&mut self.namespace);
@@ -53,7 +57,7 @@ impl v1::Service {
         Ok(())
     }
 
-    /// `Proxy` in Consul's form, with names instead of keys.
+    /// Returns the `Proxy` object in Consul's format, with namespace prefixes removed from service names.
     #[must_use]
     pub fn shown_proxy_json(&self) -> Cow<'_, str> {
         let Some(mut proxy) = self.proxy_with_namespaces() else {
@@ -73,7 +77,7 @@ impl v1::Service {
         Cow::Owned(JsonWriter::text_of(&Value::Object(proxy)))
     }
 
-    /// `None`: no namespace is involved, which is found out without parsing.
+    /// Parses `proxy_json` if it involves a non-default namespace. Otherwise returns `None` without parsing.
     fn proxy_with_namespaces(&self) -> Option<Map<String, Value>> {
         let names_another = || {
             let mut values = self.proxy_json.split("\"DestinationNamespace\":\"").skip(1);
@@ -86,7 +90,7 @@ impl v1::Service {
 }
 
 impl v1::Check {
-    /// As [`v1::Service::move_to_namespace`].
+    /// Moves the check into `namespace`. See [`v1::Service::move_to_namespace`].
     pub fn move_to_namespace(&mut self, namespace: &str) {
         if namespace.is_empty() {
             return;
@@ -98,7 +102,7 @@ impl v1::Check {
     }
 }
 
-/// The upstreams that are services; prepared queries have no namespace.
+/// Returns the service upstreams. Prepared query upstreams are skipped, because they have no namespace.
 fn upstreams(proxy: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
     let all = proxy.get_mut("Upstreams").and_then(Value::as_array_mut);
     let all = all.into_iter().flatten().filter_map(Value::as_object_mut);
@@ -124,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// The upstreams as they are stored, and as they are shown.
+    /// Returns the upstreams in their stored form and in their API form.
     fn forms(namespace: &str, upstreams: Value) -> [Vec<String>; 2] {
         let mut service = v1::Service {
             proxy_json: json!({"Upstreams": upstreams}).to_string(),
@@ -149,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_without_a_namespace_is_in_the_own_one() {
+    fn upstream_namespace_defaults_to_service_namespace() {
         let upstreams = json!([
             {"DestinationName": "db"},
             {"DestinationName": "db", "DestinationNamespace": "default"},

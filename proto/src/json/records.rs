@@ -1,19 +1,20 @@
-//! JSON forms of records in API responses.
+//! Serializes records for API responses.
 //!
-//! Owns: one writer per response shape, in Consul's field order.
-//! Never: filters, sorts or reads state.
-//! Source: Consul HTTP API, "Catalog", "Health", "KV Store", "Session".
+//! There is one function per response shape, and each writes fields in Consul's order. The caller reads, filters and
+//! sorts the records.
+//!
+//! See "Catalog", "Health", "KV Store" and "Session" in the Consul HTTP API.
 
 use super::write::JsonWriter;
 use crate::locality::of_node;
 use crate::v1;
 
-/// A node in `/catalog/nodes`, and the `Node` of a health row.
+/// Writes a node as it appears in `/catalog/nodes` and in the `Node` field of health responses.
 pub fn node(json: &mut JsonWriter, node: &v1::Node) {
     node_of(json, node, "");
 }
 
-/// [`node`] of the peered cluster `peer`; empty: of this cluster.
+/// Like [`node`], for a node imported from `peer`. An empty `peer` denotes the local cluster.
 pub fn node_of(json: &mut JsonWriter, node: &v1::Node, peer: &str) {
     json.object(|json| {
         json.key("ID").string(&node.id);
@@ -29,14 +30,14 @@ pub fn node_of(json: &mut JsonWriter, node: &v1::Node, peer: &str) {
     });
 }
 
-/// The name of the cluster from which a record is imported; left out for records of this cluster, as in Consul.
+/// Writes the `PeerName` field. As in Consul, the field is omitted for local records.
 fn peer_name(json: &mut JsonWriter, peer: &str) {
     if !peer.is_empty() {
         json.key("PeerName").string(peer);
     }
 }
 
-/// The member `Namespace`. It is left out for `default`, as by a Consul without namespaces.
+/// Writes the `Namespace` field. The field is omitted for `default`, matching a Consul server without namespaces.
 pub fn namespace(json: &mut JsonWriter, namespace: &str) {
     if !crate::service_name::is_default(namespace) {
         json.key("Namespace").string(namespace);
@@ -48,12 +49,12 @@ fn indexes(json: &mut JsonWriter, create_index: u64, modify_index: u64) {
     json.key("ModifyIndex").number(modify_index);
 }
 
-/// The `Service` of a health row and of `/catalog/node`.
+/// Writes a service as it appears in health responses and in `/catalog/node`.
 pub fn service(json: &mut JsonWriter, service: &v1::Service) {
     service_of(json, service, "");
 }
 
-/// [`service`] of the peered cluster `peer`; empty: of this cluster.
+/// Like [`service`], for a service imported from `peer`. An empty `peer` denotes the local cluster.
 pub fn service_of(json: &mut JsonWriter, service: &v1::Service, peer: &str) {
     json.object(|json| {
         if !service.kind.is_empty() {
@@ -89,14 +90,15 @@ pub fn service_of(json: &mut JsonWriter, service: &v1::Service, peer: &str) {
     });
 }
 
-/// The `Proxy` of a service without a proxy section.
+/// The `Proxy` value written for a service that has no proxy configuration.
 const EMPTY_PROXY: &str = r#"{"Mode":"","MeshGateway":{},"Expose":{}}"#;
 
 fn or_else<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
 }
 
-/// The service in `/agent/services` and `/agent/service/:id`. `more` writes the last members of the latter.
+/// Writes a service as it appears in `/agent/services` and `/agent/service/:id`. `more` appends the extra fields of
+/// `/agent/service/:id`.
 pub fn agent_service(
     json: &mut JsonWriter,
     service: &v1::Service,
@@ -139,7 +141,7 @@ pub fn agent_service(
     });
 }
 
-/// The flat row of `/catalog/service/:name`. `peer`: as in [`service_of`].
+/// Writes a flattened node and service row for `/catalog/service/:name`. See [`service_of`] for `peer`.
 pub fn service_node(json: &mut JsonWriter, node: &v1::Node, service: &v1::Service, peer: &str) {
     json.object(|json| {
         json.key("ID").string(&node.id);
@@ -211,7 +213,7 @@ fn weights(json: &mut JsonWriter, service: &v1::Service) {
     });
 }
 
-/// A locality as the member `name`, if there is one.
+/// Writes `locality` as the field `name`, if it is set.
 pub fn locality(json: &mut JsonWriter, name: &'static str, locality: Option<&v1::Locality>) {
     if let Some(locality) = locality {
         json.key(name).object(|json| {
@@ -221,12 +223,12 @@ pub fn locality(json: &mut JsonWriter, name: &'static str, locality: Option<&v1:
     }
 }
 
-/// A check of `/health/*` and `/agent/checks`.
+/// Writes a check as it appears in `/health/*` and `/agent/checks`.
 pub fn check(json: &mut JsonWriter, check: &v1::Check) {
     check_of(json, check, "");
 }
 
-/// [`check`] of the peered cluster `peer`; empty: of this cluster.
+/// Like [`check`], for a check imported from `peer`. An empty `peer` denotes the local cluster.
 pub fn check_of(json: &mut JsonWriter, check: &v1::Check, peer: &str) {
     json.object(|json| {
         json.key("Node").string(&check.node);
@@ -250,7 +252,7 @@ pub fn check_of(json: &mut JsonWriter, check: &v1::Check, peer: &str) {
     });
 }
 
-/// A KV entry. With `with_value` false, `Value` is null, as in transaction results of writes.
+/// Writes a KV entry. If `with_value` is false, `Value` is null, as in the results of transactional writes.
 pub fn kv(json: &mut JsonWriter, entry: &v1::KvEntry, with_value: bool) {
     json.object(|json| {
         json.key("LockIndex").number(entry.lock_index);
@@ -268,7 +270,7 @@ pub fn kv(json: &mut JsonWriter, entry: &v1::KvEntry, with_value: bool) {
     });
 }
 
-/// A session. `LockDelay` is in nanoseconds.
+/// Writes a session, with `LockDelay` in nanoseconds.
 pub fn session(json: &mut JsonWriter, session: &v1::Session) {
     json.object(|json| {
         json.key("ID").string(&session.id);
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_shows_null_for_an_empty_value_and_no_session_when_unlocked() {
+    fn kv_entry_encodes_empty_value_as_null_and_omits_empty_session() {
         let mut entry = v1::KvEntry {
             key: "a/b".into(),
             value: "hi".into(),
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_shows_its_lock_delay_in_nanoseconds() {
+    fn session_lock_delay_is_encoded_in_nanoseconds() {
         let record = v1::Session {
             id: "i".to_owned(),
             lock_delay_millis: 15_000,
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_peer_name_it() {
+    fn imported_records_include_peer_name() {
         let node = v1::Node::default();
         let check = v1::Check::default();
         let service = v1::Service::default();
@@ -353,13 +355,13 @@ mod tests {
         for text in written("east") {
             assert!(text.contains(r#""PeerName":"east""#), "{text}");
         }
-        // Only services have the field without a peer.
+        // Among local records, only services include `PeerName`.
         let has_field = written("").map(|text| text.contains("PeerName"));
         assert_eq!(has_field, [false, true, false, false]);
     }
 
     #[test]
-    fn absent_parts_of_a_service_have_consuls_defaults() {
+    fn unset_service_fields_use_consul_defaults() {
         let record = v1::Service {
             id: "w1".to_owned(),
             name: "web".to_owned(),

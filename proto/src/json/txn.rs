@@ -1,8 +1,6 @@
-//! Transactions: request body and response.
+//! Decodes `/v1/txn` requests and encodes their responses.
 //!
-//! Owns: the JSON forms of `/v1/txn`.
-//! Never: executes a transaction.
-//! Source: Consul HTTP API, "Transactions".
+//! Transactions are executed elsewhere. See "Transactions" in the Consul HTTP API.
 
 use serde_json::Value;
 
@@ -135,11 +133,12 @@ fn verb<V: Copy>(object: &JsonObject<'_>, table: &[(&str, V)]) -> Result<V, Deco
     found.ok_or_else(|| object.bad_value("Verb", format_args!("unknown verb {name:?}")))
 }
 
-/// The response. `read` has the last contact (ns) and whether a leader is known; only read-only transactions show them.
+/// Writes the transaction response. `read` is set only for read-only transactions, and contains the time since the last
+/// leader contact in nanoseconds and whether a leader is known.
 pub fn outcome(json: &mut JsonWriter, outcome: &v1::TxnOutcome, read: Option<(u64, bool)>) {
     json.object(|json| {
         json.key("Results");
-        // A refused transaction has null for its results; a successful one has a list, even if it is empty.
+        // `Results` is null for a failed transaction. For a successful transaction it is a list, which may be empty.
         if outcome.results.is_empty() && !outcome.errors.is_empty() {
             json.null();
         } else {
@@ -187,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_of_every_kind_are_read() {
+    fn all_operation_kinds_are_decoded() {
         let body = json!([
             {"KV": {"Verb": "cas", "Key": "a/b", "Value": "aGk=", "Flags": 3, "Index": 9}},
             {"Node": {"Verb": "set", "Node": {"Node": "ext-1", "Address": "10.9.0.1"}}},
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
+    fn invalid_operations_produce_descriptive_errors() {
         for (body, text) in [
             (
                 json!([{"KV": {"Verb": "put"}}]),
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refused_transaction_has_no_results() {
+    fn results_are_null_only_for_failed_transaction() {
         let mut json = JsonWriter::default();
         outcome(&mut json, &v1::TxnOutcome::default(), None);
         assert_eq!(json.into_bytes(), br#"{"Results":[],"Errors":null}"#);

@@ -1,14 +1,14 @@
-//! JSON text as Go's `encoding/json` prints it.
+//! A JSON serializer that matches the output of Go's `encoding/json`.
 //!
-//! Owns: [`JsonWriter`], a writer that appends to one buffer without building a tree first, and [`pretty`], which indents
-//! finished text.
-//! Never: knows a record type.
-//! Source: Go documentation, `json.Marshal` (HTML-safe escaping) and `json.Indent`.
+//! [`JsonWriter`] appends to a single buffer without building a tree, and [`pretty`] indents the result. Both are
+//! independent of any record type.
+//!
+//! See `json.Marshal` (HTML-safe escaping) and `json.Indent` in the Go documentation.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// How each byte is escaped inside a string. 0: not escaped.
+/// Lookup table with the escape code for each byte in a string, or 0 if the byte needs no escaping.
 static ESCAPE: [u8; 256] = escapes();
 
 const fn escapes() -> [u8; 256] {
@@ -28,21 +28,21 @@ const fn escapes() -> [u8; 256] {
     table[b'<' as usize] = b'u';
     table[b'>' as usize] = b'u';
     table[b'&' as usize] = b'u';
-    // The first byte of U+2028 and U+2029, which JavaScript takes for line ends.
+    // 0xe2 is the first byte of U+2028 and U+2029, which JavaScript treats as line terminators.
     table[0xe2] = b'2';
     table
 }
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Appends JSON to a buffer and inserts the commas between values and members.
+/// Appends JSON to a buffer, inserting commas between values and fields automatically.
 #[derive(Debug, Default)]
 pub struct JsonWriter {
     out: Vec<u8>,
 }
 
 impl JsonWriter {
-    /// An empty writer with room for `capacity_bytes`.
+    /// Creates an empty writer with the given buffer capacity.
     #[must_use]
     pub fn with_capacity(capacity_bytes: usize) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl JsonWriter {
         }
     }
 
-    /// One value as JSON text.
+    /// Serializes `value` to a JSON string.
     #[must_use]
     pub fn text_of(value: &serde_json::Value) -> String {
         let mut json = Self::default();
@@ -63,7 +63,7 @@ impl JsonWriter {
         self.out
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written.
     #[must_use]
     pub fn len(&self) -> usize {
         self.out.len()
@@ -82,7 +82,7 @@ impl JsonWriter {
         }
     }
 
-    /// `{ … }` with the members that `inside` writes.
+    /// Writes a JSON object. `inside` writes its fields.
     pub fn object(&mut self, inside: impl FnOnce(&mut Self)) {
         self.separate();
         self.out.push(b'{');
@@ -90,7 +90,7 @@ impl JsonWriter {
         self.out.push(b'}');
     }
 
-    /// `[ … ]` with the values that `inside` writes.
+    /// Writes a JSON array. `inside` writes its elements.
     pub fn array(&mut self, inside: impl FnOnce(&mut Self)) {
         self.separate();
         self.out.push(b'[');
@@ -98,7 +98,7 @@ impl JsonWriter {
         self.out.push(b']');
     }
 
-    /// A list, one element per row.
+    /// Writes a JSON array, calling `each` to write the element for every row.
     pub fn list<T>(
         &mut self,
         rows: impl IntoIterator<Item = T>,
@@ -107,7 +107,7 @@ impl JsonWriter {
         self.array(|json| rows.into_iter().for_each(|row| each(json, row)));
     }
 
-    /// A member's name. It is not escaped, so it must be one of the fixed names of the API.
+    /// Writes an object key without escaping it. `name` must be a fixed API field name.
     #[inline]
     pub fn key(&mut self, name: &'static str) -> &mut Self {
         if !matches!(self.out.last(), None | Some(b'{')) {
@@ -119,7 +119,7 @@ impl JsonWriter {
         self
     }
 
-    /// A member's name from user data; it is escaped.
+    /// Writes an object key with escaping. Use this for user-supplied keys.
     pub fn dynamic_key(&mut self, name: &str) -> &mut Self {
         if !matches!(self.out.last(), None | Some(b'{')) {
             self.out.push(b',');
@@ -129,14 +129,14 @@ impl JsonWriter {
         self
     }
 
-    /// A string value.
+    /// Writes a string.
     #[inline]
     pub fn string(&mut self, text: &str) {
         self.separate();
         self.quoted(text.as_bytes());
     }
 
-    /// A string from bytes that may not be UTF-8; invalid bytes become U+FFFD, as in Go.
+    /// Writes bytes as a string. As in Go, invalid UTF-8 is replaced with U+FFFD.
     pub fn string_lossy(&mut self, bytes: &[u8]) {
         self.separate();
         match std::str::from_utf8(bytes) {
@@ -145,7 +145,7 @@ impl JsonWriter {
         }
     }
 
-    /// An unsigned number.
+    /// Writes an unsigned integer.
     #[inline]
     pub fn number(&mut self, value: u64) {
         self.separate();
@@ -163,12 +163,12 @@ impl JsonWriter {
         self.out.extend_from_slice(&digits[at..]);
     }
 
-    /// `true` or `false`.
+    /// Writes `true` or `false`.
     pub fn boolean(&mut self, value: bool) {
         self.raw(if value { "true" } else { "false" });
     }
 
-    /// `null`.
+    /// Writes `null`.
     pub fn null(&mut self) {
         self.raw("null");
     }
@@ -179,7 +179,7 @@ impl JsonWriter {
         self.out.extend_from_slice(json.as_bytes());
     }
 
-    /// A parsed value with Go's escaping; members keep the map's order.
+    /// Writes a parsed JSON value with Go's escaping, preserving the order of object keys.
     pub fn value(&mut self, value: &serde_json::Value) {
         use serde_json::Value;
         match value {
@@ -196,7 +196,7 @@ impl JsonWriter {
         }
     }
 
-    /// Bytes in padded base64.
+    /// Writes bytes as a padded base64 string.
     pub fn base64(&mut self, bytes: &[u8]) {
         self.separate();
         self.out.push(b'"');
@@ -208,12 +208,12 @@ impl JsonWriter {
         self.out.push(b'"');
     }
 
-    /// A list of strings; `[]` when empty.
+    /// Writes an array of strings. An empty list is written as `[]`.
     pub fn strings<T: AsRef<str>>(&mut self, texts: impl IntoIterator<Item = T>) {
         self.list(texts, |json, text| json.string(text.as_ref()));
     }
 
-    /// A map of strings; `{}` when empty.
+    /// Writes an object with string values. An empty map is written as `{}`.
     pub fn string_map<'a>(&mut self, map: impl IntoIterator<Item = (&'a String, &'a String)>) {
         self.object(|json| {
             for (name, value) in map {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_escaped_as_go_escapes() {
+    fn string_escaping_matches_go() {
         for (input, output) in [
             ("plain", "\"plain\""),
             ("a\"b\\c", r#""a\"b\\c""#),
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_utf8_becomes_the_replacement_character() {
+    fn invalid_utf8_is_replaced_with_replacement_character() {
         assert_eq!(
             text(|json| json.string_lossy(b"a\xff\xfeb<")),
             "\"a\\ufffd\\ufffdb\\u003c\""
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn commas_stand_between_values() {
+    fn values_are_separated_by_commas() {
         let written = text(|json| {
             json.object(|json| {
                 json.key("A").number(u64::MAX);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn pretty_is_gos_indent() {
+    fn pretty_matches_go_indentation() {
         assert_eq!(
             String::from_utf8(pretty(br#"{"A":[],"B":{},"C":[1,{"D":"a,b:{}\"\\"}]}"#)).unwrap(),
             "{\n    \"A\": [],\n    \"B\": {},\n    \"C\": [\n        1,\n        {\n            \"D\": \"a,b:{}\\\"\\\\\"\n        }\n    ]\n}\n"
@@ -400,20 +400,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_back(input: String) {
+        fn arbitrary_strings_round_trip(input: String) {
             let written = text(|json| json.string(&input));
             prop_assert_eq!(serde_json::from_str::<String>(&written).unwrap(), input);
         }
 
         #[test]
-        fn any_bytes_make_valid_json(input: Vec<u8>) {
+        fn arbitrary_bytes_produce_valid_json(input: Vec<u8>) {
             let written = text(|json| json.string_lossy(&input));
             let read = serde_json::from_str::<String>(&written).unwrap();
             prop_assert_eq!(read.contains('\u{fffd}') || std::str::from_utf8(&input).is_ok(), true);
         }
 
         #[test]
-        fn pretty_changes_no_value(input: Vec<(String, Vec<u64>)>) {
+        fn pretty_preserves_values(input: Vec<(String, Vec<u64>)>) {
             let compact = text(|json| json.list(&input, |json, (name, numbers)| json.object(|json| {
                 json.dynamic_key(name).list(numbers, |json, n| json.number(*n));
             })));
