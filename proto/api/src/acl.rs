@@ -1,7 +1,7 @@
 //! Records and responses of `/v1/acl/`.
 //!
-//! The records are also request bodies: they omit empty fields, and keep unknown fields for an update. See
-//! [`round_trip`](crate::round_trip).
+//! The records are also used as request bodies. They omit empty fields, and preserve unknown fields so that an update
+//! does not drop them. See [`round_trip`](crate::round_trip).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -23,7 +23,7 @@ pub struct AclTokenRecord {
     pub create_time: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub expiration_time: String,
-    /// Only in the request that creates a token.
+    /// Set only when creating a token.
     #[serde(rename = "ExpirationTTL", skip_serializing_if = "Option::is_none")]
     pub expiration_ttl: Option<String>,
     #[serde(flatten)]
@@ -43,7 +43,7 @@ pub struct AclPolicyRecord {
     pub name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// Empty in lists.
+    /// Empty in list responses.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub rules: String,
     /// Empty if the policy is valid in all datacenters.
@@ -90,7 +90,7 @@ pub struct AclAuthMethodRecord {
     pub max_token_ttl: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_locality: String,
-    /// The fields depend on the type of the auth method. Null in lists.
+    /// Configuration specific to the auth method type. Null in list responses.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub config: Value,
     #[serde(flatten)]
@@ -112,7 +112,7 @@ pub struct AclBindingRuleRecord {
     pub bind_type: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub bind_name: String,
-    /// See [`template_name_variable`].
+    /// Template variables. See [`template_name_variable`].
     #[serde(skip_serializing_if = "Value::is_null")]
     pub bind_vars: Value,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -127,7 +127,7 @@ pub struct AclBindingRuleRecord {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AclRecordRevision {
-    /// In base64. Auth methods and binding rules have no hash.
+    /// Base64-encoded. Auth methods and binding rules have no hash.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub hash: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,7 +136,7 @@ pub struct AclRecordRevision {
     pub modify_index: Option<u64>,
 }
 
-/// The sources of the permissions of a token or role.
+/// The policies, roles and identities that grant permissions to a token or role.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AclGrantLists {
@@ -204,7 +204,7 @@ pub struct AclNodeIdentityGrant {
 #[serde(default, rename_all = "PascalCase")]
 pub struct AclTemplatedPolicyGrant {
     pub template_name: String,
-    /// See [`template_name_variable`].
+    /// Template variables. See [`template_name_variable`].
     #[serde(skip_serializing_if = "Value::is_null")]
     pub template_variables: Value,
     #[serde(
@@ -216,9 +216,10 @@ pub struct AclTemplatedPolicyGrant {
     pub unknown_fields: Map<String, Value>,
 }
 
-/// The variable `Name` of a templated policy, which Consul writes in lower case; empty if it is not set.
+/// Returns the `Name` variable of a templated policy, or an empty string if it is not set. Also accepts Consul's
+/// lowercase `name`.
 ///
-/// Variables are otherwise untyped, because users write them and the servers validate them.
+/// The variables are otherwise left untyped, because users supply them and the servers validate them.
 #[must_use]
 pub fn template_name_variable(variables: &Value) -> String {
     #[derive(Default, Deserialize)]
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_keeps_unknown_fields_and_their_nulls() {
+    fn unknown_fields_and_nested_nulls_survive_round_trip() {
         let stored = json!({
             "AccessorID": "a1", "Description": "", "Local": true, "Hash": "AQID", "CreateIndex": 5, "ModifyIndex": 6,
             "Policies": [{"ID": "p1", "Name": "kv"}], "Newer": {"Limit": null},
@@ -276,8 +277,8 @@ mod tests {
     }
 
     #[test]
-    fn empty_lists_may_be_null_and_are_not_sent() {
-        // Consul before 1.17 refuses `TemplatedPolicies` even if the list is empty.
+    fn null_and_empty_lists_are_accepted_and_omitted_on_serialization() {
+        // Consul before 1.17 rejects `TemplatedPolicies` even if the list is empty.
         let stored = json!({"ID": "r1", "Policies": null, "TemplatedPolicies": []});
         let role = AclRoleRecord::deserialize(&stored).unwrap();
         assert_eq!(json!(role), json!({"ID": "r1"}));

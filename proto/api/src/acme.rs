@@ -13,7 +13,7 @@ pub struct AcmeCertificateStatusEntry {
     pub state: String,
     pub valid_before: String,
     pub renewal_at: String,
-    /// Reason ID of the last failure; empty if there is none.
+    /// Reason ID of the last failure, or empty if there was no failure.
     pub reason: String,
     pub message: String,
     pub failures: u32,

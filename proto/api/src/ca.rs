@@ -33,7 +33,7 @@ pub struct MeshRootEntry {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct IssuedLeavesResponse {
-    /// Sorted by expiry, earliest first.
+    /// The certificates, sorted by expiry time with the earliest first.
     pub leaves: Vec<IssuedLeafEntry>,
 }
 
@@ -59,7 +59,7 @@ pub struct CaProviderResponse {
     pub problem: String,
 }
 
-/// The response to a rotation, a cut-off or the retirement of a root.
+/// The response to a CA rotation, certificate cut-off or root retirement request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct CaChangeResponse {
@@ -78,9 +78,9 @@ pub struct ClusterCaResponse {
     pub has_signer: bool,
     /// Nodes that do not trust the current CA yet.
     pub not_trusting: Vec<String>,
-    /// Nodes that have no certificate of the current CA yet.
+    /// Nodes that do not yet have a certificate issued by the current CA.
     pub not_renewed: Vec<String>,
-    /// What prevents a node from switching to the current CA, by node name.
+    /// The reason that each node cannot switch to the current CA, keyed by node name.
     pub obstacles: BTreeMap<String, String>,
 }
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 #[serde(default, rename_all = "PascalCase")]
 pub struct CanaryStatusEntry {
     pub service: String,
-    /// The new version.
+    /// The new version that is being rolled out.
     pub version: String,
     /// The version that served all requests before the canary.
     pub baseline: String,
@@ -26,17 +26,17 @@ pub struct CanaryStatusEntry {
     pub message: String,
     /// The filter of each subset that the canary has added to the resolver.
     pub created_subsets: BTreeMap<String, String>,
-    /// The steps that have been evaluated.
+    /// Metrics of the steps that have been evaluated.
     pub checks: Vec<CanaryStepMetrics>,
     pub waits_for: String,
-    /// The step in progress.
+    /// Metrics of the step in progress.
     pub current: Option<CanaryStepMetrics>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct CanaryStepMetrics {
-    /// Not set for the step in progress.
+    /// Percentage of requests sent to the new version in this step. Not set for the step in progress.
     pub share: f64,
     pub new: CanaryVersionMetrics,
     #[serde(rename = "Present")]

@@ -14,7 +14,7 @@ pub struct CatalogNodeEntry {
     pub address: String,
     pub datacenter: String,
     pub tagged_addresses: BTreeMap<String, String>,
-    /// `/v1/catalog/service/` names this field `NodeMeta`.
+    /// Named `NodeMeta` in responses from `/v1/catalog/service/`.
     #[serde(alias = "NodeMeta")]
     pub meta: BTreeMap<String, String>,
 }
@@ -49,8 +49,8 @@ pub struct ProxyDestinationEntry {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeServicesResponse {
-    /// Absent if there is no such node.
+    /// `None` if the node does not exist.
     pub node: Option<CatalogNodeEntry>,
-    /// The instances by id.
+    /// The node's service instances, keyed by ID.
     pub services: BTreeMap<String, ServiceInstanceEntry>,
 }

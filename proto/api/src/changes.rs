@@ -2,19 +2,19 @@
 
 use serde::Deserialize;
 
-/// The recent changes of the catalog.
+/// A page of recent catalog changes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RecentChangesResponse {
-    /// The catalog index after which the next request continues.
+    /// Cursor for the next request, as a catalog index.
     pub index: Option<u64>,
-    /// The server has no record of the changes up to this index.
+    /// Catalog index at which the server's change history starts. Earlier changes are unavailable.
     pub known_after: u64,
-    /// Newest first.
+    /// The changes, newest first.
     pub changes: Vec<RecentChangeEntry>,
 }
 
-/// One change of the catalog.
+/// A single change to the catalog.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RecentChangeEntry {
@@ -23,10 +23,10 @@ pub struct RecentChangeEntry {
     pub kind: String,
     pub name: String,
     pub node: String,
-    /// The token that made the change.
+    /// Accessor ID of the token that made the change.
     #[serde(rename = "AccessorID")]
     pub accessor_id: String,
-    /// A description of that token; empty if the caller may not read it.
+    /// Description of the token that made the change. Empty if the caller may not read the token.
     #[serde(rename = "Who")]
     pub author: String,
     pub summary: String,

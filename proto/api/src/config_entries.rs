@@ -7,13 +7,13 @@ use serde_json::Value;
 
 use crate::discovery_chain::ChainRouteSummary;
 
-/// The fields that config entries of all kinds have.
+/// The fields common to all kinds of config entries.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ConfigEntryHeader {
     pub kind: String,
     pub name: String,
-    /// Empty in the namespace `default`.
+    /// Empty for the `default` namespace.
     pub namespace: String,
     pub meta: Option<BTreeMap<String, String>>,
     pub create_index: u64,
@@ -21,7 +21,8 @@ pub struct ConfigEntryHeader {
 }
 
 impl ConfigEntryHeader {
-    /// Reads the header of a stored or validated entry without copying its other fields. The header of `null` is empty.
+    /// Extracts the header of a stored or validated entry without copying its other fields. Returns an empty header for
+    /// `null`.
     #[must_use]
     pub fn of(entry: &Value) -> Self {
         Self::deserialize(entry).unwrap_or_default()
@@ -40,12 +41,12 @@ pub struct IntentionSourceFields {
     pub peer: Option<String>,
     pub action: Option<String>,
     pub description: Option<String>,
-    /// Untyped, because clients only copy permissions.
+    /// Left untyped, because clients pass permissions through without inspecting them.
     pub permissions: Option<Vec<Value>>,
 }
 
 impl IntentionSourceFields {
-    /// Reads a source of a stored or validated entry.
+    /// Deserializes one source from a stored or validated `service-intentions` entry.
     #[must_use]
     pub fn of(source: &Value) -> Self {
         Self::deserialize(source).unwrap_or_default()
@@ -72,7 +73,7 @@ pub struct ConfigChangeResponse {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ConfigEntryChange {
     pub kind: String,
-    /// Includes the namespace, unless that is `default`.
+    /// Entry name, prefixed with the namespace unless the namespace is `default`.
     pub name: String,
     /// `create`, `update`, `delete` or `none`.
     pub action: String,

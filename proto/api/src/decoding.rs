@@ -1,4 +1,4 @@
-//! Converts the JSON of a response into its type.
+//! Deserializes JSON responses into typed values.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -11,10 +11,10 @@ pub struct ResponseDecodeError {
     cause: serde_json::Error,
 }
 
-/// Reads a response as `T`.
+/// Deserializes a response as `T`.
 ///
-/// Go encodes an empty list or map as `null`, so a `null` response is `T::default()`, and `null` members of objects are
-/// dropped at every depth. That includes the members of maps and of fields of type [`Value`].
+/// Go encodes an empty list or map as `null`, so a `null` response becomes `T::default()`, and `null` object fields are
+/// removed recursively. This also applies inside maps and fields of type [`Value`].
 pub fn decode<T: DeserializeOwned + Default>(response: &Value) -> Result<T, ResponseDecodeError> {
     if response.is_null() {
         return Ok(T::default());
@@ -47,7 +47,7 @@ mod tests {
     use crate::health::ServiceHealthEntry;
 
     #[test]
-    fn null_and_missing_fields_have_their_default() {
+    fn null_and_missing_fields_decode_to_defaults() {
         let response =
             json!([{"Service": {"Service": "web", "Tags": null}, "Checks": null, "Newer": 1}]);
         let entries: Vec<ServiceHealthEntry> = decode(&response).unwrap();
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_field() {
+    fn decode_error_includes_field_path() {
         let response = json!([{"Service": {"Port": "eighty"}}]);
         let error = decode::<Vec<ServiceHealthEntry>>(&response).unwrap_err();
         let message = error.to_string();

@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 
-/// How the requests for a service are routed.
+/// A summary of how requests for a service are routed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct DiscoveryChainSummary {
     pub service: String,
     pub protocol: String,
-    /// In the order in which proxies match them.
+    /// The routes, in the order in which proxies evaluate them.
     pub routes: Vec<ChainRouteSummary>,
     pub problems: Vec<ChainProblemSummary>,
 }
@@ -16,21 +16,21 @@ pub struct DiscoveryChainSummary {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ChainRouteSummary {
-    /// The match conditions as text, such as `path /api*`.
+    /// Human-readable match conditions, such as `path /api*`.
     pub matches: String,
     /// 0 if the route has no timeout.
     pub timeout_millis: u64,
     pub shares: Vec<ChainShareSummary>,
 }
 
-/// The target of a percentage of a route's requests.
+/// A target that receives a percentage of a route's requests.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ChainShareSummary {
     pub percent: Option<f64>,
     pub service: String,
     pub subset: String,
-    /// Each as `NODE/ID`.
+    /// The target instances, each formatted as `NODE/ID`.
     pub instances: Vec<String>,
     pub failover: Vec<String>,
 }

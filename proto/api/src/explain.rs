@@ -12,7 +12,7 @@ pub struct ExplanationResponse {
     /// Whether requests are failing, which is also possible with the verdict `degraded`.
     pub failing: bool,
     pub summary: String,
-    /// ID of the step that is the cause.
+    /// ID of the step that identifies the root cause.
     pub cause: String,
     pub remedy: String,
     pub steps: Vec<ExplanationStepEntry>,

@@ -16,7 +16,7 @@ pub struct HealthCheckEntry {
     pub status: String,
     pub notes: String,
     pub output: String,
-    /// Empty for a check of the node.
+    /// Empty for a node check.
     #[serde(rename = "ServiceID")]
     pub service_id: String,
     pub service_name: String,

@@ -21,9 +21,9 @@ pub struct CreatedJoinTokenResponse {
 pub struct JoinTokenEntry {
     #[serde(rename = "ID")]
     pub id: String,
-    /// Empty in a token for a group.
+    /// Empty for a group token.
     pub node: String,
-    /// Present only in a token for a group, as are `uses` and `max_uses`.
+    /// Set only for a group token, like `uses` and `max_uses`.
     pub node_prefix: Option<String>,
     pub uses: u32,
     pub max_uses: u32,

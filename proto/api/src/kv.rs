@@ -7,7 +7,7 @@ use serde::Deserialize;
 #[serde(default, rename_all = "PascalCase")]
 pub struct KvPairEntry {
     pub key: String,
-    /// Base64; empty for a key without a value.
+    /// The base64-encoded value, or empty if the key has no value.
     pub value: String,
     pub flags: u64,
     /// The session that holds the lock on the key; empty if the key is not locked.

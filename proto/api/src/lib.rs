@@ -1,13 +1,13 @@
-//! Response types of the HTTP API, for programs that read them.
+//! Response types for clients of the HTTP API.
 //!
-//! The types also read the responses of older agents and of Consul, so they follow three rules:
+//! These types must also decode responses from older agents and from Consul, so they follow three rules:
 //!
-//! - Every struct has `#[serde(default)]`, because an older agent omits newer fields. A field whose absence must be
-//!   distinguished from zero is an `Option`.
-//! - Unknown fields are ignored, and a value that a newer agent may extend is a `String`.
+//! - Every struct has `#[serde(default)]`, because older agents omit newer fields. A field is an `Option` if its
+//!   absence must be distinguished from zero.
+//! - Unknown fields are ignored, and enumerations that a newer agent may extend are represented as a `String`.
 //! - Responses are read with [`decode`], which treats `null` as an absent field.
 //!
-//! A type has only the fields that a reader needs. To print a response or send it back, keep the original JSON.
+//! Each type contains only the fields that clients need. To print a response or send it back, keep the original JSON.
 
 pub mod acl;
 pub mod acme;

@@ -12,9 +12,9 @@ pub struct GossipMemberEntry {
     pub addr: String,
     pub port: u16,
     pub tags: BTreeMap<String, String>,
-    /// Serf's code of the status; see [`Self::status_name`].
+    /// Serf's numeric status code. See [`Self::status_name`].
     pub status: u64,
-    /// Only with the parameter `why`.
+    /// Populated only if the request has the `why` parameter.
     pub why: MemberProbeDetails,
 }
 
@@ -30,7 +30,7 @@ impl GossipMemberEntry {
         }
     }
 
-    /// The value of a tag, or an empty string.
+    /// Returns the value of a tag, or an empty string if the tag is not set.
     #[must_use]
     pub fn tag(&self, name: &str) -> &str {
         self.tags.get(name).map_or("", String::as_str)
@@ -41,7 +41,8 @@ impl GossipMemberEntry {
         self.tag("role") == "consul"
     }
 
-    /// The member's version of weft. Its tag `build` begins with the version of Consul's API: `1.22.0:weft-0.3.0`.
+    /// Returns the member's weft version, parsed from its `build` tag. The tag starts with the Consul API version, as
+    /// in `1.22.0:weft-0.3.0`.
     #[must_use]
     pub fn weft_version(&self) -> Option<&str> {
         let (_, version) = self.tag("build").split_once(":weft-")?;
@@ -49,7 +50,7 @@ impl GossipMemberEntry {
     }
 }
 
-/// What the queried agent's probes have found about a member. Durations are in Go's format.
+/// The results of the queried agent's probes of a member. Durations are Go duration strings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct MemberProbeDetails {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::round_trip::null_as_default;
 
-/// A namespace. As a request body, it keeps the unknown fields of the stored namespace.
+/// A namespace definition. Unknown fields are preserved, so that the record can be sent back in an update.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NamespaceDefinitionRecord {

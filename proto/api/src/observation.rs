@@ -1,8 +1,8 @@
-//! The part that all responses have which are collected from the reports of agents.
+//! Fields common to all responses that are aggregated from agent reports.
 
 use serde::Deserialize;
 
-/// Which agents have contributed to a response below `/v1/internal/ui/`.
+/// Describes which agents contributed to a response under `/v1/internal/ui/`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ObservationCoverage {

@@ -57,7 +57,7 @@ pub struct AutopilotServerEntry {
     pub node_status: String,
     pub version: String,
     pub healthy: bool,
-    /// A duration such as `12ms`.
+    /// Time since the last contact with the leader, as a duration string such as `12ms`.
     pub last_contact: String,
     pub last_term: u64,
     pub last_index: u64,
@@ -111,14 +111,14 @@ pub struct RevokedNodeEntry {
     pub has_successor: bool,
 }
 
-/// The response to a revocation. Servers of earlier versions send only the tokens and the services.
+/// The response to revoking a node. Older servers send only the tokens and services.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeRevocationResponse {
     pub datacenter: String,
     /// Whether the datacenter has any record of the machine.
     pub known: Option<bool>,
-    /// Accessor IDs.
+    /// Accessor IDs of the deleted tokens.
     pub deleted_tokens: Vec<String>,
     pub cut_off_services: Vec<String>,
     pub cut_off_remote_services: Vec<RemoteCutOffEntry>,
@@ -126,7 +126,7 @@ pub struct NodeRevocationResponse {
     pub remaining: Option<Vec<String>>,
 }
 
-/// A service of another datacenter with leaf certificates that a revocation has cut off.
+/// A service in another datacenter that had its leaf certificates invalidated by a revocation.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RemoteCutOffEntry {

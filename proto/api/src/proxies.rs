@@ -1,4 +1,4 @@
-//! The state of the proxies of one agent, and of the whole datacenter.
+//! Proxy status responses, for a single agent and for the whole datacenter.
 
 use serde::Deserialize;
 
@@ -20,7 +20,7 @@ pub struct AgentProxyEntry {
     pub applied_index: Option<u64>,
     pub leaf_expires: String,
     pub upstreams: Vec<ProxyUpstreamEntry>,
-    /// Callers without a valid certificate.
+    /// Callers that were rejected because they had no valid certificate.
     pub turned_away: Vec<RejectedCallersEntry>,
     pub problems: Vec<ProxyProblemEntry>,
 }

@@ -1,7 +1,7 @@
-//! Reads records that a client modifies and writes back.
+//! Deserialization helpers for records that a client modifies and writes back.
 //!
-//! Such a type keeps the fields that it does not know in a flattened map. [`decode`](crate::decode) would drop the `null`
-//! members of that map, so these types are deserialized directly and accept `null` themselves.
+//! These types preserve unknown fields in a flattened map. [`decode`](crate::decode) would drop the `null` values in
+//! that map, so the types are deserialized directly and must handle `null` themselves.
 
 use serde::{Deserialize, Deserializer};
 

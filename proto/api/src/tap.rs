@@ -6,12 +6,12 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct TapPageResponse {
-    /// The server's time, after which the next request continues.
+    /// Current server time, used as the cursor for the next request.
     pub now_millis: Option<u64>,
     pub requests: Vec<TappedRequestEntry>,
 }
 
-/// A request as one proxy has recorded it.
+/// A request as recorded by one proxy.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct TappedRequestEntry {
@@ -26,7 +26,7 @@ pub struct TappedRequestEntry {
     pub path: String,
     /// 0 if there was no response.
     pub status: u32,
-    /// Reason ID; empty if the application has responded.
+    /// Reason ID, or empty if the response came from the application.
     pub reason: String,
     pub took_micros: u64,
     #[serde(rename = "RequestID")]

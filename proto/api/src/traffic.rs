@@ -1,4 +1,4 @@
-//! Traffic between services, as one agent or the whole datacenter measures it.
+//! Service-to-service traffic metrics, for a single agent and for the whole datacenter.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub struct AgentEdgesResponse {
     pub edges: Vec<AgentEdgeEntry>,
 }
 
-/// The traffic between two services, as a proxy of the queried agent has counted it.
+/// Traffic between two services, as counted by a proxy on the queried agent.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AgentEdgeEntry {
@@ -40,7 +40,7 @@ impl AgentEdgeEntry {
         self.direction == "inbound"
     }
 
-    /// The service of this edge that runs on the queried agent.
+    /// Returns the source or destination service, whichever runs on the queried agent.
     #[must_use]
     pub fn local_service(&self) -> &str {
         if self.is_inbound() {
@@ -56,7 +56,8 @@ impl AgentEdgeEntry {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ClusterTrafficResponse {
     pub calls: Vec<ClusterCallEntry>,
-    /// What gateways have received. These requests are also in `calls`, with the gateway as their source.
+    /// Traffic that gateways received from clients. These requests also appear in `calls`, with the gateway as the
+    /// source.
     pub clients: Vec<ClusterCallEntry>,
 }
 
@@ -66,11 +67,11 @@ pub struct ClusterTrafficResponse {
 pub struct ClusterCallEntry {
     pub source: String,
     pub destination: String,
-    /// Connections, unless the destination uses HTTP.
+    /// Number of requests, or of connections if the destination does not use HTTP.
     pub requests: u64,
     pub per_second: f64,
     pub failures: u64,
-    /// Requests that an intention has denied.
+    /// Number of requests denied by an intention.
     pub refusals: u64,
     pub retries: u64,
     #[serde(rename = "UsesHTTP")]

@@ -7,16 +7,16 @@ use serde::Deserialize;
 #[serde(default, rename_all = "PascalCase")]
 pub struct CachedViewEntry {
     pub kind: String,
-    /// Qualifies the name, for example with the kind of a config entry.
+    /// Qualifier for `name`, such as the kind of a config entry.
     pub of: String,
     pub name: String,
     pub state: String,
-    /// A duration such as `1.2s`; empty before the first update.
+    /// Age of the view, as a duration string such as `1.2s`. Empty before the first update.
     pub age: String,
     pub index: u64,
     pub bytes: u64,
-    /// The time since the last read, as a duration.
+    /// Time since the view was last read, as a duration string.
     pub unused: String,
-    /// Why the servers have refused the view; otherwise empty.
+    /// Error message if the servers rejected the view, and empty otherwise.
     pub refused: String,
 }
