@@ -1,9 +1,9 @@
-//! Addresses that users must not reach through the agent.
+//! Restricts which addresses users can make the agent connect to.
 //!
-//! Source: CVE-2022-29153; RFC 3927 (link-local), RFC 4291 §2.5.6; the cloud providers' manuals.
+//! See CVE-2022-29153, RFC 3927 (link-local), RFC 4291 §2.5.6 and the cloud providers' documentation.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Addresses at which clouds give a machine its credentials, outside the link-local networks.
+/// Addresses of cloud metadata services that serve instance credentials and are outside the link-local range.
 const METADATA_V4: [Ipv4Addr; 2] = [
     Ipv4Addr::new(100, 100, 100, 200),
     Ipv4Addr::new(168, 63, 129, 16),
@@ -12,28 +12,30 @@ const METADATA_V6: [Ipv6Addr; 2] = [
     Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254),
     Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254),
 ];
-/// Network of IPv4 addresses behind NAT64 (RFC 6052 §2.1).
+/// The well-known NAT64 prefix, which embeds IPv4 addresses (RFC 6052 §2.1).
 const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
-/// The addresses that a call may go to, by who has chosen its URL.
+/// Determines which addresses an outbound request may connect to, depending on where its URL was configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressPolicy {
-    /// For URLs from the configuration of the agent.
+    /// Allows any address. Used for URLs from the agent's configuration.
     Any,
-    /// For auth methods: any address with TLS; without it, only this machine.
+    /// Allows any address over TLS, and only loopback addresses in plaintext. Used for auth methods.
     Logins,
-    /// For auth methods with `allow_open_http`: any address with TLS; without it, no [`CredentialSource`].
+    /// Allows any address over TLS, and any address except a [`CredentialSource`] in plaintext. Used for auth methods
+    /// with `allow_open_http`.
     OpenLogins,
-    /// For URLs from config entries: no [`CredentialSource`].
+    /// Denies every [`CredentialSource`], as well as unspecified, multicast and broadcast addresses. Used for URLs from
+    /// config entries.
     ConfigEntries,
 }
 
 impl AddressPolicy {
-    /// Errors: why there may be no connection to this address.
+    /// Returns an error with the reason if this policy forbids connecting to `address`.
     pub(crate) fn check(self, address: IpAddr, is_encrypted: bool) -> Result<(), String> {
         let address = address.to_canonical();
         match self {
-            // The operating system resolves `localhost`, and may resolve it to another machine.
+            // Check the resolved address, because the operating system may resolve `localhost` to another machine.
             Self::Logins if !is_encrypted && !address.is_loopback() => {
                 Err(format!("its address is {address}, which requires https://"))
             }
@@ -46,7 +48,7 @@ impl AddressPolicy {
     }
 }
 
-/// An address at which a cloud may hand out credentials to any process of this machine.
+/// A kind of address at which a cloud provider may serve credentials to any process on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CredentialSource {
     LinkLocal,
@@ -54,7 +56,7 @@ pub enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// `None`: an ordinary address.
+    /// Classifies `address`. Returns `None` if it is not a credential source.
     #[must_use]
     pub fn at(address: IpAddr) -> Option<Self> {
         match unwrapped(address) {
@@ -78,7 +80,7 @@ fn is_reserved(address: IpAddr) -> bool {
         || address == Ipv4Addr::BROADCAST
 }
 
-/// The IPv4 address that an IPv6 address stands for, if it does.
+/// Extracts the IPv4 address from an IPv4-mapped or NAT64 address. Other addresses are returned unchanged.
 fn unwrapped(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => behind_nat64(address).map_or(IpAddr::V6(address), IpAddr::V4),
@@ -97,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_not_fetched_from_link_local_addresses_and_metadata_services() {
+    fn config_entry_policy_rejects_link_local_and_metadata_addresses() {
         for (address, is_allowed) in [
             ("192.0.2.7", true),
             ("10.0.0.7", true),
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_need_tls_beyond_this_machine() {
+    fn login_policy_requires_tls_for_non_loopback_addresses() {
         for (address, is_encrypted, is_allowed) in [
             ("127.0.0.1", false, true),
             ("::ffff:127.0.0.1", false, true),

@@ -1,4 +1,4 @@
-//! HTTP requests, each on its own connection.
+//! An HTTP client that opens a new connection for each request.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -34,24 +34,26 @@ pub(crate) const CLIENT_NAME: HeaderValue = HeaderValue::from_static("weft");
 
 const PROXY_HEAD_BYTES_MAX: usize = 8_192;
 
-/// An extension of a request for [`fetch`] that does not go straight to the host of its URL.
+/// A request extension that makes [`fetch`] use a forward proxy or a different TLS server name.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionOptions {
-    /// A forward proxy. It resolves the name, so no [`AddressPolicy`] applies.
+    /// Forward proxy to connect through. The proxy resolves the hostname, so the [`AddressPolicy`] is not applied.
     pub proxy: Option<Uri>,
-    /// The name in the server's certificate.
+    /// Name to verify the server's certificate against, instead of the URL's host.
     pub server_name: Option<String>,
 }
 
-/// Sends HTTP requests to providers of logins and of keys. Replaced in tests by a provider in memory.
+/// Sends HTTP requests to identity providers and key providers. Tests replace it with an in-memory provider.
 #[async_trait]
 pub trait ProviderClient: Send + Sync + 'static {
-    /// Sends one request and returns the whole response. Redirects are not followed.
+    /// Sends one request and returns the buffered response. Redirects are not followed.
     ///
-    /// `ca_certificates`: PEM certificates that the provider's certificate must come from; empty: those of the
-    /// operating system.
+    /// `ca_certificates` contains the PEM-encoded CAs used to verify the provider. If it is empty, the system roots are
+    /// used. The caller enforces a timeout by dropping the future.
     ///
-    /// Errors: why no response was received. The caller cancels this future at its time limit.
+    /// # Errors
+    ///
+    /// Returns an error message if no response was received.
     async fn send(
         &self,
         request: Request<Bytes>,
@@ -59,7 +61,7 @@ pub trait ProviderClient: Send + Sync + 'static {
     ) -> Result<Response<Bytes>, String>;
 }
 
-/// Calls providers over the network, at the addresses that its policy allows.
+/// A `ProviderClient` that sends requests over the network, restricted by an address policy.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpProviderClient(pub AddressPolicy);
 
@@ -82,12 +84,14 @@ impl ProviderClient for HttpProviderClient {
     }
 }
 
-/// Sends a request to its URL, and returns the whole response. `tls` is called only for `https`.
+/// Sends a request to its URL and returns the buffered response. `tls` is called only for `https` URLs.
 ///
-/// A request with the version HTTP/2 is sent without a fallback to HTTP/1.1, as gRPC requires. Its response has the
-/// extension [`ResponseTrailers`](crate::ResponseTrailers) if the server has sent trailers.
+/// An HTTP/2 request never falls back to HTTP/1.1, as gRPC requires. If the server sends trailers, they are attached to
+/// the response as a [`ResponseTrailers`](crate::ResponseTrailers) extension.
 ///
-/// Errors: why there is no complete response of at most `body_bytes_max`.
+/// # Errors
+///
+/// Returns an error message if the request fails, or if the response is incomplete or larger than `body_bytes_max`.
 pub async fn fetch(
     request: Request<Bytes>,
     policy: AddressPolicy,
@@ -179,12 +183,12 @@ async fn tunnel(proxy: &Uri, target: &str) -> Result<TcpStream, String> {
     }
 }
 
-/// A connection with or without TLS. It is passed in a box, so that each protocol is compiled once.
+/// A plaintext or TLS connection. It is used as a boxed trait object, so that the protocol code is compiled only once.
 pub trait OutboundStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> OutboundStream for S {}
 
-/// Sends a request as it is over an open connection, which closes when the response is dropped.
+/// Sends an HTTP/1.1 request unmodified over an open connection. The connection closes when the response is dropped.
 pub fn exchange(
     stream: Box<dyn OutboundStream>,
     request: Request<Full<Bytes>>,
@@ -205,7 +209,8 @@ pub fn exchange(
     })
 }
 
-/// Moves the host from the request target to the header, as servers expect it (RFC 9112 §3.2.1).
+/// Converts the request to origin form by moving the host from the request target to the `Host` header (RFC 9112
+/// §3.2.1).
 fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, String> {
     let (mut head, body) = request.into_parts();
     let authority = head.uri.authority().map_or("", |host| host.as_str());
@@ -219,7 +224,7 @@ fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, Strin
     Ok(Request::from_parts(head, Full::new(body)))
 }
 
-/// Errors: the body is incomplete, or larger than `bytes_max`.
+/// Reads a whole body into memory. Returns an error if the body is incomplete or larger than `bytes_max`.
 pub async fn read_body<B>(body: B, bytes_max: usize) -> Result<Bytes, String>
 where
     B: Body,
@@ -238,7 +243,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_response_beyond_the_limit_is_refused() {
+    async fn response_larger_than_limit_is_rejected() {
         let largest = Full::new(Bytes::from(vec![b'x'; RESPONSE_BYTES_MAX]));
         assert_eq!(
             read_body(largest, RESPONSE_BYTES_MAX).await.unwrap().len(),
@@ -254,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_names_its_host_in_the_header() {
+    fn origin_form_moves_authority_to_host_header() {
         let request = Request::get("https://login.example:8443/keys?a=b").body(Bytes::new());
         let request = in_origin_form(request.unwrap()).unwrap();
         assert_eq!(request.uri(), "/keys?a=b");

@@ -1,4 +1,4 @@
-//! Connections to a host by its name, and the settings of TLS for them.
+//! Opens TCP connections by hostname, and builds TLS configurations for them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,12 +14,13 @@ use tokio::time::timeout;
 pub use weft_identity::tls::ClientIdentity;
 use weft_identity::tls::client_config;
 
-/// Why there is no connection. If the name has several addresses, this is about the last one.
+/// Error returned when connecting fails. If the name resolves to several addresses, this is the last error that
+/// occurred.
 #[derive(Debug)]
 pub enum ConnectError {
     Lookup(io::Error),
     NoAddress,
-    /// The caller's policy forbids the address, for this reason.
+    /// The caller's policy forbids the address. Contains the reason.
     Forbidden(String),
     Connect(SocketAddr, io::Error),
 }
@@ -34,11 +35,12 @@ impl std::fmt::Display for ConnectError {
     }
 }
 
-/// Time after which the next address of a name is tried beside one that is silent (RFC 8305).
+/// Delay before the next resolved address is tried in parallel with a pending connection attempt (Happy Eyeballs, RFC
+/// 8305).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the first address of `host` that accepts, and for which `forbids` returns no reason. The policy sees the
-/// resolved addresses, so no name leads around it.
+/// Connects to the first address of `host` that accepts the connection, skipping addresses for which `forbids` returns
+/// a reason. The check runs on resolved addresses, so DNS cannot be used to bypass it.
 pub async fn connect(
     host: impl ToSocketAddrs,
     forbids: impl Fn(SocketAddr) -> Option<String>,
@@ -70,7 +72,7 @@ pub async fn connect(
     }
 }
 
-/// A configuration that trusts `roots`.
+/// Builds a TLS client configuration that trusts `roots`.
 pub fn tls_config(
     roots: RootCertStore,
     identity: Option<ClientIdentity>,
@@ -79,7 +81,7 @@ pub fn tls_config(
     client_config(provider, Arc::new(roots), identity).map(Arc::new)
 }
 
-/// The operating system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+/// Loads the operating system's CA certificates, or the certificates at `SSL_CERT_FILE` and `SSL_CERT_DIR` if set.
 pub fn system_roots() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -91,7 +93,7 @@ pub fn system_roots() -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-/// Parses CA certificates in PEM format. There must be at least one.
+/// Parses PEM-encoded CA certificates. Returns an error if the input contains no certificate.
 pub fn parse_roots(ca_certificates: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_certificates.as_bytes()) {
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_policy_decides_about_the_address_behind_a_name() {
+    async fn policy_is_applied_to_resolved_address() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = ("localhost", listener.local_addr().unwrap().port());
         assert!(connect(host, |_| None).await.is_ok());
@@ -124,15 +126,15 @@ mod tests {
     }
 
     #[test]
-    fn text_without_certificates_is_no_ca() {
+    fn parse_roots_rejects_input_without_valid_certificates() {
         assert!(parse_roots("not a certificate").is_err());
         let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         assert!(parse_roots(damaged).is_err());
     }
 
     #[tokio::test]
-    async fn the_next_address_is_tried_while_one_is_silent() {
-        // The kernel does not answer at a listener whose backlog is full.
+    async fn connect_tries_next_address_while_first_is_unresponsive() {
+        // Fill the listener's backlog, so that the kernel ignores further connection attempts.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let silent = socket.listen(0).unwrap();

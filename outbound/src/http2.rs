@@ -1,4 +1,4 @@
-//! One HTTP/2 request on its own connection.
+//! Sends a single HTTP/2 request on a dedicated connection.
 
 use std::pin::pin;
 
@@ -11,12 +11,12 @@ use http::{HeaderMap, Request, Response};
 
 use crate::client::{CLIENT_NAME, OutboundStream};
 
-/// An extension of a response: the trailers that followed its body.
+/// A response extension containing the HTTP trailers.
 #[derive(Clone, Debug)]
 pub struct ResponseTrailers(pub HeaderMap);
 
-/// Sends a request and returns the whole response. The connection is polled here instead of in a spawned task, so that
-/// it is closed when the caller's time limit cancels this future.
+/// Sends a request and returns the buffered response. The connection is polled here instead of in a spawned task, so
+/// that it closes when the caller's timeout drops this future.
 pub(crate) async fn exchange(
     stream: Box<dyn OutboundStream>,
     request: Request<Bytes>,
@@ -61,7 +61,7 @@ async fn send(
             return Err(format!("the response has more than {body_bytes_max} bytes"));
         }
         body.extend_from_slice(&data);
-        // This fails only for a closed stream, which the next read reports.
+        // This fails only if the stream is closed, and the next read reports that error.
         let _ = response_stream.flow_control().release_capacity(data.len());
     }
     if let Some(trailers) = ignore_early_end(response_stream.trailers().await)? {
@@ -70,8 +70,8 @@ async fn send(
     Ok(Response::from_parts(head, body.into()))
 }
 
-/// A server that responds before it has read the whole request resets the stream with `NO_ERROR`. Its response remains
-/// valid (RFC 9113 §8.1).
+/// Treats a stream reset with `NO_ERROR` as the end of the stream. A server sends this reset when it responds before
+/// reading the whole request, and the response remains valid (RFC 9113 §8.1).
 fn ignore_early_end<T>(result: Result<Option<T>, h2::Error>) -> Result<Option<T>, String> {
     match result {
         Err(error) if error.is_reset() && error.reason() == Some(Reason::NO_ERROR) => Ok(None),
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    /// Larger than the initial flow control window.
+    /// A body size larger than the initial flow-control window.
     const BODY_BYTES: usize = 200_000;
 
     fn request() -> Request<Bytes> {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn response_has_its_body_and_trailers() {
+    async fn response_includes_body_and_trailers() {
         let response = call(echo, BODY_BYTES).await.unwrap();
         assert_eq!(response.body().len(), BODY_BYTES);
         let trailers: &ResponseTrailers = response.extensions().get().unwrap();
@@ -133,13 +133,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn response_beyond_the_limit_is_refused() {
+    async fn response_larger_than_limit_is_rejected() {
         let error = call(echo, BODY_BYTES - 1).await.unwrap_err();
         assert!(error.contains("more than 199999 bytes"), "{error}");
     }
 
     #[tokio::test]
-    async fn response_before_the_end_of_the_request_is_returned() {
+    async fn early_response_is_returned_before_request_body_completes() {
         let refuse = |_, mut responder: SendResponse<Bytes>| async move {
             let response = Response::builder().header("grpc-status", 16).body(());
             responder.send_response(response.unwrap(), true).unwrap();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn http1_server_causes_an_error() {
+    async fn request_to_http1_server_fails() {
         let (client, mut server) = tokio::io::duplex(1 << 20);
         server
             .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")

@@ -1,7 +1,8 @@
-//! The agent's way to other systems: targets of health checks, login providers, clouds and collectors of traces.
+//! Outbound connections from the agent to external systems: health check targets, identity providers, cloud APIs and
+//! trace collectors.
 //!
-//! Owns: the list of addresses that hand out credentials, connecting by name, TLS, one HTTP exchange, and forms.
-//! Never: follows a redirect, retries or limits the time; each caller does that in its own way.
+//! Provides the list of cloud credential addresses, connection by hostname, TLS, single HTTP requests and form
+//! encoding. Redirects, retries and timeouts are left to the caller.
 #![forbid(unsafe_code)]
 
 mod address_policy;

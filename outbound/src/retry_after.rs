@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime};
 use http::HeaderMap;
 use http::header::{DATE, RETRY_AFTER};
 
-/// The pause that a response requests, in seconds or as a date. `None`: the header is missing or invalid.
+/// Parses the `Retry-After` header, given in seconds or as a date, into a delay. Returns `None` if the header is
+/// missing or invalid.
 ///
-/// A date is compared with the response's `Date`, because the two clocks may differ, or else with `now`. The pause can
-/// have any length, so the caller must limit it.
+/// To avoid clock skew, a date is compared with the response's `Date` header, falling back to `now`. The delay is
+/// unbounded, so the caller must cap it.
 #[must_use]
 pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_is_given_in_seconds_or_as_a_date() {
+    fn retry_after_parses_seconds_and_http_dates() {
         let now = httpdate::parse_http_date("Mon, 04 Jan 2027 12:00:00 GMT").unwrap();
         for (value, date, seconds) in [
             ("120", None, Some(120)),
