@@ -1,7 +1,7 @@
-//! Requests to Vault with a valid token.
+//! Authenticated requests to Vault.
 //!
-//! Owns: the token, its renewal, when to log in again, time limits, and the cause of a failure.
-//! Never: waits for a Vault that has just been silent: for a moment, further requests fail at once.
+//! Manages the token, including renewal and re-login, applies timeouts, and classifies failures. After a request
+//! receives no response, further requests fail immediately for a short time instead of waiting for Vault.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,41 +23,42 @@ use crate::settings::{VaultCredentials, VaultSettings};
 use crate::transport::VaultTransport;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for which requests fail at once after one without a response.
+/// How long requests fail immediately after a request to Vault receives no response.
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
-/// Pauses between logins that do not help.
+/// Backoff between repeated login attempts.
 const LOGIN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 const LOOKUP: &str = "auth/token/lookup-self";
-/// Maximum length of Vault's own message in an error, in characters.
+/// Maximum number of characters of Vault's error message to include in an error.
 const MESSAGE_CHARS_MAX: usize = 300;
 
-/// A connection to one Vault.
+/// A client for a single Vault address.
 pub struct VaultClient {
     settings: VaultSettings,
     transport: Arc<dyn VaultTransport>,
     clock: Arc<dyn Clock>,
-    /// Locked during a login, so that concurrent requests share it.
+    /// The lock is held during a login, so that concurrent requests share one login.
     session: tokio::sync::Mutex<VaultSession>,
-    /// The last request without a response, and until when it counts, on the monotonic clock.
+    /// The monotonic time until which requests fail immediately, and the error to return. Set when Vault does not
+    /// respond.
     silence: Mutex<Option<(Duration, VaultError)>>,
 }
 
 struct VaultSession {
     token: Option<Secret<String>>,
-    /// Why there is no token.
+    /// The error from the last login attempt, if it failed.
     failure: Option<VaultError>,
     backoff: Backoff,
-    /// On the monotonic clock.
+    /// Earliest monotonic time for the next login attempt.
     next_login: Duration,
 }
 
-/// A request to a path below `/v1/`.
+/// A request to a Vault path under `/v1/`.
 #[derive(Clone, Copy)]
 pub(crate) struct VaultRequest<'a> {
-    /// Empty: that of the settings.
+    /// Vault namespace. If empty, the namespace from the settings is used.
     pub(crate) namespace: &'a str,
     pub(crate) path: &'a str,
-    /// `None`: the path is read.
+    /// JSON body of a POST request, or `None` for a GET request.
     pub(crate) body: Option<&'a Value>,
     pub(crate) timeout: Duration,
 }
@@ -73,12 +74,12 @@ impl<'a> VaultRequest<'a> {
     }
 }
 
-/// How long the token lasts.
+/// The remaining validity of the Vault token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenValidity {
-    /// When to call [`VaultClient::keep_token`] again at the latest.
+    /// Maximum time to wait before calling [`VaultClient::keep_token`] again.
     pub check_after: Duration,
-    /// The end of a token that can neither be renewed nor replaced by a login.
+    /// Expiry time of the token. Set only if the token cannot be renewed or replaced by logging in again.
     pub ends_at: Option<UnixMillis>,
 }
 
@@ -109,9 +110,11 @@ impl VaultClient {
         }
     }
 
-    /// Renews the token in the second half of its TTL, and logs in again when it nears its maximum TTL.
+    /// Renews the token once half of its TTL has elapsed, and logs in again when it approaches its maximum TTL.
     ///
-    /// Errors: there is no valid token.
+    /// # Errors
+    ///
+    /// Returns an error if no valid token is available.
     pub async fn keep_token(&self) -> Result<TokenValidity, VaultError> {
         let about = self.json(VaultRequest::new(LOOKUP, None)).await?;
         let seconds = |value: &Value| Duration::from_secs(value.as_u64().unwrap_or_default());
@@ -148,13 +151,14 @@ impl VaultClient {
         Ok(validity)
     }
 
-    /// Checks that the token may write to a path, without doing so. A token that may not ask passes.
+    /// Checks that the token has permission to write to `path`, without writing. Succeeds if the token is not allowed
+    /// to query its own capabilities.
     pub(crate) async fn require_update(
         &self,
         namespace: &str,
         path: &str,
     ) -> Result<(), VaultError> {
-        // Vault answers for the namespace of the token.
+        // Skip the check for other namespaces, because Vault reports capabilities only for the token's namespace.
         if !namespace.is_empty() && namespace != self.settings.namespace {
             return Ok(());
         }
@@ -169,17 +173,17 @@ impl VaultClient {
         }
     }
 
-    /// The JSON of a successful response; null if it has none.
+    /// Sends a request and returns the JSON response, or null if the response body is not JSON.
     pub(crate) async fn json(&self, request: VaultRequest<'_>) -> Result<Value, VaultError> {
         let body = self.call(request).await?;
         Ok(serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    /// The body of a successful response.
+    /// Sends an authenticated request and returns the response body on success.
     pub(crate) async fn call(&self, request: VaultRequest<'_>) -> Result<Bytes, VaultError> {
         let mut token = self.token().await?;
         let mut response = self.send(request, Some(&token)).await?;
-        // The token may have been revoked, or the role may have other policies by now.
+        // Retry with a new token, because the old token may have been revoked or the role's policies may have changed.
         if response.status() == StatusCode::FORBIDDEN
             && let Some(other) = self.other_token(&token).await?
         {
@@ -193,7 +197,8 @@ impl VaultClient {
         }
     }
 
-    /// Vault answers in the same way if the token is invalid and if it lacks a permission.
+    /// Determines the cause of a 403 response by looking up the token. Vault returns 403 both for an invalid token and
+    /// for a missing permission.
     async fn why_forbidden(&self, request: VaultRequest<'_>, token: &Secret<String>) -> VaultError {
         let lookup = self
             .send(VaultRequest::new(LOOKUP, None), Some(token))
@@ -224,7 +229,8 @@ impl VaultClient {
         }
     }
 
-    /// Another token than `refused`; `None`: there is none now.
+    /// Returns a replacement for the `refused` token, logging in again if the backoff allows it. Returns `None` if no
+    /// different token is available.
     async fn other_token(
         &self,
         refused: &Secret<String>,
@@ -245,7 +251,7 @@ impl VaultClient {
         if now > session.next_login + LOGIN_BACKOFF.max() {
             session.backoff.reset();
         }
-        // Vault's absence has a pause of its own.
+        // Skip the login backoff if Vault is unreachable or sealed, because outages are throttled separately.
         let is_away =
             |why: &VaultError| matches!(why.fault, VaultFault::Unreachable | VaultFault::Sealed);
         if !token.as_ref().is_err_and(is_away) {
@@ -286,7 +292,7 @@ impl VaultClient {
         Ok(Secret::new(token.to_owned()))
     }
 
-    /// Sends a request, and follows a standby's redirect to the active server.
+    /// Sends a request, following a standby server's redirect to the active Vault server.
     async fn send(
         &self,
         request: VaultRequest<'_>,
@@ -339,7 +345,7 @@ impl VaultClient {
         token: Option<&Secret<String>>,
     ) -> Result<Request<Bytes>, String> {
         let method = request.body.map_or(Method::GET, |_| Method::POST);
-        // Vault Agent can be set to refuse requests without this header.
+        // Vault Agent can be configured to reject requests without the `x-vault-request` header.
         let mut http = Request::builder()
             .method(method)
             .uri(url)
@@ -392,7 +398,7 @@ fn denied(capability: &str, path: &str) -> VaultError {
     VaultError::new(VaultFault::Denied, text)
 }
 
-/// A text in the `data` of a response.
+/// Returns the non-empty string field `name` from the `data` object of a response.
 pub(crate) fn data_text(answer: &Value, name: &str) -> Result<String, VaultError> {
     let text = answer["data"][name]
         .as_str()

@@ -1,22 +1,23 @@
-//! Why a request to Vault has failed.
+//! Error types for requests to Vault.
 
 /// The cause of a [`VaultError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VaultFault {
-    /// No response in time, or Vault is not ready.
+    /// The request timed out, or Vault is not ready.
     Unreachable,
     Sealed,
-    /// The token is not valid, or there is none because the login has failed.
+    /// The token is invalid, or the login failed.
     Token,
-    /// The token's policies lack a path.
+    /// The token's policies do not grant access to the path.
     Denied,
     /// Nothing is mounted at the path.
     NotFound,
-    /// Vault has refused the request, or its response lacks something.
+    /// Vault rejected the request, or its response is missing a required field.
     Refused,
 }
 
-/// A failed request. Unless Vault was unreachable, nothing has changed there.
+/// A failed request to Vault. The request had no effect, unless Vault was unreachable, in which case the outcome is
+/// unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct VaultError {
@@ -30,7 +31,7 @@ impl VaultError {
         Self { fault, text }
     }
 
-    /// A stable reason id.
+    /// Returns a stable reason ID.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self.fault {

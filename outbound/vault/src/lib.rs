@@ -1,9 +1,10 @@
-//! A client of HashiCorp Vault, for the mesh's CA and for the sealing key (ADR 54).
+//! A HashiCorp Vault client, used for the mesh CA and the sealing key (ADR 54).
 //!
-//! Owns: the settings of a connection, logins and the renewal of tokens ([`VaultClient`]), and the requests to the secrets
-//! engines [`pki`] and [`transit`].
-//! Never: trusts a certificate that Vault returns, or stores anything; its callers do. No error text has a credential.
-//! Source: Vault's HTTP API.
+//! Provides connection settings, login and token renewal ([`VaultClient`]), and requests to the [`pki`] and [`transit`]
+//! secrets engines. Callers are responsible for verifying and storing the certificates that Vault returns. Error
+//! messages never contain credentials.
+//!
+//! See Vault's HTTP API documentation.
 #![forbid(unsafe_code)]
 
 mod client;

@@ -1,8 +1,9 @@
-//! Logins at Vault: `auth_method`.
+//! Builds Vault login requests from the `auth_method` setting.
 //!
-//! Owns: the request of each type, and the files with its credentials. They are read at each login, because other programs
-//! replace them. Never: sends a request.
-//! Source: Consul docs, "Vault as a service mesh certificate authority", `AuthMethod`.
+//! Credential files are read on every login, because other programs may rotate them. The requests are sent by the
+//! client.
+//!
+//! See `AuthMethod` under "Vault as a service mesh certificate authority" in the Consul docs.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use weft_identity::Secret;
 use crate::settings::SettingFields;
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-/// Parameters of Vault Agent that are often copied along, and that Consul ignores too.
+/// Vault Agent parameters that users often copy into this configuration. They are ignored, as in Consul.
 const VAULT_AGENT_KEYS: [&str; 10] = [
     "remove_secret_id_file_after_reading",
     "secret_id_response_wrapping_path",
@@ -48,7 +49,8 @@ impl VaultLogin {
 
     fn parse_fields(mut fields: SettingFields) -> Result<Self, String> {
         let kind = fields.required("type")?;
-        // Each parameter: its name, the key of a file with its value, and whether Vault requires it.
+        // Each tuple contains the parameter name, the setting that names a file containing its value, and whether Vault
+        // requires the parameter.
         let known: &[(&'static str, &str, bool)] = match kind.as_str() {
             "approle" => &[
                 ("role_id", "role_id_file_path", true),
@@ -91,7 +93,7 @@ impl VaultLogin {
         })
     }
 
-    /// The body of the request.
+    /// Builds the body of the login request, reading any credential files.
     pub(crate) fn body(&self) -> Result<Value, String> {
         let mut body = Map::new();
         for (name, parameter) in &self.parameters {
@@ -105,10 +107,11 @@ impl VaultLogin {
     }
 }
 
-/// Reads a file with one word. Nothing else is sent, because the API can name any file of a server, and any address.
+/// Reads a credential from a file that contains a single word. Any other content is rejected to prevent exfiltration,
+/// because an API caller can specify any file on the server and any Vault address.
 pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String>, String> {
     let unusable = |why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
-    // Opening a pipe would block.
+    // Require a regular file, because opening a pipe would block.
     if !path.metadata().map_err(|why| unusable(&why))?.is_file() {
         return Err(unusable(&"it is not a regular file"));
     }
@@ -118,7 +121,7 @@ pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String
     let text = Secret::new(text);
     read.map_err(|why| unusable(&why))?;
     let word = text.reveal().trim_start_matches('\u{feff}').trim();
-    // Not `=`, with which keys in base64 end.
+    // Disallow `=` to avoid sending base64-encoded keys, which end with that character.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:+/".contains(c);
     if word.is_empty() || !word.chars().all(is_plain) || (is_jwt && word.split('.').count() != 3) {
         return Err(unusable(&if is_jwt {

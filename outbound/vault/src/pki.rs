@@ -1,8 +1,10 @@
-//! Vault's PKI engine: one mount with the root, and one with the intermediate that signs leaf certificates.
+//! Client for Vault's PKI engine. One mount holds the root CA, and another holds the intermediate CA that signs leaf
+//! certificates.
 //!
-//! Owns: the paths and parameters. The paths are those of Consul, so that its policies suffice.
-//! Never: decides when a root or an intermediate is needed.
-//! Source: Consul docs, "Vault as a service mesh certificate authority".
+//! The same paths as in Consul are used, so that Vault policies written for Consul are sufficient. The caller decides
+//! when to create a root or an intermediate.
+//!
+//! See "Vault as a service mesh certificate authority" in the Consul docs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,18 +21,18 @@ use crate::client::{VaultClient, VaultRequest, data_text};
 use crate::error::{VaultError, VaultFault};
 use crate::settings::{SettingFields, VaultSettings, folded};
 
-/// Vault may need this long for an RSA key.
+/// Timeout for key generation, which can be slow for RSA keys.
 const KEY_TIMEOUT: Duration = Duration::from_secs(20);
 const ROOT_MISSING: &str = "root_pki_path is missing";
 const LEAF_ROLE: &str = "leaf-cert";
-/// The certificates of agents' ports are for servers only.
+/// Vault role for the certificates of agent listeners, which are valid only for TLS server authentication.
 const AGENT_ROLE: &str = "agent-cert";
 
-/// The keys of `connect.ca_config` that concern Vault.
+/// The Vault-related settings in `connect.ca_config`.
 #[derive(Clone, Debug)]
 pub struct PkiSettings {
     connection: VaultSettings,
-    /// A secondary datacenter needs none.
+    /// Mount of the root CA. Not needed in a secondary datacenter.
     root: Option<PkiMount>,
     intermediate: PkiMount,
 }
@@ -42,7 +44,7 @@ struct PkiMount {
 }
 
 impl PkiSettings {
-    /// The keys, as Consul's API spells them.
+    /// The setting names, as spelled in Consul's API.
     pub const KEYS: [&str; 14] = [
         "Address",
         "Token",
@@ -60,13 +62,13 @@ impl PkiSettings {
         "IntermediatePKINamespace",
     ];
 
-    /// Whether a key of the CA's settings is one of these.
+    /// Returns `true` if `name` is a Vault setting, ignoring case and underscores.
     #[must_use]
     pub fn has_key(name: &str) -> bool {
         Self::KEYS.iter().any(|key| folded(key) == folded(name))
     }
 
-    /// Errors: these settings suffice only in a secondary datacenter.
+    /// Returns an error if `root_pki_path` is not set. Only secondary datacenters may omit it.
     pub fn require_root(&self) -> Result<(), String> {
         self.root
             .as_ref()
@@ -74,7 +76,7 @@ impl PkiSettings {
             .ok_or_else(|| ROOT_MISSING.to_owned())
     }
 
-    /// Errors: the key that is wrong.
+    /// Parses the settings from JSON. On failure, the error message names the invalid key.
     pub fn parse(json: &str) -> Result<Self, String> {
         let mut fields = SettingFields::parse(json)?;
         let connection = VaultSettings::take(&mut fields)?;
@@ -89,7 +91,7 @@ impl PkiSettings {
         };
         let root = has_root.then(|| mount("root")).transpose()?;
         let intermediate = mount("intermediate")?;
-        // It has no effect without the path.
+        // Consume `root_pki_namespace` so that it is accepted, and ignored, when `root_pki_path` is not set.
         fields.text("root_pki_namespace")?;
         if root.as_ref() == Some(&intermediate) {
             return Err("root_pki_path and intermediate_pki_path must differ".to_owned());
@@ -103,7 +105,7 @@ impl PkiSettings {
     }
 }
 
-/// A CA certificate to create.
+/// Parameters for a new CA certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct WantedAuthority<'a> {
     pub trust_domain: &'a TrustDomain,
@@ -113,7 +115,7 @@ pub struct WantedAuthority<'a> {
 
 impl WantedAuthority<'_> {
     fn parameters(&self, prefix: &str) -> Value {
-        // Chains are built by name, so each has its own.
+        // Give each CA a unique name, because certificate chains are built by matching names.
         let word: String = weft_proto::ids::new_uuid().chars().take(8).collect();
         json!({
             "common_name": format!("{prefix}-{word}.vault.ca.{}.consul", self.trust_domain.short()),
@@ -127,16 +129,17 @@ impl WantedAuthority<'_> {
     }
 }
 
-/// A key in the mount of the intermediate, whose certificate is not signed yet.
+/// A key in the intermediate mount that does not have a signed certificate yet.
 #[derive(Clone, Debug)]
 pub struct IntermediateKey {
-    /// PKCS#10, PEM.
+    /// PEM-encoded PKCS#10 certificate signing request.
     pub csr: String,
-    /// Empty before Vault 1.11, which has one key per mount.
+    /// Key ID. Empty for Vault versions before 1.11, which have only one key per mount.
     id: String,
 }
 
-/// The two mounts of a mesh's CA. All methods fail with the [`VaultError`] of a request.
+/// Client for the root and intermediate PKI mounts of the mesh CA. All methods return a [`VaultError`] if a request
+/// fails.
 pub struct VaultPki {
     pub client: VaultClient,
     root: Option<PkiMount>,
@@ -153,7 +156,8 @@ impl VaultPki {
         }
     }
 
-    /// The CA of the root's mount, followed by those that have signed it, PEM; `None`: the mount has none yet.
+    /// Returns the PEM-encoded CA certificate of the root mount, followed by its issuers. Returns `None` if the mount
+    /// has no CA yet.
     pub async fn root(&self) -> Result<Option<String>, VaultError> {
         let mut chain = self.certificates(self.root_mount()?, "ca/pem").await?;
         if chain.is_empty() {
@@ -187,7 +191,7 @@ impl VaultPki {
         Ok(split_certificates(&data_text(&created, "certificate")?).concat())
     }
 
-    /// Creates the mount of the intermediate if it is missing, and a key in it.
+    /// Generates a key and CSR in the intermediate mount, creating the mount if necessary.
     pub async fn create_intermediate_key(
         &self,
         wanted: WantedAuthority<'_>,
@@ -217,7 +221,7 @@ impl VaultPki {
                     namespace: &mount.namespace,
                     ..VaultRequest::new(&path, Some(&limit))
                 };
-                // The policy for mounts that Vault's operator manages need not allow it.
+                // Ignore errors, because the token may not be allowed to tune a mount that the Vault operator manages.
                 if let Err(error) = self.client.call(request).await {
                     tracing::debug!(%error, "the mount of the intermediate keeps its maximum TTL");
                 }
@@ -236,8 +240,8 @@ impl VaultPki {
         })
     }
 
-    /// Has the root sign a CA that can issue leaf certificates, but no further CAs. Only the key of `csr` (PEM) is used.
-    /// The certificate begins `backdated` before now.
+    /// Signs an intermediate CA with the root. The intermediate can issue leaf certificates but not further CAs. Only
+    /// the public key of the PEM-encoded `csr` is used. The start of the validity period is backdated by `backdated`.
     pub async fn sign_intermediate(
         &self,
         csr: &str,
@@ -257,7 +261,7 @@ impl VaultPki {
         Ok(split_certificates(&data_text(&signed, "certificate")?).concat())
     }
 
-    /// Makes `certificate`, which is for `key`, the issuer of leaf certificates.
+    /// Imports the signed `certificate` for `key`, and makes it the issuer of leaf certificates.
     pub async fn set_intermediate(
         &self,
         key: &IntermediateKey,
@@ -281,7 +285,7 @@ impl VaultPki {
                 namespace: &mount.namespace,
                 ..VaultRequest::new(&path, None)
             };
-            // Written back as a whole, because Vault resets what is left out.
+            // Read the settings and write them all back, because Vault resets omitted fields.
             let mut settings = self.client.json(request).await?["data"]
                 .as_object()
                 .cloned()
@@ -293,7 +297,8 @@ impl VaultPki {
         Ok(())
     }
 
-    /// Writes the roles by which leaf certificates are signed. They begin `backdated` before they are signed.
+    /// Creates or updates the Vault roles used to sign leaf certificates. Issued certificates are backdated by
+    /// `backdated`.
     pub async fn write_roles(
         &self,
         lifetime_max: Duration,
@@ -303,7 +308,7 @@ impl VaultPki {
             "allow_any_name": true,
             "enforce_hostnames": false,
             "allowed_uri_sans": "spiffe://*",
-            // An agent could write any name into its request.
+            // Ignore the names in the CSR, because an agent could request arbitrary names.
             "use_csr_sans": false,
             "use_csr_common_name": false,
             "require_cn": false,
@@ -315,7 +320,8 @@ impl VaultPki {
         self.write(&self.intermediate, &format!("roles/{LEAF_ROLE}"), &role)
             .await?;
         role["client_flag"] = false.into();
-        // Only `auto_encrypt` needs it, whose requests then fail with the missing path.
+        // Ignore errors, because only `auto_encrypt` needs this role. Its requests will then fail with an error that
+        // names the missing path.
         if let Err(error) = self
             .write(&self.intermediate, &format!("roles/{AGENT_ROLE}"), &role)
             .await
@@ -325,7 +331,8 @@ impl VaultPki {
         Ok(())
     }
 
-    /// Signs a leaf certificate for the key of `csr` (PEM). Returns it and its issuer, PEM, unverified.
+    /// Signs a leaf certificate for the key in the PEM-encoded `csr`. Returns the certificate and its issuer as PEM,
+    /// without verifying them.
     pub async fn sign_leaf(
         &self,
         csr: &str,
@@ -357,7 +364,7 @@ impl VaultPki {
         ))
     }
 
-    /// Has the root sign another root.
+    /// Cross-signs another root certificate with the root CA in Vault.
     pub async fn cross_sign(&self, root: &str) -> Result<String, VaultError> {
         let signed = self
             .write(
@@ -369,7 +376,8 @@ impl VaultPki {
         Ok(split_certificates(&data_text(&signed, "certificate")?).concat())
     }
 
-    /// Checks that the token may sign leaf certificates and, `with_root`, the next intermediate.
+    /// Checks that the token may sign leaf certificates. If `with_root` is set, also checks that it may sign
+    /// intermediates.
     pub async fn check_policies(&self, with_root: bool) -> Result<(), VaultError> {
         let leaves = (&self.intermediate, format!("sign/{LEAF_ROLE}"));
         let root = with_root.then(|| self.root_mount()).transpose()?;
@@ -424,7 +432,8 @@ impl VaultPki {
     }
 }
 
-/// Whether Consul gives its intermediates such a name. The trust domain cannot tell, because weft takes it over in a migration.
+/// Returns `true` if `common_name` matches Consul's naming scheme for intermediates. The trust domain cannot identify
+/// them, because weft adopts Consul's trust domain during a migration.
 pub(crate) fn is_issuer_of_consul(common_name: &str) -> bool {
     let has_prefix = ["pri-", "sec-"]
         .iter()

@@ -1,6 +1,6 @@
-//! Settings of a connection to Vault, in the spellings of Consul's files and of its API.
+//! Parses Vault connection settings, accepting the key spellings of both Consul's configuration files and its API.
 //!
-//! Owns: which keys there are, and which of them are credentials. Never: reads a file.
+//! Defines the valid keys and which of them are credentials. Does not read any files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,13 +12,13 @@ use weft_identity::Secret;
 
 use crate::login::VaultLogin;
 
-/// Keys whose values are never shown.
+/// Keys that hold credentials, which are always redacted.
 const CREDENTIALS: [&str; 4] = ["token", "jwt", "roleid", "secretid"];
 
-/// Where Vault is, and how to authenticate.
+/// The address of Vault and the credentials for authenticating to it.
 #[derive(Clone, Debug)]
 pub struct VaultSettings {
-    /// Without a final slash.
+    /// Base URL of Vault, without a trailing slash.
     pub(crate) address: String,
     pub(crate) credentials: VaultCredentials,
     pub(crate) namespace: String,
@@ -36,14 +36,14 @@ pub(crate) enum VaultCredentials {
 pub(crate) struct VaultTlsFiles {
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) ca_path: Option<PathBuf>,
-    /// Certificate and key of the client.
+    /// Paths of the client certificate and its private key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     pub(crate) server_name: Option<String>,
     pub(crate) skips_verification: bool,
 }
 
 impl VaultSettings {
-    /// Takes its keys out of `fields`.
+    /// Parses the connection settings, removing the consumed keys from `fields`.
     pub(crate) fn take(fields: &mut SettingFields) -> Result<Self, String> {
         let address = fields.required("address")?;
         let expected = "address must be a URL like https://vault.example:8200";
@@ -84,7 +84,7 @@ impl VaultSettings {
         })
     }
 
-    /// The host of the address, in lower case and without a final dot.
+    /// Returns the host of the Vault address, in lowercase and without a trailing dot.
     #[must_use]
     pub fn host(&self) -> String {
         let uri: Uri = self.address.parse().unwrap_or_default();
@@ -93,18 +93,18 @@ impl VaultSettings {
     }
 }
 
-/// A name without case and underscores, so that `RootPKIPath` is `root_pki_path`.
+/// Normalizes a key by lowercasing it and removing underscores, so that `RootPKIPath` matches `root_pki_path`.
 #[must_use]
 pub fn folded(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }
 
-/// Whether a key of the CA's settings for Vault is about the connection, and not about a mount.
+/// Returns `true` if `name` is a connection setting rather than a PKI mount setting.
 fn is_connection_key(name: &str) -> bool {
     !folded(name).contains("pki")
 }
 
-/// The settings as users may see them.
+/// Returns a copy of the settings with credentials removed, for display to users.
 #[must_use]
 pub fn without_credentials(settings: &Map<String, Value>) -> Map<String, Value> {
     fn shown(value: &Value) -> Value {
@@ -122,8 +122,8 @@ pub fn without_credentials(settings: &Map<String, Value>) -> Map<String, Value> 
         .collect()
 }
 
-/// Gives settings that were read and written back the credentials of the `stored` ones. With any change of the
-/// connection they get none: it could lead to another server.
+/// Restores the `stored` credentials into settings that a user read in redacted form and wrote back. Credentials are
+/// not restored if any connection setting changed, because they could then be sent to a different server.
 #[must_use]
 pub fn with_stored_credentials(
     mut written: Map<String, Value>,
@@ -142,11 +142,11 @@ pub fn with_stored_credentials(
     written
 }
 
-/// The members of a block that have not been read yet, with their written names, by folded name.
+/// The unconsumed fields of a settings block. Maps each normalized name to the original name and the value.
 pub(crate) struct SettingFields(BTreeMap<String, (String, Value)>);
 
 impl SettingFields {
-    /// HCL has a list of objects for a block.
+    /// Collects the fields of a block, given either as an object or, as in HCL, as a list of objects.
     pub(crate) fn of(value: &Value) -> Option<Self> {
         let blocks = match value {
             Value::Array(blocks) => blocks.as_slice(),
@@ -192,7 +192,8 @@ impl SettingFields {
         Ok(self.text(name)?.map(PathBuf::from))
     }
 
-    /// A path of Vault's API, without slashes at its ends. Without `default`, it is required.
+    /// Reads and validates a Vault API path, trimming leading and trailing slashes. The setting is required if
+    /// `default` is `None`.
     pub(crate) fn api_path(&mut self, name: &str, default: Option<&str>) -> Result<String, String> {
         let text = self.text(name)?.or_else(|| default.map(str::to_owned));
         let text = text.ok_or_else(|| format!("{name} is missing"))?;
@@ -222,14 +223,14 @@ impl SettingFields {
         block.transpose()
     }
 
-    /// Drops keys that have no effect here.
+    /// Removes the given keys, so that they are accepted but ignored.
     pub(crate) fn ignore(&mut self, names: &[&str]) {
         for name in names {
             self.take(name);
         }
     }
 
-    /// Refuses the keys that were not read.
+    /// Returns an error if any key has not been consumed.
     pub(crate) fn finish(self) -> Result<(), String> {
         match self.0.into_values().next() {
             Some((name, _)) => Err(format!("unknown key {name:?}")),

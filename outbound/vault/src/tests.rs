@@ -1,4 +1,5 @@
-//! Settings, and the client with a Vault in memory. `tests/python/hashicorp` has the real one.
+//! Tests for the settings and the client, using an in-memory Vault. See `tests/python/hashicorp` for tests against a
+//! real Vault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,11 +19,11 @@ use crate::pki::PkiSettings;
 use crate::settings::{SettingFields, VaultSettings, with_stored_credentials, without_credentials};
 use crate::transport::VaultTransport;
 
-/// Answers with the statuses and bodies of a list, and has a clock that stands still.
+/// A mock Vault that returns scripted responses. Also serves as a manually advanced clock.
 #[derive(Default)]
 struct ScriptedVault {
     responses: Mutex<Vec<(u16, Value)>>,
-    /// Paths and tokens.
+    /// The last path segment and the token of each received request.
     requests: Mutex<Vec<String>>,
     seconds: AtomicU64,
 }
@@ -89,7 +90,7 @@ async fn sign(client: &VaultClient) -> Result<Bytes, &'static str> {
 }
 
 #[tokio::test]
-async fn a_refused_token_is_replaced_by_a_login_but_not_at_once_again() {
+async fn rejected_token_triggers_login_subject_to_backoff() {
     let (vault, client) = ScriptedVault::client(approle());
     let ok = (200, Value::Null);
     let forbidden = (403, Value::Null);
@@ -113,7 +114,7 @@ async fn a_refused_token_is_replaced_by_a_login_but_not_at_once_again() {
 }
 
 #[tokio::test]
-async fn each_failure_has_its_reason() {
+async fn failures_map_to_expected_reason_ids() {
     let (vault, client) = ScriptedVault::client(json!({"token": "t"}));
     let forbidden = (403, Value::Null);
     for (responses, reason) in [
@@ -141,7 +142,7 @@ async fn each_failure_has_its_reason() {
 }
 
 #[tokio::test]
-async fn a_token_is_renewed_and_then_replaced_or_reported() {
+async fn token_is_renewed_until_max_ttl_then_replaced_or_reported_expiring() {
     let left = |ttl: u64| {
         (
             200,
@@ -174,7 +175,7 @@ async fn a_token_is_renewed_and_then_replaced_or_reported() {
 }
 
 #[test]
-fn only_the_primary_datacenter_needs_the_mount_of_the_root() {
+fn root_pki_path_is_optional_until_root_is_required() {
     let settings =
         json!({"address": "https://vault:8200", "token": "t", "intermediate_pki_path": "int"});
     let parsed = PkiSettings::parse(&settings.to_string()).unwrap();
@@ -185,7 +186,7 @@ fn only_the_primary_datacenter_needs_the_mount_of_the_root() {
 }
 
 #[test]
-fn intermediates_of_consul_are_recognized_by_name() {
+fn consul_intermediates_are_recognized_by_common_name() {
     for (name, expected) in [
         ("pri-1kq3x.vault.ca.7d3b1c52.consul", true),
         ("sec-1kq3x.vault.ca.7d3b1c52.consul", true),
@@ -196,7 +197,7 @@ fn intermediates_of_consul_are_recognized_by_name() {
 }
 
 #[test]
-fn a_wrong_setting_is_named() {
+fn invalid_settings_produce_descriptive_errors() {
     for (more, expected) in [
         (json!({"token": "t"}), ""),
         (json!({"AuthMethod": {"Type": "cert"}}), ""),
@@ -241,7 +242,7 @@ fn a_wrong_setting_is_named() {
 }
 
 #[test]
-fn credentials_are_hidden_and_stay_with_their_address() {
+fn credentials_are_redacted_and_not_reused_when_address_changes() {
     let stored = json!({"address": "https://a", "root_pki_path": "one", "auth_method": [{"type": "approle", "params": {"role_id": "planted", "secret_id": "planted"}}]});
     let stored = stored.as_object().unwrap();
     let mut shown = without_credentials(stored);
@@ -255,7 +256,7 @@ fn credentials_are_hidden_and_stay_with_their_address() {
 }
 
 #[test]
-fn only_a_file_with_one_credential_is_sent() {
+fn credential_file_must_contain_single_token() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("credential");
     for (text, is_jwt, expected) in [

@@ -1,4 +1,4 @@
-//! Vault's transit engine, which encrypts small secrets with a key that stays in Vault.
+//! Client for Vault's transit engine, which encrypts small secrets with a key that never leaves Vault.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::client::{VaultClient, VaultRequest, data_text};
 use crate::error::{VaultError, VaultFault};
 use crate::settings::{SettingFields, VaultSettings};
 
-/// `sealing_key_vault` of an agent's configuration.
+/// The `sealing_key_vault` block of the agent configuration.
 #[derive(Clone, Debug)]
 pub struct TransitSettings {
     pub connection: VaultSettings,
@@ -21,7 +21,7 @@ pub struct TransitSettings {
 }
 
 impl TransitSettings {
-    /// Errors: the key that is wrong.
+    /// Parses the settings from JSON. On failure, the error message names the invalid key.
     pub fn parse(json: &str) -> Result<Self, String> {
         let mut fields = SettingFields::parse(json)?;
         let settings = Self {
@@ -33,7 +33,7 @@ impl TransitSettings {
     }
 }
 
-/// A key of the transit engine.
+/// Handle to an encryption key in Vault's transit engine.
 pub struct TransitKey {
     client: VaultClient,
     settings: TransitSettings,
@@ -46,9 +46,11 @@ impl TransitKey {
         Self { client, settings }
     }
 
-    /// Encrypts with the newest version of the key.
+    /// Encrypts `secret` with the latest version of the key.
     ///
-    /// Errors: [`VaultError`].
+    /// # Errors
+    ///
+    /// Returns a [`VaultError`] if the request fails.
     pub async fn encrypt(&self, secret: &[u8]) -> Result<String, VaultError> {
         let body = json!({"plaintext": STANDARD.encode(secret)});
         let path = self.path("encrypt");
@@ -61,7 +63,12 @@ impl TransitKey {
         )
     }
 
-    /// Errors: [`VaultError`]; [`VaultFault::Refused`] if this key cannot decrypt it.
+    /// Decrypts `ciphertext` with this key.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`VaultError`] if the request fails. The fault is [`VaultFault::Refused`] if this key cannot decrypt
+    /// the ciphertext.
     pub async fn decrypt(&self, ciphertext: &str) -> Result<Secret<Vec<u8>>, VaultError> {
         let path = self.path("decrypt");
         let body = json!({"ciphertext": ciphertext});

@@ -1,6 +1,7 @@
-//! The way of a request to Vault over the network.
+//! Network transport for requests to Vault.
 //!
-//! Owns: TLS by the operator's files. They are read for each connection, so that renewed ones need no restart.
+//! TLS is configured from files supplied by the operator. The files are read for each connection, so certificates can
+//! be renewed without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use crate::settings::VaultTlsFiles;
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Sends requests to Vault. Replaced in tests by one in memory.
+/// Sends requests to Vault. Tests replace it with an in-memory implementation.
 #[async_trait]
 pub(crate) trait VaultTransport: Send + Sync {
-    /// Errors: why there is no response.
+    /// Sends one request. Returns an error message if no response was received.
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String>;
 }
 
