@@ -176,7 +176,7 @@ impl ServerClient {
     }
 
     /// Sends one of the agent's internal calls.
-    pub(crate) async fn own_call(
+    pub(crate) async fn internal_call(
         &self,
         call: ServerCall,
     ) -> Result<ServerResponse, ServerCallError> {
@@ -186,7 +186,7 @@ impl ServerClient {
     }
 
     /// Sends an internal call to the server at `address`, without retries or failover.
-    pub(crate) async fn own_call_to(
+    pub(crate) async fn internal_call_to(
         &self,
         address: &str,
         mut call: ServerCall,
@@ -355,11 +355,11 @@ impl ServerClient {
             Ok(connection) => connection,
             Err(why) => return CallAttempt::Retry { why, sent: false },
         };
-        self.send_alone(address, &connection, call).await
+        self.send_unbatched(address, &connection, call).await
     }
 
     /// Sends the call as a separate HTTP/2 request, without batching.
-    async fn send_alone(
+    async fn send_unbatched(
         &self,
         address: &str,
         connection: &ServerConnection,
@@ -420,7 +420,7 @@ impl ServerClient {
         safe: bool,
         limit: ResponseTimeout,
     ) -> Result<R, SendFailure> {
-        let is_prompt = !matches!(limit, ResponseTimeout::Blocking(_));
+        let is_non_blocking = !matches!(limit, ResponseTimeout::Blocking(_));
         let usual = self.inner.config.hold_timeout + self.inner.config.answer_limit;
         let limit = match limit {
             ResponseTimeout::Ordinary => usual,
@@ -428,11 +428,11 @@ impl ServerClient {
             ResponseTimeout::Unlimited => Duration::MAX,
         };
         let lost = connection.lost.clone();
-        let pulse = connection.pulse();
+        let liveness_checker = connection.liveness_checker();
         // Only non-blocking calls probe the server. Blocking calls are notified when a probe fails.
         let silent = async {
-            if is_prompt {
-                pulse.wait_until_silent().await
+            if is_non_blocking {
+                liveness_checker.wait_until_silent().await
             } else {
                 std::future::pending().await
             }

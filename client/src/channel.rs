@@ -90,8 +90,8 @@ impl tower::Service<Request<Body>> for ServerChannel {
                 limit,
             };
             let answer = match only {
-                Some(address) => client.own_call_to(&address, call).await,
-                None => client.own_call(call).await,
+                Some(address) => client.internal_call_to(&address, call).await,
+                None => client.internal_call(call).await,
             };
             answer.map(|answer| answer.response)
         })

@@ -34,7 +34,7 @@ pub(crate) struct ServerConnection {
     pub(crate) lost: CancellationToken,
     /// Stream that batches several small requests into one message.
     pub(crate) requests: SharedRequestStream,
-    pulse: ServerLiveness,
+    liveness_checker: ServerLiveness,
 }
 
 /// The reason that a request received no response.
@@ -68,7 +68,7 @@ impl ServerConnection {
             ended.cancel();
         });
         Ok(Self {
-            pulse: ServerLiveness::new(sender.clone()),
+            liveness_checker: ServerLiveness::new(sender.clone()),
             sender,
             lost,
             requests: SharedRequestStream::default(),
@@ -76,8 +76,8 @@ impl ServerConnection {
     }
 
     /// Returns the liveness checker for this connection's server.
-    pub(crate) fn pulse(&self) -> ServerLiveness {
-        self.pulse.clone()
+    pub(crate) fn liveness_checker(&self) -> ServerLiveness {
+        self.liveness_checker.clone()
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -96,7 +96,7 @@ impl ServerConnection {
             return Err(SendFailure::NotSent(describe(&cause)));
         }
         let answered = self.sender.try_send_request(request).await;
-        self.pulse.record_response();
+        self.liveness_checker.record_response();
         answered.map_err(|mut failed| {
             let unsent = failed.take_message().is_some() || was_refused(failed.error());
             let text = describe(failed.error());

@@ -364,9 +364,9 @@ mod tests {
     use crate::views::SubscriptionReplies;
 
     /// A connector that fails every connection attempt.
-    struct CutOff;
+    struct UnreachableConnector;
 
-    impl DatacenterConnector for CutOff {
+    impl DatacenterConnector for UnreachableConnector {
         fn dial(&self, _datacenter: &str, _address: &str) -> BoxFuture<'static, DialResult> {
             async { Err(io::ErrorKind::ConnectionRefused.into()) }.boxed()
         }
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[async_trait::async_trait]
-    impl SubscriptionStreams for CutOff {
+    impl SubscriptionStreams for UnreachableConnector {
         async fn subscribe(
             &self,
             _requests: mpsc::Receiver<v1::SubscribeRequest>,
@@ -417,7 +417,7 @@ mod tests {
             clock: Arc::new(SystemClock::new()),
             stop: CancellationToken::new(),
         };
-        let all = RemoteDatacenters::new(config, Arc::new(CutOff));
+        let all = RemoteDatacenters::new(config, Arc::new(UnreachableConnector));
         assert_eq!(DatacenterDirectory::names(&all), None);
         let mut changes = all.list_changes();
         let mut has_changed = || {

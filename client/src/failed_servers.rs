@@ -24,7 +24,8 @@ pub(crate) async fn probe_failed_servers(pool: &Arc<ServerPool>) {
         let reported = changes.borrow_and_update().clone();
         let round = async {
             let probes = reported.failed.iter().map(|server| async {
-                let is_usable = is_needed(pool, &reported, server) && answers(pool, server).await;
+                let is_usable =
+                    is_needed(pool, &reported, server) && responds_to_probe(pool, server).await;
                 pool.set_failed_server_usable(server, is_usable);
             });
             join_all(probes).await;
@@ -44,12 +45,12 @@ fn is_needed(pool: &ServerPool, reported: &ReportedServers, server: &ServerAddre
     is_connected(server) || !reported.alive.iter().any(is_connected)
 }
 
-async fn answers(pool: &Arc<ServerPool>, server: &ServerAddress) -> bool {
+async fn responds_to_probe(pool: &Arc<ServerPool>, server: &ServerAddress) -> bool {
     let connecting = tokio::time::timeout(CONNECT_TIMEOUT, pool.connection(&server.address));
     let Ok(Ok(connection)) = connecting.await else {
         return false;
     };
     // A busy server may miss one probe.
-    let liveness = connection.pulse();
+    let liveness = connection.liveness_checker();
     liveness.probe().await || liveness.probe().await
 }

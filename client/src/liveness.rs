@@ -74,12 +74,12 @@ impl ServerLiveness {
         if let Some(probe) = &state.probe {
             return probe.clone();
         }
-        let pulse = self.clone();
+        let liveness_checker = self.clone();
         // Spawn a task, so that other callers still receive the result if the first caller is cancelled.
         let probing = tokio::spawn(async move {
-            let answered = tokio::time::timeout(PROBE_LIMIT, pulse.send_probe()).await;
+            let answered = tokio::time::timeout(PROBE_LIMIT, liveness_checker.send_probe()).await;
             let is_alive = answered.unwrap_or(false);
-            let mut state = pulse.state.lock();
+            let mut state = liveness_checker.state.lock();
             state.probe = None;
             if is_alive {
                 state.last_response = Instant::now();

@@ -98,11 +98,11 @@ impl NodeCache {
 
     /// Pins the rows of the local node so that they are never evicted.
     pub(crate) fn keep_forever(&self, node: &str) {
-        const FOR_EVER: usize = usize::MAX / 2;
+        const PINNED_COUNT: usize = usize::MAX / 2;
         let mut wanted = self.users.lock();
         let count = wanted.entry(node.to_ascii_lowercase()).or_default();
-        if *count < FOR_EVER {
-            *count += FOR_EVER;
+        if *count < PINNED_COUNT {
+            *count += PINNED_COUNT;
         }
     }
 
@@ -215,22 +215,19 @@ mod tests {
 
     #[test]
     fn cached_node_rows_are_readable_as_catalog_state() {
-        let mirror = NodeCache::default();
-        mirror.take("C1", reply(10, &["web", "db"]));
-        let state = mirror.state();
+        let cache = NodeCache::default();
+        cache.take("C1", reply(10, &["web", "db"]));
+        let state = cache.state();
         let trace = ReadTrace::off();
         let reader = state.read(&trace);
         assert_eq!(reader.node("c1").rows.unwrap().address, "127.0.0.1");
         assert_eq!(reader.node_services("c1").rows.len(), 2);
         assert_eq!(reader.checks_of_node("c1").rows.len(), 2);
-        assert_eq!(mirror.nodes(), 7);
-        mirror.take("c1", reply(11, &["web"]));
-        assert_eq!(
-            mirror.state().read(&trace).node_services("c1").rows.len(),
-            1
-        );
+        assert_eq!(cache.nodes(), 7);
+        cache.take("c1", reply(11, &["web"]));
+        assert_eq!(cache.state().read(&trace).node_services("c1").rows.len(), 1);
         let known = || {
-            mirror
+            cache
                 .state()
                 .read(&ReadTrace::off())
                 .node("c1")
@@ -238,30 +235,30 @@ mod tests {
                 .is_some()
         };
         for _ in 0..2 {
-            mirror.add_user("c1");
+            cache.add_user("c1");
         }
-        mirror.remove_user("C1");
+        cache.remove_user("C1");
         assert!(known(), "another still wants it");
-        mirror.remove_user("c1");
+        cache.remove_user("c1");
         assert!(!known());
-        mirror.keep_forever("c1");
-        mirror.add_user("c1");
-        mirror.take("c1", reply(12, &["web"]));
-        mirror.remove_user("c1");
+        cache.keep_forever("c1");
+        cache.add_user("c1");
+        cache.take("c1", reply(12, &["web"]));
+        cache.remove_user("c1");
         assert!(known(), "the agent's own node stays");
     }
 
     #[test]
     fn update_wakes_node_watchers() {
-        let mirror = NodeCache::default();
-        mirror.take("c1", reply(10, &["web"]));
+        let cache = NodeCache::default();
+        cache.take("c1", reply(10, &["web"]));
         let trace = ReadTrace::on();
-        let _ = mirror.state().read(&trace).checks_of_node("c1");
-        let mut woken = Box::pin(mirror.hub().watch(&trace.into_topics()));
+        let _ = cache.state().read(&trace).checks_of_node("c1");
+        let mut woken = Box::pin(cache.hub().watch(&trace.into_topics()));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        mirror.take("c1", reply(10, &["web"]));
+        cache.take("c1", reply(10, &["web"]));
         assert!(woken.as_mut().poll(&mut context).is_pending());
-        mirror.take("c1", reply(12, &["web", "db"]));
+        cache.take("c1", reply(12, &["web", "db"]));
         assert!(woken.as_mut().poll(&mut context).is_ready());
     }
 }

@@ -137,7 +137,7 @@ impl ServerPool {
         let slot = {
             let mut slots = self.slots.lock();
             match slots.get(address) {
-                Some(slot) if is_good(slot) => slot.clone(),
+                Some(slot) if is_open_or_pending(slot) => slot.clone(),
                 _ => {
                     let slot = self.begin(address.to_owned());
                     slots.insert(address.to_owned(), slot.clone());
@@ -229,7 +229,7 @@ impl ServerPool {
 }
 
 /// Returns `true` if the connection is open or still being opened.
-fn is_good(slot: &ConnectionSlot) -> bool {
+fn is_open_or_pending(slot: &ConnectionSlot) -> bool {
     slot.peek().is_none_or(is_usable)
 }
 

@@ -21,7 +21,7 @@ use crate::shared_request_state::LargeReads;
 
 /// Interval between reshuffles of the server order, extended by up to 50% jitter. Reshuffling gives restarted servers
 /// their share of agents. The Consul docs specify at least two minutes.
-const REBALANCE_EVERY: Duration = Duration::from_secs(120);
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Returns the current secret of the agent token, or an empty string if there is no token. The token may change at
 /// runtime.
@@ -142,8 +142,13 @@ impl ServerClient {
     pub async fn run(self, stop: CancellationToken) {
         let rebalancing = async {
             loop {
-                let more = self.inner.pool.servers.lock().jitter(REBALANCE_EVERY / 2);
-                tokio::time::sleep(REBALANCE_EVERY + more).await;
+                let more = self
+                    .inner
+                    .pool
+                    .servers
+                    .lock()
+                    .jitter(REBALANCE_INTERVAL / 2);
+                tokio::time::sleep(REBALANCE_INTERVAL + more).await;
                 self.rebalance().await;
             }
         };

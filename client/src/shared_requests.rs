@@ -177,7 +177,7 @@ async fn open_stream(connection: ServerConnection) {
             return;
         }
     };
-    let pulse = connection.pulse();
+    let liveness_checker = connection.liveness_checker();
     let accepts_writes = opened.metadata().contains_key(SHARED_WRITES_METADATA);
     let mut replies = opened.into_inner();
     connection.requests.opened(queue, accepts_writes);
@@ -195,7 +195,7 @@ async fn open_stream(connection: ServerConnection) {
             }
         };
         let Some(Ok(message)) = message else { break };
-        pulse.record_response();
+        liveness_checker.record_response();
         unanswered.finish(message.replies);
         if message.is_last {
             return unanswered.end(true);
@@ -324,13 +324,13 @@ impl OutgoingRequests {
             }
         };
         self.first = Some(first);
-        self.wait_for_others().await;
+        self.wait_for_more_requests().await;
         let message = self.gather();
         Some((message, self))
     }
 
     /// Waits briefly so that more requests can be added to the batch.
-    async fn wait_for_others(&self) {
+    async fn wait_for_more_requests(&self) {
         let unanswered = &self.unanswered;
         match unanswered.len() {
             0 => {}

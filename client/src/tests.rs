@@ -51,7 +51,7 @@ impl Clock for TokioClock {
 enum ServerBehaviour {
     Answers,
     /// Refuses connections.
-    Away,
+    Unreachable,
     /// Rejects the connection because of a datacenter or CA mismatch.
     Declines,
     /// Accepts the request and closes the connection.
@@ -84,7 +84,7 @@ impl ServerDialer for Dialer {
         Box::pin(async move {
             net.dialed.fetch_add(1, Ordering::Relaxed);
             match net.servers.lock()[&address] {
-                ServerBehaviour::Away => return Err(io::ErrorKind::ConnectionRefused.into()),
+                ServerBehaviour::Unreachable => return Err(io::ErrorKind::ConnectionRefused.into()),
                 ServerBehaviour::Declines => return Err(io::ErrorKind::PermissionDenied.into()),
                 _ => {}
             }
@@ -102,9 +102,9 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
         let address = address.clone();
         let hung_up = hung_up.clone();
         async move {
-            let manner = net.servers.lock()[&address];
+            let behaviour = net.servers.lock()[&address];
             if request.uri().path() == crate::liveness::PROBE_PATH {
-                if manner == ServerBehaviour::Freezes {
+                if behaviour == ServerBehaviour::Freezes {
                     std::future::pending::<()>().await;
                 }
                 return Ok(Response::new(Full::default()));
@@ -118,7 +118,7 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
             }
             net.executed.lock().push(address.clone());
             let (head, body) = request.into_parts();
-            match manner {
+            match behaviour {
                 ServerBehaviour::HangsUp => {
                     hung_up.cancel();
                     // Do not respond before the connection is closed.
@@ -129,10 +129,10 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
             }
             let body = body.collect().await.unwrap().to_bytes();
             let mut response = Response::new(Full::new(body));
-            if manner == ServerBehaviour::IsSlow {
+            if behaviour == ServerBehaviour::IsSlow {
                 tokio::time::sleep(Duration::from_secs(5)).await;
             }
-            let reason = match manner {
+            let reason = match behaviour {
                 ServerBehaviour::Stops => Some("raft.stopped"),
                 ServerBehaviour::HasNoLeader => Some("raft.no_leader"),
                 ServerBehaviour::LosesLeader => Some("raft.outcome_unknown"),
@@ -158,15 +158,17 @@ async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::Duplex
 }
 
 /// Creates a client and one test server per behavior. The client tries the servers in the given order.
-fn world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
+fn client_with_servers(behaviours: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
     let net = Arc::new(TestServers::default());
     let mut servers = Vec::new();
-    for (n, manner) in manners.iter().enumerate() {
+    for (n, behaviour) in behaviours.iter().enumerate() {
         let server = ServerAddress {
             address: format!("s{n}:8300"),
             name: format!("s{n}"),
         };
-        net.servers.lock().insert(server.address.clone(), *manner);
+        net.servers
+            .lock()
+            .insert(server.address.clone(), *behaviour);
         servers.push(server);
     }
     let config = ClientConfig {
@@ -224,7 +226,7 @@ async fn write(client: &ServerClient) -> Result<Bytes, ServerCallError> {
 
 #[tokio::test(start_paused = true)]
 async fn call_is_forwarded_unchanged() {
-    let (client, net) = world(&[ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Answers]);
     assert_eq!(read(&client).await.unwrap(), "/v1/kv/a%2Fb?raw&x=1");
     assert_eq!(write(&client).await.unwrap(), "value");
     assert_eq!(
@@ -236,7 +238,7 @@ async fn call_is_forwarded_unchanged() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_are_not_batched_for_older_servers() {
-    let (client, net) = world(&[ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Answers]);
     for _ in 0..10 {
         read(&client).await.unwrap();
     }
@@ -246,35 +248,35 @@ async fn reads_are_not_batched_for_older_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn unexecuted_request_is_retried_on_next_server() {
-    for manner in [
-        ServerBehaviour::Away,
+    for behaviour in [
+        ServerBehaviour::Unreachable,
         ServerBehaviour::Stops,
         ServerBehaviour::HasNoLeader,
     ] {
-        let (client, net) = world(&[manner, ServerBehaviour::Answers]);
-        assert_eq!(write(&client).await.unwrap(), "value", "{manner:?}");
+        let (client, net) = client_with_servers(&[behaviour, ServerBehaviour::Answers]);
+        assert_eq!(write(&client).await.unwrap(), "value", "{behaviour:?}");
         assert_eq!(net.executed.lock().last().unwrap(), "s1:8300");
         // Subsequent calls are sent to the server that responded.
         net.executed.lock().clear();
         write(&client).await.unwrap();
-        assert_eq!(*net.executed.lock(), ["s1:8300"], "{manner:?}");
+        assert_eq!(*net.executed.lock(), ["s1:8300"], "{behaviour:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn request_with_unknown_outcome_is_retried_only_if_idempotent() {
-    let (client, net) = world(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::Unknown(_)), "{error:?}");
     assert_eq!(*net.executed.lock(), ["s0:8300"]);
-    let (client, net) = world(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
     read(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300", "s1:8300"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_to_frozen_server_fail_instead_of_hanging() {
-    let (client, net) = world(&[ServerBehaviour::Freezes]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Freezes]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::Unknown(_)), "{error:?}");
     let error = read(&client).await.unwrap_err();
@@ -284,7 +286,7 @@ async fn calls_to_frozen_server_fail_instead_of_hanging() {
 
 #[tokio::test(start_paused = true)]
 async fn client_fails_over_from_unresponsive_server_within_two_seconds() {
-    let (client, net) = world(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
     let begun = tokio::time::Instant::now();
     // Also start a blocking call on the frozen server. It should fail over as well.
     let waiting = tokio::spawn({
@@ -311,7 +313,7 @@ async fn client_fails_over_from_unresponsive_server_within_two_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn client_waits_for_slow_server_instead_of_failing_over() {
-    let (client, net) = world(&[ServerBehaviour::IsSlow, ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::IsSlow, ServerBehaviour::Answers]);
     assert_eq!(write(&client).await.unwrap(), "value");
     read(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300", "s0:8300"]);
@@ -319,14 +321,16 @@ async fn client_waits_for_slow_server_instead_of_failing_over() {
 
 #[tokio::test(start_paused = true)]
 async fn client_fails_over_from_leaderless_server_or_returns_no_leader_error() {
-    let (client, net) = world(&[ServerBehaviour::LosesLeader, ServerBehaviour::Answers]);
+    let (client, net) =
+        client_with_servers(&[ServerBehaviour::LosesLeader, ServerBehaviour::Answers]);
     // The write may have been executed, so it is not retried. The next call is sent to another server.
     write(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300"]);
     read(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300", "s1:8300"]);
 
-    let (client, _) = world(&[ServerBehaviour::HasNoLeader, ServerBehaviour::HasNoLeader]);
+    let (client, _) =
+        client_with_servers(&[ServerBehaviour::HasNoLeader, ServerBehaviour::HasNoLeader]);
     let begun = tokio::time::Instant::now();
     let payload = CallPayload::Whole(Bytes::from_static(b"value"));
     let call = client.call(head(Method::PUT), payload, false, ResponseTimeout::Ordinary);
@@ -338,7 +342,7 @@ async fn client_fails_over_from_leaderless_server_or_returns_no_leader_error() {
 
 #[tokio::test(start_paused = true)]
 async fn call_fails_over_when_gossip_removes_server() {
-    let (client, net) = world(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Freezes, ServerBehaviour::Answers]);
     let reading = tokio::spawn({
         let client = client.clone();
         async move { read(&client).await }
@@ -359,7 +363,7 @@ async fn retries_stop_after_hold_timeout() {
     let net = Arc::new(TestServers::default());
     net.servers
         .lock()
-        .insert("s0:8300".into(), ServerBehaviour::Away);
+        .insert("s0:8300".into(), ServerBehaviour::Unreachable);
     let config = ClientConfig {
         hold_timeout: Duration::from_secs(7),
         answer_limit: Duration::from_secs(15),
@@ -398,7 +402,7 @@ async fn retries_stop_after_hold_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn client_backs_off_after_server_rejects_connection() {
-    let (client, net) = world(&[ServerBehaviour::Declines]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Declines]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::NotSent(_)), "{error:?}");
     // The call is retried for seven seconds, with at least two seconds between handshakes.
@@ -411,7 +415,7 @@ async fn client_backs_off_after_server_rejects_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_are_limited_and_cancellation_releases_permits() {
-    let (client, net) = world(&[ServerBehaviour::Freezes]);
+    let (client, net) = client_with_servers(&[ServerBehaviour::Freezes]);
     let waiting: Vec<_> = (0..2)
         .map(|_| {
             let client = client.clone();
@@ -438,10 +442,10 @@ async fn concurrent_calls_are_limited_and_cancellation_releases_permits() {
 
 #[tokio::test(start_paused = true)]
 async fn rebalance_selects_reachable_server() {
-    let (client, net) = world(&[
-        ServerBehaviour::Away,
+    let (client, net) = client_with_servers(&[
+        ServerBehaviour::Unreachable,
         ServerBehaviour::Answers,
-        ServerBehaviour::Away,
+        ServerBehaviour::Unreachable,
     ]);
     for _ in 0..10 {
         client.rebalance().await;
@@ -470,12 +474,13 @@ async fn call_to_specific_server_does_not_fail_over() {
         is_idempotent: true,
         limit: ResponseTimeout::Ordinary,
     };
-    let (client, net) = world(&[ServerBehaviour::Answers, ServerBehaviour::Answers]);
-    assert!(client.own_call_to("s1:8300", call()).await.is_ok());
+    let (client, net) = client_with_servers(&[ServerBehaviour::Answers, ServerBehaviour::Answers]);
+    assert!(client.internal_call_to("s1:8300", call()).await.is_ok());
     assert_eq!(*net.executed.lock(), ["s1:8300"]);
     assert_eq!(client.current_server().unwrap().address, "s0:8300");
-    let (client, net) = world(&[ServerBehaviour::Answers, ServerBehaviour::Away]);
-    let error = client.own_call_to("s1:8300", call()).await.err();
+    let (client, net) =
+        client_with_servers(&[ServerBehaviour::Answers, ServerBehaviour::Unreachable]);
+    let error = client.internal_call_to("s1:8300", call()).await.err();
     assert!(
         matches!(error, Some(ServerCallError::NotSent(_))),
         "{error:?}"
@@ -483,9 +488,11 @@ async fn call_to_specific_server_does_not_fail_over() {
     assert!(net.executed.lock().is_empty());
 }
 
-/// Like [`world`], but also spawns the client's background task and connects to the first server.
-async fn running_world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
-    let (client, net) = world(manners);
+/// Like [`client_with_servers`], but also spawns the client's background task and connects to the first server.
+async fn running_client_with_servers(
+    behaviours: &[ServerBehaviour],
+) -> (ServerClient, Arc<TestServers>) {
+    let (client, net) = client_with_servers(behaviours);
     tokio::spawn(
         client
             .clone()
@@ -507,15 +514,15 @@ fn report(client: &ServerClient, alive: &[u8], failed: &[u8]) {
     });
 }
 
-async fn pass_seconds(seconds: u64) {
+async fn sleep_seconds(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn responsive_server_is_still_used_after_gossip_marks_it_failed() {
-    let (client, net) = running_world(&[ServerBehaviour::IsSlow]).await;
+    let (client, net) = running_client_with_servers(&[ServerBehaviour::IsSlow]).await;
     let (in_flight, ()) = tokio::join!(write(&client), async {
-        pass_seconds(1).await;
+        sleep_seconds(1).await;
         report(&client, &[], &[0]);
     });
     in_flight.unwrap();
@@ -530,23 +537,23 @@ async fn responsive_server_is_still_used_after_gossip_marks_it_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_server_is_used_only_while_responding_to_probes() {
-    let (client, net) = running_world(&[ServerBehaviour::Answers]).await;
-    let behave = |manner| net.servers.lock().insert("s0:8300".into(), manner);
+    let (client, net) = running_client_with_servers(&[ServerBehaviour::Answers]).await;
+    let behave = |behaviour| net.servers.lock().insert("s0:8300".into(), behaviour);
     behave(ServerBehaviour::Freezes);
     report(&client, &[], &[0]);
-    pass_seconds(3).await;
+    sleep_seconds(3).await;
     let begun = tokio::time::Instant::now();
     assert_eq!(write(&client).await, Err(ServerCallError::NoServers));
     assert_eq!(begun.elapsed(), Duration::ZERO);
 
     behave(ServerBehaviour::Answers);
-    pass_seconds(3).await;
+    sleep_seconds(3).await;
     write(&client).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn live_servers_are_preferred_over_failed_servers() {
-    let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
+    let (client, net) = running_client_with_servers(&[ServerBehaviour::Answers; 2]).await;
     report(&client, &[1], &[0]);
     write(&client).await.unwrap();
     assert_eq!(*net.executed.lock(), ["s0:8300", "s1:8300"]);
@@ -554,21 +561,21 @@ async fn live_servers_are_preferred_over_failed_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_servers_are_not_dialed_while_live_server_is_connected() {
-    let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
+    let (client, net) = running_client_with_servers(&[ServerBehaviour::Answers; 2]).await;
     report(&client, &[0], &[1]);
-    pass_seconds(600).await;
+    sleep_seconds(600).await;
     assert_eq!(net.dialed.load(Ordering::Relaxed), 1);
     assert_eq!(client.known_servers(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_wait_for_server_discovery_only_during_startup() {
-    let (client, _) = world(&[ServerBehaviour::Answers]);
+    let (client, _) = client_with_servers(&[ServerBehaviour::Answers]);
     let begun = tokio::time::Instant::now();
     report(&client, &[], &[]);
     client.expect_servers();
     let (first, ()) = tokio::join!(write(&client), async {
-        pass_seconds(1).await;
+        sleep_seconds(1).await;
         report(&client, &[0], &[]);
     });
     first.unwrap();

@@ -170,7 +170,7 @@ pub(super) struct ServerContact {
     /// Time at which the connected server was last known to be in contact with the leader.
     last_contact: AtomicI64,
     /// Time at which the agent lost contact with all servers, or [`NEVER`] while connected.
-    alone_since: AtomicI64,
+    disconnected_since: AtomicI64,
     /// The cluster ID, restore epoch and index that the views are synced to.
     frontier: Mutex<(String, u64, u64)>,
 }
@@ -181,7 +181,7 @@ impl Default for ServerContact {
             open: AtomicBool::new(false),
             leader: AtomicBool::new(false),
             last_contact: AtomicI64::new(NEVER),
-            alone_since: AtomicI64::new(NEVER),
+            disconnected_since: AtomicI64::new(NEVER),
             frontier: Mutex::default(),
         }
     }
@@ -212,7 +212,7 @@ impl ServerContact {
             self.last_contact.store(now, Ordering::SeqCst);
         }
         self.open.store(true, Ordering::SeqCst);
-        self.alone_since.store(NEVER, Ordering::SeqCst);
+        self.disconnected_since.store(NEVER, Ordering::SeqCst);
         other
     }
 
@@ -222,15 +222,18 @@ impl ServerContact {
     }
 
     /// Records that no server is reachable. Returns `true` only on the first call of an outage.
-    pub(super) fn mark_alone(&self, since: i64) -> bool {
-        let known =
-            self.alone_since
-                .compare_exchange(NEVER, since, Ordering::SeqCst, Ordering::SeqCst);
+    pub(super) fn mark_disconnected(&self, since: i64) -> bool {
+        let known = self.disconnected_since.compare_exchange(
+            NEVER,
+            since,
+            Ordering::SeqCst,
+            Ordering::SeqCst,
+        );
         known.is_ok()
     }
 
-    pub(super) fn alone_since(&self) -> Option<i64> {
-        Some(self.alone_since.load(Ordering::SeqCst)).filter(|since| *since != NEVER)
+    pub(super) fn disconnected_since(&self) -> Option<i64> {
+        Some(self.disconnected_since.load(Ordering::SeqCst)).filter(|since| *since != NEVER)
     }
 
     /// Records that all views contain every change up to `index` and were in sync with the leader at `last_contact`.

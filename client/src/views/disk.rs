@@ -33,7 +33,7 @@ const CONTACT: &str = "contact";
 /// Delay between a change and writing it, so that several changes are written together.
 const WRITE_AFTER: Duration = Duration::from_secs(2);
 /// Minimum interval between writes of the contact file. The file is also written at shutdown.
-const CONTACT_EVERY: Duration = Duration::from_secs(60);
+const CONTACT_WRITE_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of bytes of changes that may always be appended to a view's file, even if the view is small.
 const APPENDED_BYTES_MIN: usize = 64 << 10;
 /// Maximum size of the changes buffered for a view while the disk is slow. Above this limit, the whole file is
@@ -238,7 +238,7 @@ impl ViewStore {
             let Some(view) = pending.view.upgrade() else {
                 continue;
             };
-            let as_of = wall_of(inner, view.as_of(&inner.contact));
+            let as_of = to_wall_millis(inner, view.as_of(&inner.contact));
             let appended = size.zip(pending.changes).and_then(|(size, changes)| {
                 self.append(&file, size, &view_file::encode_changes(changes, as_of))
             });
@@ -289,7 +289,7 @@ impl ViewStore {
             .filter(|view| !view.is_live() || !files.contains_key(&file_of(&view.topic)));
         let stored = StoredContact {
             cluster_id: contact.frontier().0,
-            at_millis: wall_of(inner, contact.last_contact()),
+            at_millis: to_wall_millis(inner, contact.last_contact()),
             behind: behind.map(|view| file_of(&view.topic)).collect(),
             cluster_version: CLUSTER_VERSION_MAX,
         };
@@ -302,7 +302,7 @@ impl ViewStore {
 pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: CancellationToken) {
     let Some(disk) = &inner.disk else { return };
     inner.metrics.damaged.inc_by(*disk.damaged.lock());
-    let mut contact = tokio::time::interval(CONTACT_EVERY);
+    let mut contact = tokio::time::interval(CONTACT_WRITE_INTERVAL);
     let mut is_contact_due = true;
     loop {
         let stopped = tokio::select! {
@@ -344,7 +344,7 @@ pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: Cancellat
     }
 }
 
-fn wall_of(inner: &CatalogViewsInner, monotonic: i64) -> u64 {
+fn to_wall_millis(inner: &CatalogViewsInner, monotonic: i64) -> u64 {
     let age = inner.now().saturating_sub(monotonic).max(0);
     let wall = inner.clock.wall().get();
     wall.saturating_sub(u64::try_from(age).unwrap_or(0))

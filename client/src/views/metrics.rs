@@ -158,7 +158,7 @@ impl Collector for ViewCollector {
             "Age of the oldest view: time since it last matched the servers' state",
             seconds(oldest),
         )?;
-        let alone = inner.contact.alone_since();
+        let alone = inner.contact.disconnected_since();
         gauge(
             "weft_autonomy_seconds",
             "Time since the views were last kept up to date by a server; 0 while one does it",

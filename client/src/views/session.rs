@@ -30,25 +30,25 @@ use super::{CatalogViewsInner, SubscriptionReplies, SubscriptionStreams, ViewUna
 const REQUESTS_MAX: usize = 64;
 /// Time without a message after which the server is considered unreachable. A healthy server sends a bookmark every
 /// second.
-const SILENCE: Duration = Duration::from_secs(4);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for opening a stream.
-const BEGIN: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff before reopening a stream. Up to 50% jitter is added to each delay.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum age of a stream, extended by up to 50% jitter. Reopening streams periodically gives restarted servers their
 /// share of agents.
 const STREAM_AGE: Duration = Duration::from_mins(20);
 /// The agent switches to another server when the current server has had no leader for this long.
-const LEADERLESS: Duration = Duration::from_millis(1_500);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Minimum and maximum backoff between server switches when the next server has no leader either, because the whole
 /// cluster may be leaderless.
-const STAY: Duration = Duration::from_secs(2);
-const STAY_MAX: Duration = Duration::from_secs(60);
+const SWITCH_BACKOFF_MIN: Duration = Duration::from_secs(2);
+const SWITCH_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Minimum and maximum interval for housekeeping: removing idle views, retrying rejected views and detecting a new
 /// agent token. Housekeeping normally runs on the first message after the minimum interval, which avoids a separate
 /// wakeup.
-const TIDY_AFTER_MIN: Duration = Duration::from_millis(800);
-const TIDY_AFTER_MAX: Duration = Duration::from_millis(1_250);
+const HOUSEKEEPING_INTERVAL_MIN: Duration = Duration::from_millis(800);
+const HOUSEKEEPING_INTERVAL_MAX: Duration = Duration::from_millis(1_250);
 
 /// Delay before requesting a view again after its full content could not be read.
 const UNREADABLE_PAUSE_MILLIS: u64 = 5_000;
@@ -132,7 +132,7 @@ fn log_no_server(inner: &CatalogViewsInner, why: &str) {
     let since = known.map(|view| view.as_of(&inner.contact)).max();
     if inner
         .contact
-        .mark_alone(since.unwrap_or_else(|| inner.now()))
+        .mark_disconnected(since.unwrap_or_else(|| inner.now()))
     {
         inner.metrics.losses.inc();
         let views = views.len();
@@ -144,9 +144,9 @@ fn log_no_server(inner: &CatalogViewsInner, why: &str) {
 #[derive(Debug, Default)]
 struct LeaderSearch {
     /// Time at which the current server was first seen without a leader.
-    without: Option<Duration>,
-    left_at: Option<Duration>,
-    stay: Duration,
+    leaderless_since: Option<Duration>,
+    switched_at: Option<Duration>,
+    switch_backoff: Duration,
 }
 
 impl LeaderSearch {
@@ -156,15 +156,17 @@ impl LeaderSearch {
             *self = Self::default();
             return false;
         }
-        let without = *self.without.get_or_insert(now);
-        let stays = self.left_at.is_some_and(|at| now < at + self.stay);
-        if stays || now < without + LEADERLESS {
+        let leaderless_since = *self.leaderless_since.get_or_insert(now);
+        let is_backing_off = self
+            .switched_at
+            .is_some_and(|at| now < at + self.switch_backoff);
+        if is_backing_off || now < leaderless_since + LEADERLESS_TIMEOUT {
             return false;
         }
         *self = Self {
-            without: None,
-            left_at: Some(now),
-            stay: (self.stay * 2).clamp(STAY, STAY_MAX),
+            leaderless_since: None,
+            switched_at: Some(now),
+            switch_backoff: (self.switch_backoff * 2).clamp(SWITCH_BACKOFF_MIN, SWITCH_BACKOFF_MAX),
         };
         true
     }
@@ -251,15 +253,17 @@ impl<'a> ViewSession<'a> {
         };
         // This cannot fail, because the channel is new and empty.
         let _ = requests.try_send(request(Request::Open(open)));
-        let begun = tokio::time::timeout(BEGIN, self.streams.subscribe(sent)).await;
+        let begun = tokio::time::timeout(OPEN_TIMEOUT, self.streams.subscribe(sent)).await;
         let mut replies = match begun {
             Ok(Ok(replies)) => replies,
             Ok(Err(why)) => return ViewSessionEnd::Lost(why),
             Err(_) => {
-                return ViewSessionEnd::Lost(format!("no stream was opened within {BEGIN:?}"));
+                return ViewSessionEnd::Lost(format!(
+                    "no stream was opened within {OPEN_TIMEOUT:?}"
+                ));
             }
         };
-        match tokio::time::timeout(BEGIN, replies.next()).await {
+        match tokio::time::timeout(OPEN_TIMEOUT, replies.next()).await {
             Ok(Some(Ok(v1::SubscribeReply {
                 reply: Some(Reply::Opened(opened)),
             }))) => self.open(&opened),
@@ -281,17 +285,18 @@ impl<'a> ViewSession<'a> {
         let age = STREAM_AGE + Duration::from_millis(self.rng.random_range(0..=half));
         let mut old = std::pin::pin!(tokio::time::sleep(age));
         let mut received_at = Instant::now();
-        let mut tidied_at = Instant::now();
-        let mut timer = std::pin::pin!(tokio::time::sleep(TIDY_AFTER_MAX));
+        let mut housekeeping_at = Instant::now();
+        let mut timer = std::pin::pin!(tokio::time::sleep(HOUSEKEEPING_INTERVAL_MAX));
         loop {
-            if tidied_at.elapsed() >= TIDY_AFTER_MIN {
-                if let Some(end) = self.tidy() {
+            if housekeeping_at.elapsed() >= HOUSEKEEPING_INTERVAL_MIN {
+                if let Some(end) = self.run_housekeeping() {
                     return end;
                 }
-                tidied_at = Instant::now();
+                housekeeping_at = Instant::now();
                 // Replace the timer instead of calling `reset`, which would still wake the runtime at the old deadline.
                 timer.set(tokio::time::sleep_until(
-                    (tidied_at + TIDY_AFTER_MAX).min(received_at + SILENCE),
+                    (housekeeping_at + HOUSEKEEPING_INTERVAL_MAX)
+                        .min(received_at + SILENCE_TIMEOUT),
                 ));
             }
             self.take_tasks();
@@ -316,18 +321,18 @@ impl<'a> ViewSession<'a> {
                 }
                 () = self.inner.changed.notified() => {}
                 () = &mut timer => {
-                    if received_at.elapsed() >= SILENCE {
+                    if received_at.elapsed() >= SILENCE_TIMEOUT {
                         self.streams.switch_server();
-                        return ViewSessionEnd::Lost(format!("the server was silent for {SILENCE:?}"));
+                        return ViewSessionEnd::Lost(format!("the server was silent for {SILENCE_TIMEOUT:?}"));
                     }
-                    timer.set(tokio::time::sleep(TIDY_AFTER_MAX));
+                    timer.set(tokio::time::sleep(HOUSEKEEPING_INTERVAL_MAX));
                 }
                 () = &mut old => return ViewSessionEnd::Old,
             }
         }
     }
 
-    fn tidy(&mut self) -> Option<ViewSessionEnd> {
+    fn run_housekeeping(&mut self) -> Option<ViewSessionEnd> {
         self.inner.remove_unused(self.inner.now());
         self.send_tokens();
         self.retry_refused(self.inner.clock.monotonic());
@@ -343,7 +348,7 @@ impl<'a> ViewSession<'a> {
     fn open(&mut self, opened: &v1::SubscribeOpened) {
         let inner = self.inner;
         let now = inner.now();
-        let since = inner.contact.alone_since();
+        let since = inner.contact.disconnected_since();
         let (before, ..) = inner.contact.frontier();
         if inner
             .contact
@@ -360,7 +365,7 @@ impl<'a> ViewSession<'a> {
         }
         inner.demand.begin_stream(&opened.node_name);
         self.opened = true;
-        self.search.without = None;
+        self.search.leaderless_since = None;
         self.inner.work.lock().join.clear();
         self.send_tokens();
         for view in self.inner.all() {
@@ -387,12 +392,12 @@ impl<'a> ViewSession<'a> {
             fingerprint: state.as_ref().map_or(0, |state| state.view_fingerprint()),
             restore_epoch: state.map_or(0, |state| state.restore_epoch()),
         }));
-        let seat = SubscribedView {
+        let subscription = SubscribedView {
             view,
             parts: None,
             has_content: false,
         };
-        self.views.insert(seat.view.id, seat);
+        self.views.insert(subscription.view.id, subscription);
     }
 
     /// Processes the subscribe, unsubscribe and sync requests queued by the rest of the agent.
@@ -439,9 +444,9 @@ impl<'a> ViewSession<'a> {
                 self.part(part.id, part.frame);
             }
             Some(Reply::Unchanged(unchanged)) => {
-                if let Some(seat) = self.views.get_mut(&unchanged.id) {
-                    seat.has_content = true;
-                    seat.view.mark_live();
+                if let Some(subscription) = self.views.get_mut(&unchanged.id) {
+                    subscription.has_content = true;
+                    subscription.view.mark_live();
                 }
             }
             Some(Reply::Bookmark(bookmark)) => return self.bookmark(&bookmark),
@@ -455,7 +460,7 @@ impl<'a> ViewSession<'a> {
     }
 
     fn part(&mut self, id: u64, bytes: Bytes) {
-        let Some(seat) = self.views.get_mut(&id) else {
+        let Some(subscription) = self.views.get_mut(&id) else {
             return;
         };
         self.inner.metrics.bytes.inc_by(bytes.len() as u64);
@@ -464,21 +469,21 @@ impl<'a> ViewSession<'a> {
         };
         let whole = frame.whole;
         let more = frame.more;
-        if let Some(taken) = seat.parts.take().filter(|_| !whole) {
+        if let Some(taken) = subscription.parts.take().filter(|_| !whole) {
             return match taken.with_view_frame(frame) {
-                Ok((taken, _)) if more => seat.parts = Some(taken),
+                Ok((taken, _)) if more => subscription.parts = Some(taken),
                 Ok((taken, _)) => self.swap(id, taken, TouchedTopics::all_topics(), None),
                 Err(error) => self.request_from_scratch(id, &error.to_string()),
             };
         }
         // Ignore a delta for older content that was sent before the view was requested again.
-        let known = seat.view.state();
+        let known = subscription.view.state();
         let fits = frame.base == known.as_ref().map_or(0, |known| known.view_fingerprint());
-        if !whole && !seat.has_content && !fits {
+        if !whole && !subscription.has_content && !fits {
             return;
         }
         match known.unwrap_or_default().with_view_frame(frame) {
-            Ok((taken, _)) if more => seat.parts = Some(taken),
+            Ok((taken, _)) if more => subscription.parts = Some(taken),
             Ok((taken, touched)) => self.swap(id, taken, touched, (!whole).then_some(bytes)),
             // Delay the retry, because an immediate request would return the same unreadable content.
             Err(error) if whole => self.refuse(v1::SubscribeRefused {
@@ -500,45 +505,47 @@ impl<'a> ViewSession<'a> {
         touched: TouchedTopics,
         change: Option<Bytes>,
     ) {
-        let Some(seat) = self.views.get_mut(&id) else {
+        let Some(subscription) = self.views.get_mut(&id) else {
             return;
         };
         let inner = self.inner;
-        let is_reset = change.is_none() && seat.view.state().is_some();
-        seat.has_content = true;
+        let is_reset = change.is_none() && subscription.view.state().is_some();
+        subscription.has_content = true;
         let state = Arc::new(state);
-        seat.view.replace_content(state.clone());
+        subscription.view.replace_content(state.clone());
         inner.hub.publish(&touched);
         inner.metrics.changes.inc();
         if is_reset {
             inner.metrics.resets.inc();
         }
         if let Some(disk) = &inner.disk {
-            disk.changed(&seat.view, state, change);
+            disk.changed(&subscription.view, state, change);
         }
     }
 
     /// Requests the full content of a view after a delta could not be applied. The old content is served as stale until
     /// the new content arrives.
     fn request_from_scratch(&mut self, id: u64, why: &str) {
-        let Some(seat) = self.views.remove(&id) else {
+        let Some(subscription) = self.views.remove(&id) else {
             return;
         };
-        tracing::warn!(reason = "views.mismatch", topic = ?seat.view.topic, why, "an update did not match a view; fetching the view again");
+        tracing::warn!(reason = "views.mismatch", topic = ?subscription.view.topic, why, "an update did not match a view; fetching the view again");
         self.inner.metrics.mismatches.inc();
-        seat.view.mark_stale(self.inner.contact.last_contact());
+        subscription
+            .view
+            .mark_stale(self.inner.contact.last_contact());
         self.outgoing.push_back(Request::Leave(id));
         self.outgoing.push_back(Request::Topic(v1::SubscribeTopic {
             id,
-            topic: Some(seat.view.topic.to_wire()),
+            topic: Some(subscription.view.topic.to_wire()),
             ..v1::SubscribeTopic::default()
         }));
-        let seat = SubscribedView {
-            view: seat.view,
+        let subscription = SubscribedView {
+            view: subscription.view,
             parts: None,
             has_content: false,
         };
-        self.views.insert(id, seat);
+        self.views.insert(id, subscription);
     }
 
     fn bookmark(&mut self, bookmark: &v1::Bookmark) -> Option<ViewSessionEnd> {
@@ -579,7 +586,7 @@ impl<'a> ViewSession<'a> {
     }
 
     fn refuse(&mut self, refused: v1::SubscribeRefused) {
-        let Some(seat) = self.views.remove(&refused.id) else {
+        let Some(subscription) = self.views.remove(&refused.id) else {
             return;
         };
         self.inner.metrics.refused.inc();
@@ -595,31 +602,33 @@ impl<'a> ViewSession<'a> {
             );
         }
         if refused.reason == DENIED && !std::mem::replace(&mut self.is_denial_logged, true) {
-            tracing::warn!(reason = DENIED, topic = ?seat.view.topic, error = %refused.message, "the agent token does not allow all views that DNS, the mesh or cached reads need; set acl.tokens.agent to a token with this node's identity");
+            tracing::warn!(reason = DENIED, topic = ?subscription.view.topic, error = %refused.message, "the agent token does not allow all views that DNS, the mesh or cached reads need; set acl.tokens.agent to a token with this node's identity");
         }
         tracing::debug!(
             reason = refused.reason,
-            topic = ?seat.view.topic,
+            topic = ?subscription.view.topic,
             "a server refused to serve a view"
         );
         let unknown = ViewUnavailable::Refused {
             reason: refused.reason,
             message: refused.message,
         };
-        let had_content = seat.view.state().is_some();
-        let was_refused = seat.view.refusal().is_some();
-        seat.view.refuse(unknown, self.inner.contact.last_contact());
+        let had_content = subscription.view.state().is_some();
+        let was_refused = subscription.view.refusal().is_some();
+        subscription
+            .view
+            .refuse(unknown, self.inner.contact.last_contact());
         // Notify watchers even if the view had no content, because a proxy waits until a view either arrives or is
         // rejected.
         if !was_refused {
             self.inner.hub.publish(&TouchedTopics::all_topics());
         }
         if had_content && let Some(disk) = &self.inner.disk {
-            disk.forget(&seat.view.topic);
+            disk.forget(&subscription.view.topic);
         }
         let later = Duration::from_millis(refused.retry_after_millis);
         let at = self.inner.clock.monotonic() + later;
-        self.refused.push((at, seat.view));
+        self.refused.push((at, subscription.view));
     }
 
     /// Resubscribes to the rejected views that are due for a retry at `now`.
@@ -641,8 +650,8 @@ impl<'a> ViewSession<'a> {
         self.inner.demand.end();
         let contact = &self.inner.contact;
         contact.closed();
-        for seat in self.views.values() {
-            seat.view.mark_stale(contact.last_contact());
+        for subscription in self.views.values() {
+            subscription.view.mark_stale(contact.last_contact());
         }
         self.inner.work.lock().syncs.clear();
     }

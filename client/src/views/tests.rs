@@ -66,10 +66,10 @@ impl SubscriptionStreams for TestStreams {
     }
 }
 
-struct World {
+struct ViewsFixture {
     views: CatalogViews,
-    hands: Arc<ManualClock>,
-    door: Arc<TestStreams>,
+    manual_clock: Arc<ManualClock>,
+    test_streams: Arc<TestStreams>,
     links: mpsc::UnboundedReceiver<StreamEnds>,
     stop: CancellationToken,
     running: tokio::task::JoinHandle<()>,
@@ -77,25 +77,25 @@ struct World {
     index: u64,
 }
 
-impl World {
+impl ViewsFixture {
     fn new(config: ViewsConfig) -> Self {
         Self::at(config, 100_000)
     }
 
     fn at(config: ViewsConfig, now: i64) -> Self {
-        let hands = Arc::new(ManualClock(AtomicI64::new(now)));
+        let manual_clock = Arc::new(ManualClock(AtomicI64::new(now)));
         let (sender, links) = mpsc::unbounded_channel();
-        let door = Arc::new(TestStreams {
+        let test_streams = Arc::new(TestStreams {
             links: Mutex::new(Some(sender)),
             token: Mutex::new("first".into()),
         });
-        let views = CatalogViews::open(config, hands.clone());
+        let views = CatalogViews::open(config, manual_clock.clone());
         let stop = CancellationToken::new();
-        let running = tokio::spawn(views.clone().run(door.clone(), stop.clone()));
+        let running = tokio::spawn(views.clone().run(test_streams.clone(), stop.clone()));
         Self {
             views,
-            hands,
-            door,
+            manual_clock,
+            test_streams,
             links,
             stop,
             running,
@@ -145,22 +145,22 @@ impl World {
         let Request::Open(open) = server.request().await else {
             panic!("the first request does not open the stream");
         };
-        assert_eq!(*open.token, **self.door.token.lock());
-        server.say(Reply::Opened(v1::SubscribeOpened {
+        assert_eq!(*open.token, **self.test_streams.token.lock());
+        server.send_reply(Reply::Opened(v1::SubscribeOpened {
             cluster_id: "ours".into(),
             ..v1::SubscribeOpened::default()
         }));
         server
     }
 
-    fn pass(&self, time: Duration) {
+    fn advance_clock(&self, time: Duration) {
         let millis = i64::try_from(time.as_millis()).unwrap();
-        self.hands.0.fetch_add(millis, Ordering::SeqCst);
+        self.manual_clock.0.fetch_add(millis, Ordering::SeqCst);
     }
 
     /// Makes all servers unreachable.
-    fn shut(&self) {
-        *self.door.links.lock() = None;
+    fn disconnect_servers(&self) {
+        *self.test_streams.links.lock() = None;
     }
 
     async fn end(self) {
@@ -199,13 +199,13 @@ impl Server {
         }
     }
 
-    fn say(&self, reply: Reply) {
+    fn send_reply(&self, reply: Reply) {
         let reply = v1::SubscribeReply { reply: Some(reply) };
         self.replies.send(reply).unwrap();
     }
 
     fn part(&self, id: u64, frame: Bytes) {
-        self.say(Reply::Part(v1::ViewPart {
+        self.send_reply(Reply::Part(v1::ViewPart {
             id,
             frame,
             changed_millis: 0,
@@ -219,7 +219,7 @@ impl Server {
     }
 
     fn bookmark(&self, last_contact: Duration) {
-        self.say(Reply::Bookmark(v1::Bookmark {
+        self.send_reply(Reply::Bookmark(v1::Bookmark {
             index: 1,
             known_leader: true,
             last_contact_millis: u64::try_from(last_contact.as_millis()).unwrap(),
@@ -241,67 +241,67 @@ fn instances(seen: &ViewSnapshot, service: &str) -> usize {
 
 #[tokio::test]
 async fn view_is_unknown_until_loaded_and_then_receives_updates() {
-    let mut world = World::new(ViewsConfig::default());
-    world.register("n1", "web");
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
+    fixture.register("n1", "web");
     let web = ViewTopic::service("web");
     let none = ViewTopic::service("none");
-    assert!(world.views.look(&web).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&web).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    let before = world.slice(&web);
-    let short = world.views.wait(&web, Duration::from_millis(20)).await;
+    let before = fixture.slice(&web);
+    let short = fixture.views.wait(&web, Duration::from_millis(20)).await;
     assert_eq!(short.unwrap_err(), ViewUnavailable::NotYet);
     server.whole(id, &before);
-    let seen = world.views.wait(&web, WAIT).await.unwrap();
+    let seen = fixture.views.wait(&web, WAIT).await.unwrap();
     assert_eq!(instances(&seen, "web"), 1);
     // A change to the view wakes its watchers.
     let trace = ReadTrace::on();
     drop(seen.state.read(&trace).service_instances("web"));
-    let woken = world.views.hub().watch(&trace.into_topics());
-    world.register("n2", "web");
-    let after = world.slice(&web);
+    let woken = fixture.views.hub().watch(&trace.into_topics());
+    fixture.register("n2", "web");
+    let after = fixture.slice(&web);
     server.part(id, after.change_from(&before).unwrap().frame);
     woken.await;
-    assert_eq!(instances(&world.views.look(&web).unwrap(), "web"), 2);
+    assert_eq!(instances(&fixture.views.look(&web).unwrap(), "web"), 2);
     // A nonexistent service also has a view, which is known and empty.
-    assert!(world.views.look(&none).is_none());
+    assert!(fixture.views.look(&none).is_none());
     let id = server.topic().await.id;
-    server.whole(id, &world.slice(&none));
-    let seen = world.views.wait(&none, WAIT).await.unwrap();
+    server.whole(id, &fixture.slice(&none));
+    let seen = fixture.views.wait(&none, WAIT).await.unwrap();
     assert!(seen.state.has_no_view_rows());
-    world.end().await;
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn view_is_refetched_when_delta_does_not_match() {
-    let mut world = World::new(ViewsConfig::default());
-    world.register("n1", "web");
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
+    fixture.register("n1", "web");
     let web = ViewTopic::service("web");
-    assert!(world.views.look(&web).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&web).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    let first = world.slice(&web);
+    let first = fixture.slice(&web);
     server.whole(id, &first);
-    world.views.wait(&web, WAIT).await.unwrap();
-    world.register("n2", "web");
-    let second = world.slice(&web);
-    world.register("n3", "web");
-    let third = world.slice(&web);
+    fixture.views.wait(&web, WAIT).await.unwrap();
+    fixture.register("n2", "web");
+    let second = fixture.slice(&web);
+    fixture.register("n3", "web");
+    let third = fixture.slice(&web);
     // Simulate a lost delta by skipping the change from `first` to `second`.
     server.part(id, third.change_from(&second).unwrap().frame);
     assert_eq!(server.request().await, Request::Leave(id));
     assert_eq!(server.topic().await.fingerprint, 0);
-    assert_eq!(world.views.inner.metrics.mismatches.get(), 1);
+    assert_eq!(fixture.views.inner.metrics.mismatches.get(), 1);
     // The old content is still served as stale, and another late delta is ignored.
-    assert_eq!(instances(&world.views.look(&web).unwrap(), "web"), 1);
-    assert!(!world.views.look(&web).unwrap().connected);
+    assert_eq!(instances(&fixture.views.look(&web).unwrap(), "web"), 1);
+    assert!(!fixture.views.look(&web).unwrap().connected);
     server.part(id, third.change_from(&second).unwrap().frame);
     server.whole(id, &third);
-    world
+    fixture
         .until(|views| instances(&views.look(&web).unwrap(), "web") == 3)
         .await;
-    assert_eq!(world.views.inner.metrics.mismatches.get(), 1);
-    world.end().await;
+    assert_eq!(fixture.views.inner.metrics.mismatches.get(), 1);
+    fixture.end().await;
 }
 
 #[tokio::test]
@@ -311,39 +311,42 @@ async fn stale_view_survives_restart_and_resumes_on_reconnect() {
         dir: Some(dir.path().join("views")),
         ..ViewsConfig::default()
     };
-    let mut world = World::new(config.clone());
-    world.register("n1", "web");
+    let mut fixture = ViewsFixture::new(config.clone());
+    fixture.register("n1", "web");
     let web = ViewTopic::service("web");
     let other = ViewTopic::service("other");
-    assert!(world.views.look(&web).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&web).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    let slice = world.slice(&web);
+    let slice = fixture.slice(&web);
     server.whole(id, &slice);
-    world.views.wait(&web, WAIT).await.unwrap();
-    world.pass(Duration::from_secs(60));
+    fixture.views.wait(&web, WAIT).await.unwrap();
+    fixture.advance_clock(Duration::from_secs(60));
     server.bookmark(Duration::from_secs(2));
-    world
+    fixture
         .until(|views| views.look(&web).unwrap().connected)
         .await;
-    assert_eq!(world.views.look(&web).unwrap().age, Duration::from_secs(2));
-    world.shut();
+    assert_eq!(
+        fixture.views.look(&web).unwrap().age,
+        Duration::from_secs(2)
+    );
+    fixture.disconnect_servers();
     drop(server);
-    world
-        .until(|views| views.inner.contact.alone_since().is_some())
+    fixture
+        .until(|views| views.inner.contact.disconnected_since().is_some())
         .await;
-    world.pass(Duration::from_secs(30));
-    let seen = world.views.look(&web).unwrap();
+    fixture.advance_clock(Duration::from_secs(30));
+    let seen = fixture.views.look(&web).unwrap();
     assert_eq!((seen.age, seen.connected), (Duration::from_secs(32), false));
     assert_eq!(
-        world.views.sync(WAIT).await.unwrap_err(),
+        fixture.views.sync(WAIT).await.unwrap_err(),
         "no server serves this agent's views at the moment"
     );
     // Keep the servers' catalog for the restarted agent.
-    let catalog = world.catalog.clone();
-    let index = world.index;
-    let now = world.hands.0.load(Ordering::SeqCst);
-    world.end().await;
+    let catalog = fixture.catalog.clone();
+    let index = fixture.index;
+    let now = fixture.manual_clock.0.load(Ordering::SeqCst);
+    fixture.end().await;
 
     // A damaged file is detected and reported.
     std::fs::write(
@@ -351,22 +354,22 @@ async fn stale_view_survives_restart_and_resumes_on_reconnect() {
         b"weftvw1\nnothing",
     )
     .unwrap();
-    let mut world = World::at(config, now + 10_000);
-    world.catalog = catalog;
-    world.index = index;
+    let mut fixture = ViewsFixture::at(config, now + 10_000);
+    fixture.catalog = catalog;
+    fixture.index = index;
     assert!(!dir.path().join("views").join("bad.view").exists());
-    let seen = world.views.look(&web).unwrap();
+    let seen = fixture.views.look(&web).unwrap();
     assert_eq!(instances(&seen, "web"), 1);
     assert_eq!(seen.age, Duration::from_secs(42));
-    assert!(world.views.look(&other).is_none(), "never known");
-    let reachable = world.door.links.lock().take();
-    world
-        .until(|views| views.inner.contact.alone_since().is_some())
+    assert!(fixture.views.look(&other).is_none(), "never known");
+    let reachable = fixture.test_streams.links.lock().take();
+    fixture
+        .until(|views| views.inner.contact.disconnected_since().is_some())
         .await;
-    let since = world.views.inner.contact.alone_since().unwrap();
+    let since = fixture.views.inner.contact.disconnected_since().unwrap();
     assert_eq!(since, now + 10_000 - 42_000, "before the restart");
-    *world.door.links.lock() = reachable;
-    let mut server = world.serve().await;
+    *fixture.test_streams.links.lock() = reachable;
+    let mut server = fixture.serve().await;
     let mut request = [server.topic().await, server.topic().await];
     request.sort_by_key(|topic| topic.fingerprint);
     assert_eq!(request[0].fingerprint, 0);
@@ -376,14 +379,14 @@ async fn stale_view_survives_restart_and_resumes_on_reconnect() {
         "it says what it has"
     );
     let id = request[1].id;
-    server.say(Reply::Unchanged(v1::ViewUnchanged { id, index: 1 }));
+    server.send_reply(Reply::Unchanged(v1::ViewUnchanged { id, index: 1 }));
     server.bookmark(Duration::ZERO);
-    world
+    fixture
         .until(|views| views.look(&web).unwrap().connected)
         .await;
-    assert_eq!(world.views.look(&web).unwrap().age, Duration::ZERO);
-    assert_eq!(world.views.inner.contact.alone_since(), None);
-    world.end().await;
+    assert_eq!(fixture.views.look(&web).unwrap().age, Duration::ZERO);
+    assert_eq!(fixture.views.inner.contact.disconnected_since(), None);
+    fixture.end().await;
 }
 
 #[tokio::test]
@@ -392,51 +395,51 @@ async fn least_useful_view_is_evicted_at_limit() {
         max: 3,
         ..ViewsConfig::default()
     };
-    let mut world = World::new(config);
-    world.register("n1", "web");
-    world.register("n1", "db");
+    let mut fixture = ViewsFixture::new(config);
+    fixture.register("n1", "web");
+    fixture.register("n1", "db");
     let topics = ["web", "db"].map(ViewTopic::service);
-    assert!(world.views.look(&topics[0]).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&topics[0]).is_none());
+    let mut server = fixture.serve().await;
     for topic in &topics {
-        let _ = world.views.look(topic);
+        let _ = fixture.views.look(topic);
         let id = server.topic().await.id;
-        server.whole(id, &world.slice(topic));
-        world.views.wait(topic, WAIT).await.unwrap();
+        server.whole(id, &fixture.slice(topic));
+        fixture.views.wait(topic, WAIT).await.unwrap();
     }
     // Reads of many names that do not exist do not evict views of existing services.
     for n in 0..50 {
-        let _ = world
+        let _ = fixture
             .views
             .look(&ViewTopic::service(&format!("nobody-{n}")));
-        assert!(world.views.len() <= 3);
+        assert!(fixture.views.len() <= 3);
     }
     for topic in &topics {
-        assert!(world.views.look(topic).is_some(), "{topic:?}");
+        assert!(fixture.views.look(topic).is_some(), "{topic:?}");
     }
     // Idle views are removed. Views of nonexistent services expire sooner.
-    world.pass(Duration::from_mins(11));
+    fixture.advance_clock(Duration::from_mins(11));
     for topic in &topics {
-        let _ = world.views.look(topic);
+        let _ = fixture.views.look(topic);
     }
-    world.until(|views| views.len() == 2).await;
-    world.pass(Duration::from_hours(73));
-    world.until(CatalogViews::is_empty).await;
-    world.end().await;
+    fixture.until(|views| views.len() == 2).await;
+    fixture.advance_clock(Duration::from_hours(73));
+    fixture.until(CatalogViews::is_empty).await;
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn rejecting_unloaded_view_wakes_watchers() {
-    let mut world = World::new(ViewsConfig::default());
-    assert!(world.views.look(&ViewTopic::service("web")).is_none());
-    let mut server = world.serve().await;
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
+    assert!(fixture.views.look(&ViewTopic::service("web")).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
     let trace = weft_catalog::ReadTrace::on();
     let _ = CatalogState::default()
         .read(&trace)
         .service_instances("web");
-    let watch = world.views.hub().watch(&trace.into_topics());
-    server.say(Reply::Refused(v1::SubscribeRefused {
+    let watch = fixture.views.hub().watch(&trace.into_topics());
+    server.send_reply(Reply::Refused(v1::SubscribeRefused {
         id,
         reason: "subscribe.denied".into(),
         message: "no".into(),
@@ -447,17 +450,17 @@ async fn rejecting_unloaded_view_wakes_watchers() {
 
 #[tokio::test]
 async fn sync_waits_for_server_and_propagates_errors() {
-    let mut world = World::new(ViewsConfig::default());
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
     let web = ViewTopic::service("web");
-    assert!(world.views.look(&web).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&web).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
     let waiting = tokio::spawn({
-        let views = world.views.clone();
+        let views = fixture.views.clone();
         let web = web.clone();
         async move { views.wait(&web, WAIT).await }
     });
-    server.say(Reply::Refused(v1::SubscribeRefused {
+    server.send_reply(Reply::Refused(v1::SubscribeRefused {
         id,
         reason: "subscribe.denied".into(),
         message: "no".into(),
@@ -467,7 +470,7 @@ async fn sync_waits_for_server_and_propagates_errors() {
     assert_eq!(refused.to_string(), "no (subscribe.denied)");
     for error in ["", "No cluster leader"] {
         let syncing = tokio::spawn({
-            let views = world.views.clone();
+            let views = fixture.views.clone();
             async move { views.sync(WAIT).await }
         });
         let sync = loop {
@@ -475,7 +478,7 @@ async fn sync_waits_for_server_and_propagates_errors() {
                 break sync;
             }
         };
-        server.say(Reply::Bookmark(v1::Bookmark {
+        server.send_reply(Reply::Bookmark(v1::Bookmark {
             sync,
             sync_error: error.into(),
             ..v1::Bookmark::default()
@@ -487,45 +490,45 @@ async fn sync_waits_for_server_and_propagates_errors() {
         };
         assert_eq!(syncing.await.unwrap(), expected);
     }
-    world.end().await;
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn denied_view_is_requested_again_when_agent_token_changes() {
-    let mut world = World::new(ViewsConfig::default());
-    world.register("n1", "web");
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
+    fixture.register("n1", "web");
     let web = ViewTopic::service("web");
-    assert!(world.views.look(&web).is_none());
-    let mut server = world.serve().await;
+    assert!(fixture.views.look(&web).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    server.say(Reply::Refused(v1::SubscribeRefused {
+    server.send_reply(Reply::Refused(v1::SubscribeRefused {
         id,
         reason: "subscribe.denied".into(),
         message: "no".into(),
         retry_after_millis: 3_600_000,
     }));
-    assert!(world.views.wait(&web, WAIT).await.is_err());
-    *world.door.token.lock() = "second".into();
-    let mut server = world.serve().await;
+    assert!(fixture.views.wait(&web, WAIT).await.is_err());
+    *fixture.test_streams.token.lock() = "second".into();
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    server.whole(id, &world.slice(&web));
-    let seen = world.until_known(&web).await;
+    server.whole(id, &fixture.slice(&web));
+    let seen = fixture.until_known(&web).await;
     assert_eq!(instances(&seen, "web"), 1);
-    world.end().await;
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn demand_is_active_only_while_bookmarks_include_it() {
-    let mut world = World::new(ViewsConfig::default());
+    let mut fixture = ViewsFixture::new(ViewsConfig::default());
     // An agent must receive demands even if it has no views.
-    let mut demands = world.views.demands();
-    let server = world.serve().await;
+    let mut demands = fixture.views.demands();
+    let server = fixture.serve().await;
     let bookmark = |index, is_observed: bool| {
         let demand = v1::ObservationDemand {
             reports: true,
             ..v1::ObservationDemand::default()
         };
-        server.say(Reply::Bookmark(v1::Bookmark {
+        server.send_reply(Reply::Bookmark(v1::Bookmark {
             index,
             known_leader: true,
             demand: is_observed.then_some(demand),
@@ -537,15 +540,15 @@ async fn demand_is_active_only_while_bookmarks_include_it() {
     assert!(demand.unwrap().reports);
     bookmark(8, false);
     demands.wait_for(Option::is_none).await.unwrap();
-    world.until(|views| views.complete_index() == 8).await;
+    fixture.until(|views| views.complete_index() == 8).await;
     bookmark(9, true);
     demands.wait_for(Option::is_some).await.unwrap();
-    assert_eq!(world.views.serving_stream().number, 1);
+    assert_eq!(fixture.views.serving_stream().number, 1);
     drop(server);
     demands.wait_for(Option::is_none).await.unwrap();
-    drop(world.serve().await);
-    world
+    drop(fixture.serve().await);
+    fixture
         .until(|views| views.serving_stream().number == 2)
         .await;
-    world.end().await;
+    fixture.end().await;
 }

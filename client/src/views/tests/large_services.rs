@@ -6,7 +6,7 @@ use super::*;
 
 /// An agent with a stored view of the service `web`.
 struct StoringAgent {
-    world: World,
+    fixture: ViewsFixture,
     server: Server,
     id: u64,
     slice: ViewSlice,
@@ -24,7 +24,7 @@ fn stored_in(dir: &Path) -> ViewsConfig {
     }
 }
 
-fn register(world: &mut World, number: usize, service: &str, output: String) {
+fn register(fixture: &mut ViewsFixture, number: usize, service: &str, output: String) {
     let node = format!("n{number}");
     let check = v1::Check {
         node: node.clone(),
@@ -34,7 +34,7 @@ fn register(world: &mut World, number: usize, service: &str, output: String) {
         output,
         ..v1::Check::default()
     };
-    world.register_with_checks(&node, service, vec![check]);
+    fixture.register_with_checks(&node, service, vec![check]);
 }
 
 /// Waits for the periodic background work to run. The clock is paused, so no real time passes.
@@ -46,16 +46,16 @@ async fn wait_for_periodic_work(server: &Server) {
 impl StoringAgent {
     async fn with_instances(count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut world = World::new(stored_in(dir.path()));
-        (0..count).for_each(|number| register(&mut world, number, "web", String::new()));
-        assert!(world.views.look(&web()).is_none());
-        let mut server = world.serve().await;
+        let mut fixture = ViewsFixture::new(stored_in(dir.path()));
+        (0..count).for_each(|number| register(&mut fixture, number, "web", String::new()));
+        assert!(fixture.views.look(&web()).is_none());
+        let mut server = fixture.serve().await;
         let id = server.topic().await.id;
-        let slice = world.slice(&web());
+        let slice = fixture.slice(&web());
         server.whole(id, &slice);
         wait_for_periodic_work(&server).await;
         Self {
-            world,
+            fixture,
             server,
             id,
             slice,
@@ -64,8 +64,8 @@ impl StoringAgent {
     }
 
     async fn change(&mut self, output: &str) {
-        register(&mut self.world, 0, "web", output.to_owned());
-        let slice = self.world.slice(&web());
+        register(&mut self.fixture, 0, "web", output.to_owned());
+        let slice = self.fixture.slice(&web());
         self.server
             .part(self.id, slice.change_from(&self.slice).unwrap().frame);
         self.slice = slice;
@@ -89,7 +89,10 @@ impl StoringAgent {
     }
 
     fn assert_survives_a_crash(&self) {
-        let restarted = CatalogViews::open(stored_in(self.dir.path()), self.world.hands.clone());
+        let restarted = CatalogViews::open(
+            stored_in(self.dir.path()),
+            self.fixture.manual_clock.clone(),
+        );
         assert_eq!(
             restarted.look(&web()).unwrap().state.view_fingerprint(),
             self.slice.fingerprint()
@@ -146,38 +149,41 @@ async fn previous_release_can_read_view_file_only_after_clean_shutdown() {
     let mut agent = StoringAgent::with_instances(3).await;
     agent.change("slow").await;
     assert!(view_file::verified(&agent.file()).is_none());
-    agent.world.stop.cancel();
-    (&mut agent.world.running).await.unwrap();
+    agent.fixture.stop.cancel();
+    (&mut agent.fixture.running).await.unwrap();
     assert!(view_file::verified(&agent.file()).is_some());
     agent.assert_survives_a_crash();
 }
 
 #[tokio::test(start_paused = true)]
 async fn oversized_view_does_not_evict_small_views() {
-    let mut world = World::new(ViewsConfig {
+    let mut fixture = ViewsFixture::new(ViewsConfig {
         max_bytes: 2 << 20,
         ..ViewsConfig::default()
     });
     let small = ViewTopic::service("db");
-    world.register("n1", "db");
-    assert!(world.views.look(&small).is_none());
-    let mut server = world.serve().await;
+    fixture.register("n1", "db");
+    assert!(fixture.views.look(&small).is_none());
+    let mut server = fixture.serve().await;
     let id = server.topic().await.id;
-    server.whole(id, &world.slice(&small));
-    world.until_known(&small).await;
-    world.pass(Duration::from_hours(5));
-    assert!(world.views.look(&web()).is_none());
+    server.whole(id, &fixture.slice(&small));
+    fixture.until_known(&small).await;
+    fixture.advance_clock(Duration::from_hours(5));
+    assert!(fixture.views.look(&web()).is_none());
     let id = server.topic().await.id;
-    server.whole(id, &world.slice(&web()));
+    server.whole(id, &fixture.slice(&web()));
     for (instances, views) in [(0..200, 2), (200..400, 1)] {
-        let before = world.slice(&web());
-        instances.for_each(|number| register(&mut world, number, "web", "x".repeat(4_096)));
-        server.part(id, world.slice(&web()).change_from(&before).unwrap().frame);
+        let before = fixture.slice(&web());
+        instances.for_each(|number| register(&mut fixture, number, "web", "x".repeat(4_096)));
+        server.part(
+            id,
+            fixture.slice(&web()).change_from(&before).unwrap().frame,
+        );
         for _ in 0..2 {
-            world.pass(Duration::from_secs(3));
+            fixture.advance_clock(Duration::from_secs(3));
             wait_for_periodic_work(&server).await;
         }
-        assert_eq!(world.views.len(), views);
+        assert_eq!(fixture.views.len(), views);
     }
-    assert!(world.views.look(&small).is_some());
+    assert!(fixture.views.look(&small).is_some());
 }

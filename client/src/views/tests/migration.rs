@@ -119,8 +119,8 @@ fn callers_from_other_namespaces_are_still_denied_after_upgrade() {
 async fn placeholder_is_permanently_replaced_by_server_content() {
     let dir = stored(&SIDECAR[..1]);
     migrate_stored_views(dir.path()).unwrap();
-    let mut world = World::new(config(dir.path()));
-    let mut server = world.serve().await;
+    let mut fixture = ViewsFixture::new(config(dir.path()));
+    let mut server = fixture.serve().await;
     let requests = [
         server.topic().await,
         server.topic().await,
@@ -129,13 +129,13 @@ async fn placeholder_is_permanently_replaced_by_server_content() {
     let wire = Some(all_namespaces().to_wire());
     let request = requests.iter().find(|request| request.topic == wire);
     let request = request.unwrap();
-    let slice = world.slice(&all_namespaces());
+    let slice = fixture.slice(&all_namespaces());
     assert_ne!(request.fingerprint, slice.fingerprint());
     server.whole(request.id, &slice);
-    world
+    fixture
         .until(|views| all_namespaces_entry(views).is_none())
         .await;
-    world.end().await;
+    fixture.end().await;
 
     let views = migrated(dir.path());
     assert!(views.look(&all_namespaces()).is_some());
