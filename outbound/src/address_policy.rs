@@ -59,7 +59,7 @@ impl CredentialSource {
     /// Classifies `address`. Returns `None` if it is not a credential source.
     #[must_use]
     pub fn at(address: IpAddr) -> Option<Self> {
-        match unwrapped(address) {
+        match to_ipv4_if_embedded(address) {
             IpAddr::V4(address) if address.is_link_local() => Some(Self::LinkLocal),
             IpAddr::V6(address) if address.is_unicast_link_local() => Some(Self::LinkLocal),
             IpAddr::V4(address) => METADATA_V4
@@ -73,7 +73,7 @@ impl CredentialSource {
 }
 
 fn is_reserved(address: IpAddr) -> bool {
-    let address = unwrapped(address);
+    let address = to_ipv4_if_embedded(address);
     CredentialSource::at(address).is_some()
         || address.is_unspecified()
         || address.is_multicast()
@@ -81,14 +81,14 @@ fn is_reserved(address: IpAddr) -> bool {
 }
 
 /// Extracts the IPv4 address from an IPv4-mapped or NAT64 address. Other addresses are returned unchanged.
-fn unwrapped(address: IpAddr) -> IpAddr {
+fn to_ipv4_if_embedded(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => behind_nat64(address).map_or(IpAddr::V6(address), IpAddr::V4),
+        IpAddr::V6(address) => nat64_embedded_ipv4(address).map_or(IpAddr::V6(address), IpAddr::V4),
         address => address,
     }
 }
 
-fn behind_nat64(address: Ipv6Addr) -> Option<Ipv4Addr> {
+fn nat64_embedded_ipv4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let segments = address.segments();
     let [.., a, b, c, d] = address.octets();
     (segments[..6] == NAT64).then(|| Ipv4Addr::new(a, b, c, d))
