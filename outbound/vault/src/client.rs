@@ -24,7 +24,7 @@ use crate::transport::VaultTransport;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long requests fail immediately after a request to Vault receives no response.
-const SILENT_PAUSE: Duration = Duration::from_secs(2);
+const FAIL_FAST_PERIOD: Duration = Duration::from_secs(2);
 /// Backoff between repeated login attempts.
 const LOGIN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 const LOOKUP: &str = "auth/token/lookup-self";
@@ -40,7 +40,7 @@ pub struct VaultClient {
     session: tokio::sync::Mutex<VaultSession>,
     /// The monotonic time until which requests fail immediately, and the error to return. Set when Vault does not
     /// respond.
-    silence: Mutex<Option<(Duration, VaultError)>>,
+    recent_outage: Mutex<Option<(Duration, VaultError)>>,
 }
 
 struct VaultSession {
@@ -106,7 +106,7 @@ impl VaultClient {
             transport,
             clock,
             session: session.into(),
-            silence: Mutex::default(),
+            recent_outage: Mutex::default(),
         }
     }
 
@@ -116,19 +116,19 @@ impl VaultClient {
     ///
     /// Returns an error if no valid token is available.
     pub async fn keep_token(&self) -> Result<TokenValidity, VaultError> {
-        let about = self.json(VaultRequest::new(LOOKUP, None)).await?;
+        let token_info = self.json(VaultRequest::new(LOOKUP, None)).await?;
         let seconds = |value: &Value| Duration::from_secs(value.as_u64().unwrap_or_default());
-        let about = &about["data"];
-        let mut left = seconds(&about["ttl"]);
-        let granted = seconds(&about["creation_ttl"]);
+        let token_info = &token_info["data"];
+        let mut left = seconds(&token_info["ttl"]);
+        let granted = seconds(&token_info["creation_ttl"]);
         let mut validity = TokenValidity {
             check_after: Duration::MAX,
             ends_at: None,
         };
-        if about["expire_time"].is_null() {
+        if token_info["expire_time"].is_null() {
             return Ok(validity);
         }
-        let mut is_ending = about["renewable"] != true;
+        let mut is_ending = token_info["renewable"] != true;
         if left <= granted / 2 && !is_ending {
             let request = json!({"increment": granted.as_secs()});
             let renewed = self.json(VaultRequest::new("auth/token/renew-self", Some(&request)));
@@ -162,8 +162,8 @@ impl VaultClient {
         if !namespace.is_empty() && namespace != self.settings.namespace {
             return Ok(());
         }
-        let question = json!({"paths": [path]});
-        let request = VaultRequest::new("sys/capabilities-self", Some(&question));
+        let query = json!({"paths": [path]});
+        let request = VaultRequest::new("sys/capabilities-self", Some(&query));
         let response = self.send(request, Some(&self.token().await?)).await?;
         let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let allows = |one: &Value| one == "update" || one == "root";
@@ -185,21 +185,25 @@ impl VaultClient {
         let mut response = self.send(request, Some(&token)).await?;
         // Retry with a new token, because the old token may have been revoked or the role's policies may have changed.
         if response.status() == StatusCode::FORBIDDEN
-            && let Some(other) = self.other_token(&token).await?
+            && let Some(other) = self.replacement_token(&token).await?
         {
             token = other;
             response = self.send(request, Some(&token)).await?;
         }
         match response.status() {
             status if status.is_success() => Ok(response.into_body()),
-            StatusCode::FORBIDDEN => Err(self.why_forbidden(request, &token).await),
+            StatusCode::FORBIDDEN => Err(self.diagnose_forbidden(request, &token).await),
             _ => Err(self.refusal(request.path, &response)),
         }
     }
 
     /// Determines the cause of a 403 response by looking up the token. Vault returns 403 both for an invalid token and
     /// for a missing permission.
-    async fn why_forbidden(&self, request: VaultRequest<'_>, token: &Secret<String>) -> VaultError {
+    async fn diagnose_forbidden(
+        &self,
+        request: VaultRequest<'_>,
+        token: &Secret<String>,
+    ) -> VaultError {
         let lookup = self
             .send(VaultRequest::new(LOOKUP, None), Some(token))
             .await;
@@ -231,7 +235,7 @@ impl VaultClient {
 
     /// Returns a replacement for the `refused` token, logging in again if the backoff allows it. Returns `None` if no
     /// different token is available.
-    async fn other_token(
+    async fn replacement_token(
         &self,
         refused: &Secret<String>,
     ) -> Result<Option<Secret<String>>, VaultError> {
@@ -252,9 +256,9 @@ impl VaultClient {
             session.backoff.reset();
         }
         // Skip the login backoff if Vault is unreachable or sealed, because outages are throttled separately.
-        let is_away =
+        let is_unavailable =
             |why: &VaultError| matches!(why.fault, VaultFault::Unreachable | VaultFault::Sealed);
-        if !token.as_ref().is_err_and(is_away) {
+        if !token.as_ref().is_err_and(is_unavailable) {
             session.next_login = now + session.backoff.fail();
         }
         session.failure = token.as_ref().err().cloned();
@@ -298,7 +302,7 @@ impl VaultClient {
         request: VaultRequest<'_>,
         token: Option<&Secret<String>>,
     ) -> Result<Response<Bytes>, VaultError> {
-        if let Some((until, why)) = &*self.silence.lock()
+        if let Some((until, why)) = &*self.recent_outage.lock()
             && self.clock.monotonic() < *until
         {
             return Err(why.clone());
@@ -334,7 +338,7 @@ impl VaultClient {
             VaultFault::Unreachable,
             format!("cannot reach Vault at {address}: {why}"),
         );
-        *self.silence.lock() = Some((self.clock.monotonic() + SILENT_PAUSE, why.clone()));
+        *self.recent_outage.lock() = Some((self.clock.monotonic() + FAIL_FAST_PERIOD, why.clone()));
         Err(why)
     }
 

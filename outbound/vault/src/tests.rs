@@ -65,7 +65,7 @@ impl ScriptedVault {
         )
     }
 
-    fn answers(&self, responses: &[(u16, Value)]) {
+    fn set_responses(&self, responses: &[(u16, Value)]) {
         *self.responses.lock() = responses.iter().rev().cloned().collect();
     }
 
@@ -94,7 +94,7 @@ async fn rejected_token_triggers_login_subject_to_backoff() {
     let (vault, client) = ScriptedVault::client(approle());
     let ok = (200, Value::Null);
     let forbidden = (403, Value::Null);
-    vault.answers(&[
+    vault.set_responses(&[
         login("a"),
         ok.clone(),
         forbidden.clone(),
@@ -130,11 +130,11 @@ async fn failures_map_to_expected_reason_ids() {
         (vec![(404, Value::Null)], "vault.not_found"),
         (vec![], "vault.unreachable"),
     ] {
-        vault.answers(&responses);
+        vault.set_responses(&responses);
         assert_eq!(sign(&client).await, Err(reason));
     }
     vault.take_requests();
-    vault.answers(&[(200, Value::Null)]);
+    vault.set_responses(&[(200, Value::Null)]);
     assert_eq!(sign(&client).await, Err("vault.unreachable"));
     assert_eq!(vault.take_requests(), "", "it fails without a request");
     vault.seconds.store(3, Ordering::Relaxed);
@@ -151,7 +151,7 @@ async fn token_is_renewed_until_max_ttl_then_replaced_or_reported_expiring() {
     };
     let renewed = |ttl: u64| (200, json!({"auth": {"lease_duration": ttl}}));
     let (vault, client) = ScriptedVault::client(approle());
-    vault.answers(&[
+    vault.set_responses(&[
         login("a"),
         left(60),
         left(40),
@@ -167,7 +167,7 @@ async fn token_is_renewed_until_max_ttl_then_replaced_or_reported_expiring() {
         "login -, lookup-self a, lookup-self a, renew-self a, lookup-self a, renew-self a, login -";
     assert_eq!(vault.take_requests(), expected);
     let (vault, client) = ScriptedVault::client(json!({"token": "t"}));
-    vault.answers(&[left(40), renewed(40)]);
+    vault.set_responses(&[left(40), renewed(40)]);
     assert_eq!(
         client.keep_token().await.unwrap().ends_at,
         Some(UnixMillis(40_000))
