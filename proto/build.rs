@@ -11,7 +11,7 @@ use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 const WITH_COMPACT_MAPS: [&str; 2] = ["Node", "Service"];
 
 /// The record types that can appear in views.
-const IN_VIEWS: [&str; 8] = [
+const VIEW_RECORD_TYPES: [&str; 8] = [
     "Node",
     "Service",
     "Check",
@@ -82,7 +82,7 @@ fn with_compact_maps(code: &str, message: &str) -> Option<String> {
 /// Generates the table for `schema.rs`, which lists the record types in views and all their nested messages.
 fn view_schema(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut waiting: Vec<MessageDescriptor> = Vec::new();
-    for name in IN_VIEWS {
+    for name in VIEW_RECORD_TYPES {
         waiting.push(
             pool.get_message_by_name(&format!("weft.v1.{name}"))
                 .ok_or(name)?,

@@ -12,7 +12,7 @@ use std::{fmt, slice};
 
 /// Maximum number of entries stored in a sorted list before switching to a tree. Out-of-order inserts into a longer
 /// list would take quadratic time.
-const LISTED_MAX: usize = 64;
+const LIST_LEN_MAX: usize = 64;
 
 /// A sorted map that allocates no spare capacity while it is small.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl<V> CompactMap<V> {
         };
         match position(list, &key) {
             Ok(at) => return Some(std::mem::replace(&mut list[at].1, value)),
-            Err(at) if list.len() < LISTED_MAX => {
+            Err(at) if list.len() < LIST_LEN_MAX => {
                 list.reserve_exact(1);
                 list.insert(at, (key, value));
             }
@@ -208,7 +208,7 @@ mod tests {
     proptest! {
         #[test]
         fn compact_map_behaves_like_btree_map(
-            changes in prop::collection::vec((0..2 * LISTED_MAX, any::<Option<u8>>()), 0..600)
+            changes in prop::collection::vec((0..2 * LIST_LEN_MAX, any::<Option<u8>>()), 0..600)
         ) {
             let (mut map, mut model) = (CompactMap::new(), BTreeMap::new());
             for (key, value) in changes {
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn map_has_no_spare_capacity_until_it_switches_to_tree() {
         let mut map = CompactMap::new();
-        for length in 1..=LISTED_MAX {
+        for length in 1..=LIST_LEN_MAX {
             map.insert(length.to_string(), ());
             assert!(matches!(&map.0, MapStorage::List(list) if list.capacity() == length));
         }

@@ -58,7 +58,7 @@ const NAMESPACE_FIELD: u32 = 18;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RecordSchema {
     /// The agent's highest supported field number, for each message that has newer fields in this version.
-    shorter: Arc<BTreeMap<&'static str, u32>>,
+    field_limits: Arc<BTreeMap<&'static str, u32>>,
     /// The allowed namespaces in addition to `default`, or `None` to allow all namespaces.
     namespaces: Option<Arc<BTreeSet<String>>>,
 }
@@ -88,12 +88,12 @@ impl RecordSchema {
         };
         // Messages that the agent does not list can be skipped, because they only occur in fields that are removed
         // anyway.
-        let shorter = MESSAGES.iter().filter_map(|message| {
+        let field_limits = MESSAGES.iter().filter_map(|message| {
             let last = known(message.name).filter(|last| *last < message.last_field)?;
             Some((message.name, last))
         });
         Self {
-            shorter: Arc::new(shorter.collect()),
+            field_limits: Arc::new(field_limits.collect()),
             namespaces: None,
         }
     }
@@ -102,7 +102,7 @@ impl RecordSchema {
     /// would apply the ACL rules of `default` to them.
     #[must_use]
     pub fn knows_namespaces(&self) -> bool {
-        let last = self.shorter.get("Service");
+        let last = self.field_limits.get("Service");
         last.is_none_or(|last| *last >= NAMESPACE_FIELD)
     }
 
@@ -111,7 +111,7 @@ impl RecordSchema {
     pub fn only_namespaces(&self, mut namespaces: BTreeSet<String>) -> Self {
         namespaces.retain(|namespace| self.has_namespace(namespace));
         Self {
-            shorter: self.shorter.clone(),
+            field_limits: self.field_limits.clone(),
             namespaces: Some(Arc::new(namespaces)),
         }
     }
@@ -128,7 +128,7 @@ impl RecordSchema {
     /// remove. `name` is the protobuf message name of the record.
     #[must_use]
     pub fn reduce<M: Message + Default>(&self, name: &str, record: &M) -> Option<M> {
-        if self.shorter.is_empty() {
+        if self.field_limits.is_empty() {
             return None;
         }
         let whole = record.encode_to_vec();
@@ -138,7 +138,7 @@ impl RecordSchema {
 
     fn known_fields(&self, name: &str, mut encoded: &[u8]) -> Option<Vec<u8>> {
         let schema = MESSAGES.iter().find(|message| message.name == name)?;
-        let last_field = self.shorter.get(name).copied().unwrap_or(u32::MAX);
+        let last_field = self.field_limits.get(name).copied().unwrap_or(u32::MAX);
         let mut kept = Vec::with_capacity(encoded.len());
         while !encoded.is_empty() {
             let field = encoded;

@@ -56,7 +56,7 @@ pub struct JsonObject<'a> {
 }
 
 /// An empty map that represents `null` and absent objects.
-static NOTHING: std::sync::LazyLock<Map<String, Value>> = std::sync::LazyLock::new(Map::new);
+static EMPTY_OBJECT: std::sync::LazyLock<Map<String, Value>> = std::sync::LazyLock::new(Map::new);
 
 impl<'a> JsonObject<'a> {
     /// Interprets the body as an object. `null` is treated as an empty object.
@@ -70,7 +70,7 @@ impl<'a> JsonObject<'a> {
             Value::Object(map) => Ok(Self { path, map }),
             Value::Null => Ok(Self {
                 path,
-                map: &NOTHING,
+                map: &EMPTY_OBJECT,
             }),
             other => Err(mismatch(path, other, "object")),
         }
@@ -121,7 +121,7 @@ impl<'a> JsonObject<'a> {
         }
     }
 
-    fn wrong(&self, name: &str, found: &Value, wanted: &'static str) -> DecodeError {
+    fn type_error(&self, name: &str, found: &Value, wanted: &'static str) -> DecodeError {
         mismatch(self.path_of(name), found, wanted)
     }
 
@@ -130,7 +130,7 @@ impl<'a> JsonObject<'a> {
         match self.get(name) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text.clone()),
-            Some(other) => Err(self.wrong(name, other, "string")),
+            Some(other) => Err(self.type_error(name, other, "string")),
         }
     }
 
@@ -139,7 +139,7 @@ impl<'a> JsonObject<'a> {
         match self.get(name) {
             None => Ok(Vec::new()),
             Some(Value::String(text)) => base64(text).map_err(|error| self.bad_value(name, error)),
-            Some(other) => Err(self.wrong(name, other, "string")),
+            Some(other) => Err(self.type_error(name, other, "string")),
         }
     }
 
@@ -148,7 +148,7 @@ impl<'a> JsonObject<'a> {
         match self.get(name) {
             None => Ok(false),
             Some(Value::Bool(flag)) => Ok(*flag),
-            Some(other) => Err(self.wrong(name, other, "bool")),
+            Some(other) => Err(self.type_error(name, other, "bool")),
         }
     }
 
@@ -159,7 +159,7 @@ impl<'a> JsonObject<'a> {
             Some(value) => value
                 .as_u64()
                 .or_else(|| u64::try_from(whole_float(value)?).ok())
-                .ok_or_else(|| self.wrong(name, value, "unsigned integer")),
+                .ok_or_else(|| self.type_error(name, value, "unsigned integer")),
         }
     }
 
@@ -176,7 +176,7 @@ impl<'a> JsonObject<'a> {
             Some(value) => value
                 .as_i64()
                 .or_else(|| whole_float(value))
-                .ok_or_else(|| self.wrong(name, value, "integer")),
+                .ok_or_else(|| self.type_error(name, value, "integer")),
         }
     }
 
@@ -194,7 +194,7 @@ impl<'a> JsonObject<'a> {
                 .or_else(|| u64::try_from(whole_float(value)?).ok())
             {
                 Some(nanos) => Ok(Some(Duration::from_nanos(nanos))),
-                None => Err(self.wrong(name, value, "duration")),
+                None => Err(self.type_error(name, value, "duration")),
             },
         }
     }
@@ -221,7 +221,7 @@ impl<'a> JsonObject<'a> {
             .map(|item| match item {
                 Value::String(text) => Ok(text.clone()),
                 Value::Null => Ok(String::new()),
-                other => Err(self.wrong(name, other, "string")),
+                other => Err(self.type_error(name, other, "string")),
             })
             .collect()
     }
@@ -258,7 +258,7 @@ impl<'a> JsonObject<'a> {
         match self.get(name) {
             None => Ok(&[]),
             Some(Value::Array(items)) => Ok(items),
-            Some(other) => Err(self.wrong(name, other, "list")),
+            Some(other) => Err(self.type_error(name, other, "list")),
         }
     }
 }

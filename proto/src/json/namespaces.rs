@@ -13,7 +13,7 @@ use super::write::JsonWriter;
 use crate::service_name::{InvalidNamespace, ServiceName, is_default, key_in, parse_namespace};
 use crate::v1;
 
-const OWN_SERVICE: [&str; 2] = ["DestinationServiceName", "DestinationServiceID"];
+const DESTINATION_FIELDS: [&str; 2] = ["DestinationServiceName", "DestinationServiceID"];
 const UPSTREAM_NAME: &str = "DestinationName";
 const UPSTREAM_NAMESPACE: &str = "DestinationNamespace";
 
@@ -33,7 +33,9 @@ impl v1::Service {
         let Some(mut proxy) = self.proxy_with_namespaces() else {
             return Ok(());
         };
-        change_texts(&mut proxy, &OWN_SERVICE, |text| key_in(namespace, text));
+        map_string_fields(&mut proxy, &DESTINATION_FIELDS, |text| {
+            key_in(namespace, text)
+        });
         for upstream in upstreams(&mut proxy) {
             let written = text(upstream, UPSTREAM_NAMESPACE);
             if namespace.is_empty() && is_default(&written) {
@@ -65,7 +67,9 @@ impl v1::Service {
         };
         let short =
             |namespace: &str, key: &str| ServiceName::from_key(namespace, key).name().to_owned();
-        change_texts(&mut proxy, &OWN_SERVICE, |key| short(&self.namespace, key));
+        map_string_fields(&mut proxy, &DESTINATION_FIELDS, |key| {
+            short(&self.namespace, key)
+        });
         for upstream in upstreams(&mut proxy) {
             let key = text(upstream, UPSTREAM_NAME);
             let name = ServiceName::parse(&key);
@@ -114,7 +118,11 @@ fn text(object: &Map<String, Value>, name: &str) -> String {
     value.unwrap_or_default().to_owned()
 }
 
-fn change_texts(object: &mut Map<String, Value>, names: &[&str], change: impl Fn(&str) -> String) {
+fn map_string_fields(
+    object: &mut Map<String, Value>,
+    names: &[&str],
+    change: impl Fn(&str) -> String,
+) {
     for name in names {
         if let Some(Value::String(text)) = object.get_mut(*name) {
             *text = change(text);
