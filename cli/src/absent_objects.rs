@@ -1,6 +1,7 @@
-//! Messages about objects that do not exist: empty lists, deletions without an effect, and suggestions for misspelled names.
+//! Reports objects that do not exist: prints messages for empty lists and no-op deletions, and suggests corrections for
+//! misspelled names.
 //!
-//! Reads that only improve a message have a short timeout, and never fail a command.
+//! Requests that only improve a message have a short timeout and never cause a command to fail.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::proxy_wait::{self, ProxyRollout};
 
 const OPTIONAL_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a read that the command does not depend on. Returns `None` if the read fails or is slow.
+/// Runs a best-effort read that the command does not depend on. Returns `None` if the read fails or times out.
 pub(crate) async fn optional<T>(read: impl Future<Output = Result<T, CliFailure>>) -> Option<T> {
     let result = tokio::time::timeout(OPTIONAL_READ_TIMEOUT, read).await;
     result.ok()?.ok()
@@ -34,12 +35,13 @@ pub(crate) async fn optional_get<T: DeserializeOwned + Default>(
     optional(client.get_as(path, query)).await
 }
 
-/// The known name that is closest to `written`, regardless of case. Returns `None` if `written` is itself known.
+/// Returns the known name that is closest to `written`, ignoring case. Returns `None` if `written` is itself a known
+/// name.
 pub(crate) fn similar_name<'k>(
     written: &str,
     known: impl IntoIterator<Item = &'k str>,
 ) -> Option<&'k str> {
-    // A name of one character is one edit away from every other such name.
+    // Allow fewer edits than the name has characters. Otherwise, any two single-character names would match.
     let edits_max = likely_edits(written).min(written.chars().count().saturating_sub(1));
     let known: Vec<&str> = known.into_iter().collect();
     if known.contains(&written) {
@@ -49,7 +51,7 @@ pub(crate) fn similar_name<'k>(
     nearest_name(&written.to_lowercase(), candidates, edits_max)
 }
 
-/// The hint that suggests the [`similar_name`].
+/// Returns a "did you mean" hint for the result of [`similar_name`].
 pub(crate) fn spelling_hint<'k>(
     written: &str,
     known: impl IntoIterator<Item = &'k str>,
@@ -57,7 +59,7 @@ pub(crate) fn spelling_hint<'k>(
     similar_name(written, known).map(|name| format!("did you mean {name}?"))
 }
 
-/// The [`spelling_hint`] for a node, from the nodes in the catalog.
+/// Returns a [`spelling_hint`] for a node name, based on the nodes in the catalog.
 pub(crate) async fn node_spelling_hint(client: &AgentHttpClient, written: &str) -> Option<String> {
     let client = client.without_namespace();
     let nodes: Vec<CatalogNodeEntry> = optional_get(&client, "/v1/catalog/nodes", &[]).await?;
@@ -66,7 +68,7 @@ pub(crate) async fn node_spelling_hint(client: &AgentHttpClient, written: &str) 
     (!name.eq_ignore_ascii_case(written)).then(|| format!("did you mean {name}?"))
 }
 
-/// Adds a hint to an error, if there is a hint.
+/// Attaches `hint` to the error, if present.
 pub(crate) fn with_hint(failure: CliFailure, hint: Option<String>) -> CliFailure {
     match hint {
         Some(hint) => failure.hint(hint),
@@ -74,7 +76,7 @@ pub(crate) fn with_hint(failure: CliFailure, hint: Option<String>) -> CliFailure
     }
 }
 
-/// Prints the result of a successful request that had nothing to change. `object` is the command's usual JSON output.
+/// Prints the result of a successful request that was a no-op. `object` is the command's usual JSON output.
 pub(crate) fn print_unchanged(
     format: OutputFormat,
     sentence: &str,
@@ -94,7 +96,8 @@ pub(crate) fn print_unchanged(
     Ok(())
 }
 
-/// Reads a list for a `list` command, and reports an empty result. `plural` names the items.
+/// Fetches the items for a `list` command, and prints a note if the list is empty. `plural` is the noun for the items
+/// in that note.
 pub(crate) async fn read_list(
     client: &AgentHttpClient,
     path: &str,
@@ -110,8 +113,8 @@ pub(crate) async fn read_list(
     Ok(list)
 }
 
-/// Reports an empty list on standard error, in text output only. [`crate::with_client`] reports a list that ACLs may have
-/// emptied.
+/// Prints a note about an empty list to standard error, in text output only. Prints nothing if ACLs may have filtered
+/// out all items, because [`crate::with_client`] reports that case.
 pub(crate) fn note_empty_list(client: &AgentHttpClient, plural: &str, is_filtered: bool) {
     if client.format() == OutputFormat::Table && client.empty_result_explanation().is_none() {
         note!("{}", empty_list_text(plural, is_filtered));
@@ -126,7 +129,7 @@ fn empty_list_text(plural: &str, is_filtered: bool) -> String {
     }
 }
 
-/// The existing name that `written` probably means. `None` if `written` itself exists.
+/// Returns the existing name that is most similar to `written`. Returns `None` if `written` itself exists.
 pub(crate) fn closest_existing(
     written: &str,
     existing: impl IntoIterator<Item = String>,
@@ -141,7 +144,8 @@ struct NamedListItem {
     name: String,
 }
 
-/// The closest `Name` in the list at `path`. `None` if the list cannot be read.
+/// Fetches the list at `path` and returns the `Name` that is most similar to `written`. Returns `None` if the request
+/// fails.
 pub(crate) async fn closest_listed(
     client: &AgentHttpClient,
     path: &str,
@@ -151,14 +155,14 @@ pub(crate) async fn closest_listed(
     closest_existing(written, items.into_iter().map(|item| item.name))
 }
 
-/// Adds the hint `did you mean NAME?` if there is a closest name.
+/// Adds the hint `did you mean NAME?` to the error if `closest` is set.
 pub(crate) fn with_closest(failure: CliFailure, closest: Option<String>) -> CliFailure {
     with_hint(failure, closest.map(|name| format!("did you mean {name}?")))
 }
 
-/// An object that did not exist when a command deleted it.
+/// An object that a command tried to delete, but that did not exist.
 pub(crate) struct AbsentObject {
-    /// The kind and name, as at the start of a sentence: `Intention web => db`.
+    /// Kind and name of the object, capitalized to start a sentence, such as `Intention web => db`.
     pub(crate) subject: String,
     pub(crate) closest: Option<String>,
 }
@@ -168,7 +172,8 @@ impl AbsentObject {
         format!("{} does not exist; nothing was deleted.", self.subject)
     }
 
-    /// Prints the sentence in place of the success message. Structured output is `object`, as after a deletion.
+    /// Prints a "does not exist" message instead of the success message. Structured output is still `object`, as for a
+    /// successful deletion.
     pub(crate) fn print(
         &self,
         format: OutputFormat,
@@ -181,7 +186,7 @@ impl AbsentObject {
         printed
     }
 
-    /// Prints the parts that belong on standard error.
+    /// Prints the spelling hint to standard error. In JSON mode, also prints the "does not exist" message there.
     pub(crate) fn print_notes(&self, format: OutputFormat) {
         if format == OutputFormat::Json {
             note!("note: {}", self.sentence());
@@ -197,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_similar_name_is_suggested() {
+    fn suggests_only_similar_names() {
         let known = ["a", "web-1", "web-2", "Payments"];
         for (written, expected) in [
             ("wbe-2", Some("web-2")),
@@ -213,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filtered_list_is_not_reported_as_empty() {
+    fn empty_list_message_mentions_permissions_when_filtered_by_acls() {
         assert_eq!(empty_list_text("roles", false), "No roles found.");
         assert!(empty_list_text("roles", true).contains("permission"));
     }

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_has_a_row_and_its_problem_has_a_line() {
+    fn lists_certificates_and_their_problems() {
         let response = serde_json::json!([
             {"Name": "shop", "Hostnames": ["a.example", "b.example"], "Directory": "https://ca.example", "State": "valid",
                 "ValidBefore": "T2", "RenewalAt": "T1", "Reason": "", "Message": "", "Failures": 0, "NextAttempt": null},

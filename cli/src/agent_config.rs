@@ -1,7 +1,7 @@
-//! Reads an agent's configuration on this machine, without starting the agent.
+//! Loads an agent's configuration locally, without starting the agent.
 //!
-//! Defines the values of `-config-format`, and collects the facts about this machine that a configuration may refer to.
-//! `weft_config` validates the values.
+//! Defines the values of `-config-format`, and collects the host information that a configuration may refer to.
+//! Validation is done by `weft_config`.
 
 use std::net::ToSocketAddrs as _;
 
@@ -27,12 +27,13 @@ impl From<FileFormat> for ConfigFormat {
     }
 }
 
-/// Reads the configuration from flags, files and environment on this machine.
+/// Loads the agent configuration from flags, local files and environment variables.
 pub fn load_agent_config(request: &ConfigSources) -> Result<RuntimeConfig, AgentConfigProblems> {
     weft_config::load(request, &local_machine())
 }
 
-/// The variables of this process that may set a key. A value that is not UTF-8 is kept, so that its check reports it.
+/// Returns the environment variables, which may set configuration keys. Non-UTF-8 values are converted lossily instead
+/// of being dropped, so that validation reports them.
 #[must_use]
 pub fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os();
@@ -45,10 +46,10 @@ pub fn environment() -> Vec<(String, String)> {
     .collect()
 }
 
-/// Facts about this machine that a configuration may refer to.
+/// Collects the host information that a configuration may refer to.
 pub fn local_machine() -> MachineFacts {
     let host_name = platform::host_name();
-    // Without interfaces, address templates report that nothing matches.
+    // If the interfaces cannot be listed, address templates later fail with a "no match" error.
     MachineFacts {
         resolve: Some(|name| name.to_socket_addrs().ok()?.next()),
         host_name,

@@ -1,8 +1,9 @@
 //! Converts Go's flag syntax into the syntax that clap parses.
 //!
-//! Handles `-flag`, `-flag=value`, `-flag value`, boolean flags without a value, and where flags end. The flags themselves come
-//! from the command's clap definition.
-//! Source: Go documentation, package `flag`, "Command line flag syntax".
+//! Handles `-flag`, `-flag=value`, `-flag value`, boolean flags without a value, and detecting the end of the flags.
+//! The set of valid flags is taken from the command's clap definition.
+//!
+//! See "Command line flag syntax" in the documentation of Go's `flag` package.
 
 use clap::{ArgAction, Command};
 
@@ -34,11 +35,11 @@ pub(crate) fn go_bool(text: &str) -> Result<bool, String> {
     weft_base::parse_bool(text).ok_or_else(|| "expected true or false".into())
 }
 
-/// The only one-letter flag with a value; all commands have it.
+/// The only short flag that takes a value. All commands support it.
 const SHORT_WITH_VALUE: &str = "-o";
 
-/// Rewrites `-flag` to `--flag`. Leaves negative numbers as they are, and also unknown flags after the first positional
-/// argument: in Go's syntax flags end there, so they are values (`kv put k -v`).
+/// Rewrites `-flag` to `--flag`. Negative numbers are left unchanged. Unknown flags after the first positional argument
+/// are also left unchanged, because Go stops parsing flags there and treats them as values (`kv put k -v`).
 pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
     let mut out = Vec::with_capacity(argv.len());
     let mut input = argv.into_iter().peekable();
@@ -69,7 +70,7 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
         let bare = word.trim_start_matches('-');
         let name = bare.split('=').next().unwrap_or(bare);
         if word == SHORT_WITH_VALUE && flag_takes_value(current, SHORT_WITH_VALUE).is_some() {
-            // The flag's value is not the first word of a child command.
+            // Consume the flag's value here, so that it is not mistaken for the start of a child command.
             out.push(word);
             out.extend(input.next());
             continue;
@@ -79,16 +80,18 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
             continue;
         }
         match flag_takes_value(current, name) {
-            // Show the whole name in the error message; clap would parse it as a group of short flags.
+            // Rewrite unknown flags too, so that the error shows the full name. Otherwise, clap would parse the name as
+            // a group of short flags.
             None if first && bare.len() > 1 && bare.parse::<f64>().is_err() => {
                 out.push(format!("--{bare}"));
             }
             None => out.push(word),
-            // In `-reason $EMPTY -service=web` the value is missing, and clap reports that.
+            // Do not consume a known flag as the value. In `-reason $EMPTY -service=web`, clap should report the
+            // missing value.
             Some(true) if !bare.contains('=') => match input
                 .next_if(|next| takes_any_value(current, name) || !is_known_flag(current, next))
             {
-                // Joined with `=`, so that a value that starts with a dash is not parsed as a flag.
+                // Join flag and value with `=`, so that a value that starts with a dash is not parsed as a flag.
                 Some(value) => out.push(format!("--{bare}={value}")),
                 None => out.push(format!("--{bare}")),
             },
@@ -99,7 +102,7 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
     out
 }
 
-/// Whether a word is `-o` with its value, as in `-ojson` and `-o=json`.
+/// Returns `true` if `word` is `-o` with an attached value, as in `-ojson` or `-o=json`.
 pub fn is_joined_output_flag(command: &Command, word: &str) -> bool {
     let value = word
         .strip_prefix(SHORT_WITH_VALUE)
@@ -108,20 +111,20 @@ pub fn is_joined_output_flag(command: &Command, word: &str) -> bool {
         && flag_takes_value(command, SHORT_WITH_VALUE).is_some()
 }
 
-/// Whether a word is one of the command's flags, with or without a value.
+/// Returns `true` if `word` is one of the command's flags, with or without a value.
 fn is_known_flag(command: &Command, word: &str) -> bool {
     let name = word.trim_start_matches('-').split('=').next();
     word.starts_with('-') && name.is_some_and(|name| flag_takes_value(command, name).is_some())
 }
 
-/// Whether even another flag counts as the value of the flag `name`.
+/// Returns `true` if the flag `name` accepts values that look like flags.
 fn takes_any_value(command: &Command, name: &str) -> bool {
     command
         .get_arguments()
         .any(|arg| arg.get_long() == Some(name) && arg.is_allow_hyphen_values_set())
 }
 
-/// Whether the flag `name` needs a value; `None` if there is no such flag.
+/// Returns whether the flag `name` requires a value, or `None` if there is no such flag.
 pub fn flag_takes_value(command: &Command, name: &str) -> Option<bool> {
     if name == "help" {
         return Some(false);
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_get_two_dashes_and_nothing_else_changes() {
+    fn single_dash_flags_are_rewritten_and_values_are_preserved() {
         check("weft kv put -recurse a b", "weft kv put --recurse a b");
         check(
             "weft kv put --recurse=false a",
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_childs_flags_are_its_own() {
+    fn child_command_flags_are_passed_through_unchanged() {
         check(
             "weft lock -n 3 prefix ls -n 5",
             "weft lock --n=3 -- prefix ls -n 5",
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn boolean_flags_accept_gos_spellings() {
+    fn boolean_flags_accept_go_style_values() {
         for (word, expected) in [
             ("--recurse", true),
             ("--recurse=1", true),

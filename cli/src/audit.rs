@@ -9,7 +9,8 @@ use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, FormatArgs, OutputFormat, note, row};
 use super::progress::TransferProgress;
 
-/// Exit code for a log that was changed, as for other negative results that are not errors (`weft intention check`).
+/// Exit code used when the log was tampered with. Matches other negative results that are not errors, such as a denial
+/// from `weft intention check`.
 const CHANGED_EXIT_CODE: u8 = 2;
 
 /// Verify audit logs
@@ -83,7 +84,7 @@ fn verdict(report: &AuditReport) -> String {
     }
 }
 
-/// Describes the intact part.
+/// Builds the table rows that summarize the intact part of the log.
 fn rows(report: &AuditReport) -> Vec<Vec<String>> {
     if report.last_sequence == 0 {
         return Vec::new();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_intact_log_is_summarized() {
+    fn intact_log_is_summarized() {
         let report = AuditReport {
             missing_events: 3,
             ..intact()
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_names_the_line() {
+    fn fault_report_includes_file_and_line() {
         let fault = AuditFault {
             file: "/log/audit.json".into(),
             line: 17,
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_an_error_of_its_own() {
+    fn unreadable_file_returns_read_error() {
         let args = AuditVerifyArgs {
             files: vec!["/nonexistent/audit.json".into()],
             format: FormatArgs::default(),

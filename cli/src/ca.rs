@@ -140,7 +140,7 @@ pub fn run_connect(args: ConnectCaArgs) -> CliResult {
 
 async fn status(client: AgentHttpClient) -> CliResult {
     let mut answer = client.get("/v1/connect/ca/roots", &[]).await?;
-    // Everyone may read the roots; leaf certificates need operator permission.
+    // The roots are public, but listing leaf certificates requires operator permission, so ignore errors here.
     let leaves = client.get("/v1/operator/ca/leaves", &[]).await;
     let leaves = leaves.unwrap_or_default();
     let provider = client
@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roots_and_leaves_are_rows() {
+    fn roots_and_leaf_certificates_are_rendered_as_table_rows() {
         let roots = serde_json::json!({"Roots": [{"ID": "3d:91", "Active": false, "NotBefore": "T1", "NotAfter": "T3",
             "RotatedOutAt": "T2", "PrivateKeyType": "ec", "PrivateKeyBits": 256, "IntermediateCerts": null}]});
         let MeshRootsResponse { roots, .. } = decode(&roots).unwrap();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_provider_that_cannot_sign_is_reported() {
+    fn provider_signing_failure_is_reported() {
         let provider = serde_json::json!({"Provider": "vault", "Reason": "vault.sealed", "Problem": "Vault is sealed"});
         let lines = provider_lines(&decode(&provider).unwrap());
         assert_eq!(

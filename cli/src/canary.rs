@@ -1,6 +1,6 @@
 //! `weft canary start|status|list|pause|resume|promote|abort`, a weft extension.
 //!
-//! The leader evaluates a canary, so the canary continues while no command is running.
+//! Canaries are evaluated by the leader, so a canary keeps running after the command exits.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::observation;
 use super::output::{self, OutputFormat, note, row, short_millis};
 
 const CANARIES: &str = "/v1/canaries";
-/// Time between two reads of `status -watch`.
+/// Polling interval for `status -watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Gradually shift traffic to a new version of a service, and roll back if it fails
@@ -172,7 +172,7 @@ pub fn run(args: CanaryArgs) -> CliResult {
     }
 }
 
-/// The path for a service, and the client that sends it.
+/// Returns the client and request path for a canary operation on `service`.
 fn path(
     client: &AgentHttpClient,
     verb: &str,
@@ -185,7 +185,7 @@ fn path(
     ))
 }
 
-/// Adds the closest service that has a canary to the error for a service that has no canary.
+/// If `service` has no canary, adds a hint that suggests the most similarly named service with a canary.
 async fn with_suggestion(
     client: &AgentHttpClient,
     service: &str,
@@ -351,7 +351,7 @@ async fn watch(client: &AgentHttpClient, path: &str) -> CliResult {
     }
 }
 
-/// The state in one sentence.
+/// Summarizes the canary's state in one sentence.
 fn summary(canary: &CanaryStatusEntry) -> String {
     let split = format!(
         "{} % of the requests to {} go to {}, the others to {}",
@@ -376,7 +376,7 @@ fn summary(canary: &CanaryStatusEntry) -> String {
     }
 }
 
-/// The condition for the next step, such as `; waits for requests: 37 of 100`.
+/// Describes what the canary is waiting for before the next step, such as `; waits for requests: 37 of 100`.
 fn waits(canary: &CanaryStatusEntry) -> String {
     match canary.waits_for.as_str() {
         "requests" => {
@@ -391,7 +391,7 @@ fn waits(canary: &CanaryStatusEntry) -> String {
     }
 }
 
-/// One line of `status -watch`.
+/// Formats one line of `status -watch` output.
 fn progress(canary: &CanaryStatusEntry) -> String {
     match &canary.current {
         Some(step) if step.new.requests > 0 => format!(
@@ -404,7 +404,7 @@ fn progress(canary: &CanaryStatusEntry) -> String {
     }
 }
 
-/// A row for each step: requests, errors and latency of both versions.
+/// Builds one table row per step, with the requests, errors and latency of both versions.
 fn metric_rows(canary: &CanaryStatusEntry) -> Vec<Vec<String>> {
     let mut rows = vec![vec![
         "Share".to_owned(),
@@ -434,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_state_is_one_sentence() {
+    fn renders_summary_for_each_canary_state() {
         let canary = |state: &str, waits: &str| {
             let response = json!({"Service": "db", "Version": "v2", "Baseline": "v1", "State": state, "Share": 25, "Step": 2,
                 "Steps": [5, 25, 100], "MinRequests": 100, "WaitsFor": waits, "Message": "v2 has no healthy instance left",

@@ -133,7 +133,7 @@ async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
         None => (client, "/v1/catalog/nodes".into()),
     };
     let mut nodes: Vec<(CatalogNodeEntry, Value)> = client.get_items(&path, &query).await?;
-    // Two instances on one node are one node.
+    // List each node once, even if it runs several instances of the service.
     let mut seen = BTreeSet::new();
     nodes.retain(|(node, _)| seen.insert(node.node.clone()));
     if args.near.is_none() {
@@ -153,8 +153,8 @@ async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
     output::table(&node_rows(&nodes, args.detailed || output::is_wide()))
 }
 
-/// Prints Consul's message, unless ACLs are the likely cause. An empty result is no failure in Consul, and scripts rely on
-/// that.
+/// Prints Consul's "no match" message, unless the result is probably empty because of ACLs. Consul does not treat an
+/// empty result as a failure, and scripts rely on that.
 fn note_no_match(client: &AgentHttpClient, what: &str) {
     if client.empty_result_explanation().is_none() {
         note!("No {what} match the given query - try expanding your search.");

@@ -1,6 +1,6 @@
-//! Warnings about names that the catalog does not have, with the closest existing name.
+//! Warns about names that are not in the catalog, and suggests the closest existing name.
 //!
-//! A warning does not prevent a command, because a service may be registered later.
+//! A warning does not abort the command, because the service may be registered later.
 
 use bytes::Bytes;
 use http::Method;
@@ -10,8 +10,8 @@ use weft_proto::service_name::{ServiceName, WILDCARD};
 use super::client::AgentHttpClient;
 use crate::output::note;
 
-/// Warns about each service that is not in the catalog, on standard error. Prints nothing if the catalog cannot be read, or
-/// if the token may not see all services. `services` are keys.
+/// Prints a warning to standard error for each service key in `services` that is not in the catalog. Prints nothing if
+/// the catalog cannot be read, or if ACLs may hide some services from the token.
 pub(crate) async fn warn_if_unknown(client: &AgentHttpClient, services: &[&str]) {
     let namespaces = services
         .iter()
@@ -23,7 +23,7 @@ pub(crate) async fn warn_if_unknown(client: &AgentHttpClient, services: &[&str])
     }
 }
 
-/// As [`warn_if_unknown`], for those in the client's namespace.
+/// Like [`warn_if_unknown`], but only checks the services in the client's namespace.
 async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     let path = "/v1/catalog/services";
     let Ok(answer) = client.send(Method::GET, path, &[], Bytes::new()).await else {
@@ -45,7 +45,7 @@ async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     }
 }
 
-/// Warns on standard error if the token can see nodes, but none with this name.
+/// Prints a warning to standard error if no node has this name. Prints nothing if no nodes are visible to the token.
 pub(crate) async fn warn_if_unknown_node(client: &AgentHttpClient, name: &str) {
     let client = client.without_namespace();
     let nodes: Vec<CatalogNodeEntry> = client
@@ -62,7 +62,7 @@ pub(crate) async fn warn_if_unknown_node(client: &AgentHttpClient, name: &str) {
     }
 }
 
-/// The known name that `written` is most likely a misspelling of. Case is ignored.
+/// Returns the known name that is most similar to `written`, ignoring case.
 pub(crate) fn closest_name<'a>(
     written: &str,
     known: impl IntoIterator<Item = &'a str>,
@@ -73,11 +73,11 @@ pub(crate) fn closest_name<'a>(
     weft_base::nearest_name(&written.to_ascii_lowercase(), known, 1 + written.len() / 4)
 }
 
-/// The warning for a name, unless it is in the catalog.
+/// Returns a warning if `service` is not in the catalog.
 fn warning(service: ServiceName<'_>, known: &[&str]) -> Option<String> {
     let name = service.name();
     let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
-    // A worker without a port has only its proxy in the catalog.
+    // For a worker without a port, only the sidecar proxy is registered in the catalog.
     if name == WILDCARD || is_known(name) || is_known(&format!("{name}-sidecar-proxy")) {
         return None;
     }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelled_service_is_named_with_the_nearest_one() {
+    fn unknown_service_warning_suggests_closest_name() {
         let known = ["consul", "db", "payments", "web"];
         let check = |name: &str| warning(ServiceName::parse(name), &known);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! `weft changes`: recent changes of the catalog, and the tokens that made them.
+//! `weft changes`: lists recent catalog changes and the token that made each change.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use super::failure::{CliFailure, CliResult};
 use super::output::{self, OutputFormat, fixed_columns, note, row};
 
 const CHANGES: &str = "/v1/internal/ui/changes";
-/// Time between two reads with `-follow`.
+/// Polling interval for `-follow`.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of changes in a response.
 const CHANGES_MAX: &str = "500";
-/// Widths of the columns, including that of `-o wide`. The last column is not padded.
+/// Column widths, including the extra column of `-o wide`. The last column is not padded.
 const WIDTHS: [usize; 7] = [8, 20, 12, 24, 12, 12, 36];
 
 /// Show recent changes to config entries, services, checks, nodes, ACLs and the leader
@@ -49,9 +49,9 @@ pub struct ChangesArgs {
 /// The value of `-since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChangesStart {
-    /// After this catalog index.
+    /// Show changes after this catalog index.
     Index(u64),
-    /// Within this time.
+    /// Show changes that are no older than this duration.
     Age(Duration),
 }
 
@@ -100,7 +100,7 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
                 OutputFormat::Json => output::stream_item(json),
                 OutputFormat::Table => fixed_columns(&cells(change, output::is_wide()), &WIDTHS),
             };
-            // The reader of a closed pipe has seen enough.
+            // Stop if the reader has closed the pipe.
             if !output::bytes_while_read(format!("{line}\n").as_bytes())? {
                 return Ok(());
             }
@@ -127,7 +127,7 @@ async fn read(
     ChangesPage::new(client.get(CHANGES, &query).await?)
 }
 
-/// One response, with its original JSON for structured output.
+/// A page of changes, with the original JSON for structured output.
 struct ChangesPage {
     response: RecentChangesResponse,
     json: Value,
@@ -141,7 +141,7 @@ impl ChangesPage {
         })
     }
 
-    /// The changes that are not older than `oldest_millis`, in chronological order, each with its JSON.
+    /// Returns the changes made at or after `oldest_millis` in chronological order, each with its original JSON.
     fn newest_last(
         &self,
         oldest_millis: u64,
@@ -154,7 +154,7 @@ impl ChangesPage {
     }
 }
 
-/// Warns if the server has forgotten changes after `index`, or never knew them.
+/// Prints a note if the server's history does not reach back to `index`.
 fn note_unknown(page: &RecentChangesResponse, index: Option<u64>) {
     let known_after = page.known_after;
     let is_missing = match index {
@@ -168,7 +168,7 @@ fn note_unknown(page: &RecentChangesResponse, index: Option<u64>) {
 
 fn cells(change: &RecentChangeEntry, is_wide: bool) -> Vec<String> {
     let at = rfc3339(UnixMillis(change.at_millis));
-    // Without milliseconds.
+    // Strip the milliseconds from the timestamp.
     let seconds = at.get(..19).unwrap_or_default();
     let author = if change.author.is_empty() {
         &change.accessor_id
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_an_index_or_a_time() {
+    fn since_flag_accepts_index_or_duration() {
         assert_eq!(ChangesStart::parse("4711"), Ok(ChangesStart::Index(4711)));
         let quarter = Duration::from_secs(900);
         assert_eq!(ChangesStart::parse("15m"), Ok(ChangesStart::Age(quarter)));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_lines_in_their_order() {
+    fn changes_are_printed_in_chronological_order() {
         let change = |index: u64, identity: &str| {
             json!({"Index": index, "AtMillis": 1_800_000_000_000 + index, "Kind": "check", "Name": "db", "Node": "n1",
                 "AccessorID": "4e1f", "Who": identity, "Summary": "db is critical"})

@@ -1,6 +1,6 @@
-//! Child processes of `weft lock` (while it has the lock) and `weft watch` (for each change).
+//! Manages the child processes of `weft lock` and `weft watch`.
 //!
-//! This module starts a child, forwards signals to the child, and stops the child. The caller interprets the exit code.
+//! Starts a child, forwards signals to the child, and stops the child. The caller interprets the exit code.
 
 use std::io::IsTerminal;
 use std::process::Stdio;
@@ -14,9 +14,9 @@ use weft_base::platform::{self, Pid, Signal, SignalListener};
 use super::failure::{CliExit, CliFailure};
 use crate::output::note;
 
-/// Time for a child to exit after SIGTERM.
+/// Grace period for a child to exit after SIGTERM.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Time for a setup to finish after a stop signal.
+/// Grace period for an in-flight setup operation to finish after a stop signal.
 const SETUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Default shell if `SHELL` is not set.
 const SHELL: &str = "/bin/sh";
@@ -33,7 +33,7 @@ const FORWARDED_SIGNALS: [Signal; 6] = [
 /// A command to run.
 pub(crate) struct ChildCommand<'a> {
     pub(crate) arguments: &'a [String],
-    /// Run all words as one command line of the shell.
+    /// If true, the arguments are joined and run as a shell command.
     pub(crate) shell: bool,
     pub(crate) input: ChildInput,
     pub(crate) env: &'a [(&'a str, &'a str)],
@@ -42,7 +42,7 @@ pub(crate) struct ChildCommand<'a> {
 /// Standard input of the child.
 pub(crate) enum ChildInput {
     Nothing,
-    /// This process's own standard input.
+    /// Inherit standard input from this process.
     Inherited,
     Data(Vec<u8>),
 }
@@ -51,7 +51,7 @@ pub(crate) enum ChildInput {
 pub(crate) struct ChildProcess {
     process: tokio::process::Child,
     group: Option<Pid>,
-    /// The child is in this process's group, and a terminal sends its signals to the whole group.
+    /// True if the child shares this process's group and terminal, and therefore receives terminal signals directly.
     receives_terminal_signals: bool,
 }
 
@@ -59,8 +59,8 @@ impl ChildProcess {
     pub(crate) fn start(job: ChildCommand<'_>) -> Result<Self, CliFailure> {
         let mut command = command(job.arguments, job.shell);
         command.envs(job.env.iter().copied());
-        // With its own process group, signals also reach the processes that a shell has started. A child that reads
-        // from the terminal must stay in the terminal's group.
+        // Start the child in a new process group, so that signals also reach any processes spawned by a shell. A child
+        // that reads from the terminal must remain in the foreground process group.
         let apart = !matches!(job.input, ChildInput::Inherited);
         if apart {
             platform::in_new_process_group(command.as_std_mut());
@@ -75,7 +75,7 @@ impl ChildProcess {
             .spawn()
             .map_err(|error| cannot_start(&job.arguments[0], &error))?;
         if let (ChildInput::Data(data), Some(mut stdin)) = (job.input, process.stdin.take()) {
-            // A child may close its standard input before it has read everything.
+            // Ignore write errors, because the child may close its standard input before reading all data.
             tokio::spawn(async move { drop(stdin.write_all(&data).await) });
         }
         let group = pid(&process).filter(|_| apart);
@@ -86,8 +86,8 @@ impl ChildProcess {
         })
     }
 
-    /// Waits until the child exits, and forwards signals to it. Returns its exit code (128 + n for signal n), and
-    /// whether this process received a stop signal meanwhile.
+    /// Waits for the child to exit while forwarding signals to it. Returns the exit code (128 + n for signal n), and
+    /// whether this process received a stop signal in the meantime.
     pub(crate) async fn run(
         &mut self,
         signals: &mut ForwardedSignals,
@@ -118,7 +118,7 @@ impl ChildProcess {
         Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 
-    /// Sends SIGTERM, and SIGKILL if the child does not exit.
+    /// Sends SIGTERM, followed by SIGKILL if the child does not exit within the grace period.
     pub(crate) async fn stop(&mut self) {
         self.signal(Signal::TERM);
         if tokio::time::timeout(STOP_GRACE_PERIOD, self.process.wait())
@@ -135,7 +135,7 @@ impl ChildProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        // Fails if the child has just exited, which is fine.
+        // Ignore errors, because the child may have just exited.
         let _ = match self.group {
             Some(group) => platform::signal_process_group(group, signal),
             None => pid(&self.process).map_or(Ok(()), |id| platform::signal_process(id, signal)),
@@ -169,23 +169,23 @@ fn pid(process: &tokio::process::Child) -> Option<Pid> {
     process.id().and_then(platform::pid_of)
 }
 
-/// Received signals. While this exists, they no longer terminate the process.
+/// Listens for signals. While the listener exists, those signals do not terminate the process.
 pub struct ForwardedSignals {
     streams: Vec<(Signal, SignalListener)>,
-    /// A stop signal that arrived during a setup, and that the caller has not seen yet.
+    /// A stop signal that arrived during `defer_during` and has not been delivered to the caller yet.
     deferred: Option<Signal>,
 }
 
 impl ForwardedSignals {
-    /// Starts to receive the signals.
+    /// Starts listening for the forwarded signals.
     pub fn listen() -> Self {
         Self::listen_with(&[])
     }
 
-    /// Like [`Self::listen`], for `further` signals too.
+    /// Like [`Self::listen`], but also listens for the signals in `further`.
     pub(crate) fn listen_with(further: &[Signal]) -> Self {
         let listening = FORWARDED_SIGNALS.iter().chain(further).filter_map(|one| {
-            // Without a handler, the signal keeps its default effect.
+            // If the handler cannot be installed, the signal keeps its default action.
             let stream = SignalListener::new(*one).ok()?;
             Some((*one, stream))
         });
@@ -224,12 +224,14 @@ impl ForwardedSignals {
         }
     }
 
-    /// Runs `setup`, which creates something at the agent that the caller removes when it stops. A stop signal is
-    /// deferred until the next [`Self::stop_requested`], because the agent may have done the work already.
+    /// Runs `setup`, deferring any stop signal until the next call to [`Self::stop_requested`].
+    ///
+    /// `setup` creates a resource on the agent that the caller must clean up on shutdown. It is not cancelled
+    /// immediately, because the agent may already have created the resource.
     ///
     /// # Errors
     ///
-    /// Those of `setup`, or that it has not finished 5 s after a stop signal.
+    /// Returns an error if `setup` fails, or does not finish within 5 s of a stop signal.
     pub async fn defer_during<T>(
         &mut self,
         setup: impl Future<Output = Result<T, CliFailure>>,
@@ -248,12 +250,12 @@ impl ForwardedSignals {
     }
 }
 
-/// Whether a terminal sends the signal to its whole foreground process group (Ctrl-C and Ctrl-\).
+/// Returns `true` for signals that a terminal sends to its whole foreground process group (Ctrl-C and Ctrl-\).
 pub(crate) fn is_terminal_signal(signal: Signal) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT)
 }
 
-/// The name of a stop signal; `None` for other signals.
+/// Returns the name of a stop signal, or `None` for other signals.
 fn stop_signal_name(signal: Signal) -> Option<&'static str> {
     match signal {
         Signal::INT => Some("SIGINT"),

@@ -130,7 +130,7 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
         .map(EntryFromFile::without_implied_name)
         .collect();
     let result = write_entries(client.without_namespace(), &entries, args).await;
-    // The servers name the field that they refuse, but do not know its file.
+    // The server's error names the rejected field but not the file, so add the source position as a hint.
     result.map_err(|failure| {
         let position = written.iter().find_map(EntryFromFile::position_of_mistake);
         match position.filter(|_| failure.has_exit(CliExit::Negative)) {
@@ -152,7 +152,8 @@ async fn write_entries(
         .iter()
         .map(|entry| json!({"Verb": "set", "Entry": entry}))
         .collect();
-    // An entry replaces all intentions of its service. If the plan fails, the write reports the error.
+    // A `service-intentions` entry replaces all intentions of its service, so warn about calls that will be denied.
+    // Planning errors are ignored, because the write reports the same error.
     if entries
         .iter()
         .any(|entry| entry_kind(entry) == "service-intentions")
@@ -207,7 +208,7 @@ mod tests {
     use crate::service_names::KnownNamespaces;
 
     #[test]
-    fn an_entry_without_a_namespace_gets_that_of_its_name_or_the_flag() {
+    fn entry_namespace_defaults_to_name_prefix_or_flag() {
         let known = KnownNamespaces::of(&["shop"]);
         for (own, mut entry, name, namespace) in [
             (

@@ -32,7 +32,8 @@ pub(super) async fn show(client: AgentHttpClient, args: &ConfigChainArgs) -> Cli
     }
     let path = format!("/v1/internal/ui/chain/{service}");
     let chain: DiscoveryChainSummary = client.get_as(&path, &[]).await?;
-    // Any name has a default chain. A virtual service routes to other services and need not be registered.
+    // Even an unknown name has a default chain, so check for typos. Skip the check for virtual services, which route to
+    // other services and need not be registered.
     let mut shares = chain.routes.iter().flat_map(|route| &route.shares);
     if shares.all(|share| share.service == chain.service && share.instances.is_empty()) {
         catalog_names::warn_if_unknown(&client, &[&service]).await;
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_has_a_line_for_each_route_and_problem() {
+    fn chain_output_has_one_line_per_route_and_problem() {
         let share = json!({"Percent": 100.0, "Service": "web", "Subset": "v1", "Instances": ["n1/web-1"], "Failover": ["old"]});
         let chain = json!({"Service": "web", "Protocol": "http",
             "Routes": [{"Matches": "path /a*", "TimeoutMillis": 5_000, "Shares": [share]}],

@@ -63,7 +63,7 @@ async fn delete_one(entry: &SelectedConfigEntry, args: &ConfigEntryDeleteArgs) -
     let client = &entry.client;
     let label = entry.label();
     let path = path(&entry.kind, &entry.key)?;
-    // The response to a deletion does not show whether the entry existed.
+    // Read the entry first, because the delete response does not indicate whether the entry existed.
     let stored = client.send(Method::GET, &path, &[], Bytes::new()).await;
     let is_absent = stored.is_ok_and(|response| response.status == StatusCode::NOT_FOUND);
 

@@ -1,4 +1,4 @@
-//! Names, locates and writes a config entry, for the commands that change one.
+//! Helpers for naming, locating and writing config entries, shared by the commands that modify entries.
 
 use serde_json::{Value, json};
 use weft_base::terminal::printable_line;
@@ -18,7 +18,7 @@ pub(super) fn place_entry(entry: &mut Value, own: &str, known: &KnownNamespaces)
         return;
     }
     let name = match Kind::parse(&kind) {
-        // No service in the mesh has a slash in its name.
+        // Mesh service names cannot contain a slash, so a slash always separates the namespace from the name.
         Ok(Kind::ServiceIntentions) => ServiceName::parse_in(own, &written),
         _ => known.parse_in(own, &written),
     };
@@ -34,12 +34,14 @@ pub(super) fn place_entry(entry: &mut Value, own: &str, known: &KnownNamespaces)
     }
 }
 
-/// Entries about the whole mesh are in `default`, whatever `-namespace` is.
+/// Returns `true` if entries of this kind are namespaced. Mesh-wide entries are always in `default`, regardless of
+/// `-namespace`.
 pub(super) fn has_namespaces(kind: &str) -> bool {
     Kind::parse(kind).ok().is_none_or(Kind::has_namespaces)
 }
 
-/// Writes an entry; with an index, only if the stored entry still has that index (0: if there is no entry).
+/// Writes a config entry. If `index` is set, the write is a check-and-set against that modify index. An index of 0
+/// requires that the entry does not exist.
 pub(super) async fn put_entry(
     client: &AgentHttpClient,
     entry: &Value,
@@ -62,17 +64,17 @@ pub(super) async fn put_entry(
     Ok(outcome.proxies)
 }
 
-/// The kind of an entry from a file, in which field names may have any case.
+/// Returns the `Kind` field of an entry. The field name is matched case-insensitively.
 pub(super) fn entry_kind(entry: &Value) -> String {
     field_in_any_case(entry, "Kind")
 }
 
-/// The namespace of an entry from a file; empty if the entry has none.
+/// Returns the `Namespace` field of an entry, or an empty string if it is not set.
 pub(super) fn entry_namespace(entry: &Value) -> String {
     field_in_any_case(entry, "Namespace")
 }
 
-/// Kind and name of an entry, as in its path.
+/// Returns `KIND/NAME` for an entry, or only the kind if the entry has no name.
 pub(super) fn entry_name(entry: &Value) -> String {
     let kind = entry_kind(entry);
     let name = key_of(entry, "Name");
@@ -83,7 +85,7 @@ pub(super) fn entry_name(entry: &Value) -> String {
     }
 }
 
-/// Refuses `-modify-index` without `-cas`, which would ignore the index.
+/// Rejects `-modify-index` without `-cas`, because the index would be ignored.
 pub(super) fn check_cas(cas: bool, modify_index: u64) -> CliResult {
     if modify_index != 0 && !cas {
         return Err(
@@ -93,7 +95,8 @@ pub(super) fn check_cas(cas: bool, modify_index: u64) -> CliResult {
     Ok(())
 }
 
-/// Prints the agent's warnings about an entry that was read. The client prints those of all other responses.
+/// Prints the agent's warnings from a config entry read. For all other responses, the client prints warnings
+/// automatically.
 pub(super) fn print_warnings(response: &AgentResponse) {
     super::client::print_warning_headers(&response.headers);
 }

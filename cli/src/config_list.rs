@@ -64,7 +64,8 @@ async fn read_kind(
     entries.map_err(|failure| with_kind_suggestion(with_context(failure, kind), kind))
 }
 
-/// Reads each kind separately, because Consul has no list of all kinds, and to learn which kinds ACLs have filtered.
+/// Fetches the entries of all kinds, with one request per kind. Consul has no endpoint for all kinds, and separate
+/// requests also reveal which kinds were filtered by ACLs.
 async fn read_all_kinds(
     client: &AgentHttpClient,
     query: QueryParameters<'_>,
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_listed_with_their_namespace() {
+    fn listing_includes_entry_namespace() {
         let response = json!([
             {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "CreateIndex": 9, "ModifyIndex": 12},
             {"Kind": "service-router", "Name": "db", "Namespace": "shop", "Meta": null, "ModifyIndex": 15},

@@ -15,8 +15,8 @@ use super::output::{self, OutputFormat};
 use super::plan_text::effects;
 use super::service_names::key_of;
 
-/// Query parameters of a write that changes nothing. No entry has this index, so that servers of an older version, which
-/// ignore `dry-run`, write nothing either.
+/// Query parameters for a dry run. The CAS index never matches, so older servers that ignore `dry-run` do not write
+/// anything either.
 const DRY_RUN: [(&str, &str); 2] = [("dry-run", ""), ("cas", "18446744073709551615")];
 
 #[derive(clap::Args)]
@@ -34,7 +34,7 @@ pub(super) struct ConfigPlanArgs {
 /// The servers' response for one entry.
 enum PlannedEntry {
     Valid(Box<ConfigDryRun>),
-    /// The entry would be refused, with this text.
+    /// The servers would reject the entry with this message.
     Refused(String),
 }
 
@@ -77,7 +77,7 @@ async fn plan_entry(
     let response = if deletes {
         let kind = entry_kind(entry);
         let name = key_of(entry, "Name");
-        // The entry `mesh` needs no name: it has that of its kind.
+        // The name of the `mesh` entry is optional and defaults to the kind.
         let name = if name.is_empty() { &kind } else { &name };
         let path = path(&kind, name)?;
         client
@@ -91,7 +91,7 @@ async fn plan_entry(
             .await?
     };
     if response.status.is_success() {
-        // Servers of an older version respond with `false`, because the index does not match.
+        // Older servers respond with `false`, because the CAS index does not match.
         let body = Some(response.json()?).filter(Value::is_object);
         let plan = ConfigDryRun::new(body.unwrap_or_default())?;
         if plan.response.valid.is_none() {
@@ -103,7 +103,7 @@ async fn plan_entry(
         return Ok(PlannedEntry::Valid(Box::new(plan)));
     }
     if response.status == StatusCode::FORBIDDEN {
-        // The dry run of a transaction requires only read permissions.
+        // Fall back to a transaction dry run, which requires only read permissions.
         let operation = json!({"Verb": if deletes { "delete" } else { "set" }, "Entry": entry});
         let mut plan = config_txn::plan(client, &[operation]).await?;
         if let Some(fields) = plan.json.as_object_mut() {
@@ -118,7 +118,7 @@ async fn plan_entry(
     }
 }
 
-/// The changes as text: removed routes begin with `-`, added ones with `+`.
+/// Renders a plan as text. Removed routes are prefixed with `-`, and added routes with `+`.
 fn text(name: &str, planned: &PlannedEntry) -> String {
     let plan = match planned {
         PlannedEntry::Valid(plan) => plan,
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_has_the_difference_in_routes_and_calls() {
+    fn plan_shows_changed_routes_and_affected_calls() {
         let share = |percent: f64, subset: &str, instances: Value| json!({"Percent": percent, "Service": "shop", "Subset": subset, "Instances": instances, "Failover": []});
         let route = |shares: Value| json!({"Matches": "all requests", "TimeoutMillis": 0, "Shares": shares});
         let tester = json!({"Matches": "header x-tester", "TimeoutMillis": 5_000, "Shares": [
@@ -172,7 +172,7 @@ service-splitter/shop:
     }
 
     #[test]
-    fn an_entry_may_change_nothing_or_be_refused() {
+    fn plan_reports_no_op_and_rejected_entries() {
         let nothing = json!({"Valid": true, "Warnings": [], "Routes": [], "Decisions": []});
         let expected = "service-splitter/shop: no route and no permission would change\n";
         assert_eq!(shown(nothing), expected);

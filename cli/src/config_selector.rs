@@ -11,7 +11,7 @@ use crate::config_entry::has_namespaces;
 use crate::failure::{CliExit, CliFailure};
 use crate::service_names::locate;
 
-/// The error text of weft and Consul for a kind that they do not support.
+/// Error message that weft and Consul return for an unsupported kind.
 const UNKNOWN_KIND: &str = "invalid config entry kind";
 
 #[derive(Default, clap::Args)]
@@ -30,12 +30,12 @@ pub(crate) struct ConfigSelectorArgs {
     name: Option<String>,
 }
 
-/// A config entry, which may not exist.
+/// A config entry selected on the command line. The entry may not exist.
 pub(crate) struct SelectedConfigEntry {
     /// A client for the entry's namespace.
     pub(crate) client: AgentHttpClient,
     pub(crate) kind: String,
-    /// The name, with its namespace unless that is `default`.
+    /// Name of the entry, qualified with its namespace unless the namespace is `default`.
     pub(crate) key: String,
 }
 
@@ -99,12 +99,12 @@ fn missing_name(kind: &str) -> CliFailure {
 }
 
 impl SelectedConfigEntry {
-    /// `KIND/NAME`, as commands print it.
+    /// Returns `KIND/NAME`, as shown in command output.
     pub(crate) fn label(&self) -> String {
         format!("{}/{}", self.kind, self.key)
     }
 
-    /// The label of the existing entry of this kind with the most similar name.
+    /// Returns the `KIND/NAME` label of the most similarly named existing entry of the same kind.
     pub(crate) async fn closest(&self) -> Option<String> {
         Some(format!("{}/{}", self.kind, self.closest_key().await?))
     }
@@ -112,14 +112,15 @@ impl SelectedConfigEntry {
     pub(crate) async fn closest_key(&self) -> Option<String> {
         let path = format!("/v1/config/{}", self.kind);
         let entries: Vec<ConfigEntryHeader> = self.client.get_as(&path, &[]).await.ok()?;
-        // The namespace is not compared, because its length would permit more edits in a short name.
+        // Compare names without the namespace. The allowed edit distance grows with length, so the prefix would make
+        // short names match too loosely.
         let namespace = self.client.namespace();
         let written = ServiceName::from_key(namespace, &self.key);
         let name = closest_existing(written.name(), entries.into_iter().map(|entry| entry.name))?;
         Some(ServiceName::new(namespace, &name).key().into_owned())
     }
 
-    /// Adds the closest kind or name to the error of a request for this entry.
+    /// Adds a spelling suggestion for the kind or name to a failed request for this entry.
     pub(crate) async fn with_suggestion(&self, failure: CliFailure) -> CliFailure {
         if failure.has_exit(CliExit::NotFound) {
             return with_closest(failure, self.closest().await);
@@ -128,12 +129,13 @@ impl SelectedConfigEntry {
     }
 }
 
-/// Whether a request failed because the agent does not support the kind.
+/// Returns `true` if a request failed because the agent does not support the kind.
 pub(crate) fn is_unknown_kind(failure: &CliFailure) -> bool {
     failure.message().contains(UNKNOWN_KIND)
 }
 
-/// Adds the closest kind, or else all kinds, to the error for an unknown kind.
+/// Adds a hint to an "unknown kind" error. The hint suggests the closest kind, or lists all kinds if no kind is
+/// similar.
 pub(crate) fn with_kind_suggestion(failure: CliFailure, kind: &str) -> CliFailure {
     if !is_unknown_kind(&failure) {
         return failure;
@@ -149,7 +151,7 @@ pub(crate) fn with_kind_suggestion(failure: CliFailure, kind: &str) -> CliFailur
     with_closest(failure, closest_kind(kind))
 }
 
-/// The kind that a misspelling, a plural or a last word such as `routers` probably means.
+/// Returns the kind that best matches `written`. Handles typos, plurals, and short forms such as `routers`.
 fn closest_kind(written: &str) -> Option<String> {
     let kinds = || Kind::ALL.iter().map(|kind| kind.as_str());
     let lowercase = written.to_lowercase();
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_and_conflicting_selections_are_refused() {
+    fn incomplete_or_conflicting_selectors_are_rejected() {
         for (line, expected) in [
             ("", "kind and name"),
             ("--name web", "kind and name"),
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_kind_gets_the_closest_kind() {
+    fn misspelled_kind_suggests_closest_kind() {
         for (written, expected) in [
             ("service-default", Some("service-defaults")),
             ("ServiceRouter", Some("service-router")),

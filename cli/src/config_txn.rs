@@ -1,4 +1,4 @@
-//! Several changes of config entries at once, by `/v1/txn/config`.
+//! Applies multiple config entry changes atomically through `/v1/txn/config`.
 
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -12,7 +12,7 @@ const CONCURRENT_WRITE: &str = "another client changed the same entries; nothing
 
 /// The response to a dry run.
 pub(super) struct ConfigDryRun {
-    /// The unchanged response, for structured output.
+    /// Raw JSON response, used for structured output.
     pub(super) json: Value,
     pub(super) response: ConfigChangeResponse,
 }
@@ -24,7 +24,7 @@ impl ConfigDryRun {
     }
 }
 
-/// Requests the effects of the operations without applying them.
+/// Performs a dry run of the operations and returns their effects.
 pub(super) async fn plan(
     client: &AgentHttpClient,
     operations: &[Value],
@@ -32,7 +32,7 @@ pub(super) async fn plan(
     ConfigDryRun::new(send(client, operations, &[("dry-run", "")]).await?.json()?)
 }
 
-/// Applies the operations atomically. Returns the response, and the progress of the proxies.
+/// Applies the operations atomically. Returns the response and the proxy rollout status.
 pub(super) async fn write(
     client: &AgentHttpClient,
     operations: &[Value],
@@ -41,7 +41,7 @@ pub(super) async fn write(
     write_with(client, operations, wait, &[]).await
 }
 
-/// As [`write()`], with more query parameters.
+/// Like [`write()`], but with additional query parameters.
 pub(super) async fn write_with(
     client: &AgentHttpClient,
     operations: &[Value],
@@ -82,7 +82,8 @@ fn check_status(response: &AgentResponse) -> CliResult {
         StatusCode::CONFLICT if response.reason_id() == Some("config.txn.changed") => {
             Err(CliFailure::new(CliExit::Conflict, CONCURRENT_WRITE).hint("try again"))
         }
-        // Consul's API has this status for invalid entries, which reads like a failure of the agent.
+        // Consul's API returns 500 for invalid entries. Reword the error so that it does not look like an agent
+        // failure.
         StatusCode::INTERNAL_SERVER_ERROR if is_refusal(response) => Err(CliFailure::new(
             CliExit::Negative,
             format!("the servers rejected the change: {}", response.text()),
@@ -91,7 +92,7 @@ fn check_status(response: &AgentResponse) -> CliResult {
     }
 }
 
-/// Whether the operations failed only because an entry changed after it was read.
+/// Returns `true` if the transaction failed because an entry was modified concurrently.
 pub(super) fn is_concurrent_write(failure: &CliFailure) -> bool {
     failure.message() == CONCURRENT_WRITE
 }
@@ -117,7 +118,7 @@ impl EntryActions {
         self.0.iter()
     }
 
-    /// `2 created, 1 deleted`.
+    /// Returns a summary such as `2 created, 1 deleted`.
     pub(super) fn summary(&self) -> String {
         let counts = ["create", "update", "delete"].map(|action| (self.count(action), action));
         let counts = counts.iter().filter(|(count, _)| *count > 0);
@@ -128,7 +129,7 @@ impl EntryActions {
     }
 }
 
-/// Whether the response is about the entry, not about the request or the servers.
+/// Returns `true` if the response rejects the entry as invalid, as opposed to reporting a request or server error.
 pub(super) fn is_refusal(response: &AgentResponse) -> bool {
     response.status != StatusCode::FORBIDDEN
         && response

@@ -53,7 +53,8 @@ pub struct ExposeArgs {
     client: ClientArgs,
 }
 
-/// An `ingress-gateway` entry. This type and its parts keep the fields that the command does not change.
+/// An `ingress-gateway` entry. This type and its nested types preserve unknown fields, so that an update does not drop
+/// them.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct ExposeGatewayEntry {
@@ -80,7 +81,7 @@ struct ExposeListener {
 #[serde(default, rename_all = "PascalCase")]
 struct ExposeListenerService {
     name: String,
-    /// Empty for the gateway's namespace.
+    /// Namespace of the service. If empty, the gateway's namespace is used.
     #[serde(skip_serializing_if = "String::is_empty")]
     namespace: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,7 +138,8 @@ async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
     )
 }
 
-/// Adds the service to the listener with the port, or changes its hosts there. The listener is created if it is missing.
+/// Adds the service to the listener on the requested port, or updates its hosts if it is already listed. Creates the
+/// listener if needed.
 fn with_service(entry: &Value, key: &str, args: &ExposeArgs) -> Result<Value, CliFailure> {
     let mut entry: ExposeGatewayEntry = decode_with_nulls(entry)?;
     let protocol = args.protocol.to_ascii_lowercase();
@@ -178,7 +180,7 @@ fn with_service(entry: &Value, key: &str, args: &ExposeArgs) -> Result<Value, Cl
     Ok(json!(entry))
 }
 
-/// A list of an object, which is created if it is missing.
+/// Returns the array field `name` of `object`, creating it if it is missing.
 pub(super) fn member_list<'v>(object: &'v mut Value, name: &str) -> &'v mut Vec<Value> {
     let member = &mut object[name];
     if !member.is_array() {
@@ -187,14 +189,15 @@ pub(super) fn member_list<'v>(object: &'v mut Value, name: &str) -> &'v mut Vec<
     member.as_array_mut().expect("it was just made one")
 }
 
-/// Lets the gateway call the service. Returns whether that needed a new intention.
+/// Allows the gateway to call the service. Returns `true` if an intention had to be written.
 async fn allow(client: &AgentHttpClient, gateway: &str, service: &str) -> Result<bool, CliFailure> {
     let pair = [("source", gateway), ("destination", service)];
     let known = client
         .send(Method::GET, INTENTION, &pair, Bytes::new())
         .await?;
     match known.status {
-        // An intention with permissions for requests has no action, and may allow less on purpose.
+        // Keep any existing intention that is not a denial. An L7 intention has no action and may be intentionally more
+        // restrictive.
         StatusCode::OK if known.decode::<IntentionApiRecord>()?.action != "deny" => {
             return Ok(false);
         }
@@ -212,7 +215,7 @@ async fn allow(client: &AgentHttpClient, gateway: &str, service: &str) -> Result
 mod tests {
     use super::*;
 
-    /// The entry after `web` was exposed at a port with a protocol and a host.
+    /// Returns `entry` after exposing `web` with the given port and protocol.
     fn exposed(entry: &Value, port: u16, protocol: &str) -> Result<Value, String> {
         let args = ExposeArgs {
             service: "web".to_owned(),
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_joins_the_listener_of_its_port() {
+    fn service_is_added_to_listener_with_matching_port() {
         let web = json!({"Name": "web", "Hosts": ["new.example"]});
         let new = json!({"Listeners": [{"Port": 80, "Protocol": "http", "Services": [web]}]});
         assert_eq!(exposed(&json!({}), 80, "HTTP"), Ok(new.clone()));

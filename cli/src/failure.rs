@@ -1,8 +1,7 @@
-//! Errors of commands.
+//! Error type and exit codes for CLI commands.
 //!
-//! Owns: exit codes, and error messages for users (text) and programs (JSON).
-//! Never: prints data; that goes to standard output.
-//! Exit codes are Consul's where scripts rely on them.
+//! Errors are printed to standard error as text or JSON. Command output is handled elsewhere. Exit codes match Consul's
+//! where scripts rely on them.
 
 use std::process::ExitCode;
 
@@ -16,7 +15,7 @@ use super::output::{self, OutputFormat};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CliExit {
-    /// A check failed or the result is negative; Consul's code for most errors.
+    /// A check failed or the result is negative. Consul uses this code for most errors.
     Negative = 1,
     /// Invalid arguments.
     Usage = 2,
@@ -24,19 +23,19 @@ pub enum CliExit {
     NotFound = 3,
     /// The token lacks a permission.
     Denied = 4,
-    /// The agent does not answer, or there is no leader.
+    /// The agent is unreachable, or the cluster has no leader.
     Unreachable = 5,
-    /// A concurrent write was first.
+    /// The operation conflicted with a concurrent write.
     Conflict = 6,
     /// The operation timed out.
     Timeout = 7,
-    /// It is not known whether the subject works.
+    /// The check was inconclusive.
     Unknown = 8,
     /// A dry run with `-detailed-exitcode` found changes.
     Changes = 9,
     /// A bug in weft.
     Internal = 70,
-    /// Invalid configuration, or a refused start.
+    /// The configuration is invalid, or a startup check failed.
     Config = 78,
 }
 
@@ -58,14 +57,14 @@ impl CliExit {
     }
 }
 
-/// Refuses `command` unless this platform supports the feature that it needs.
+/// Returns an error if this platform does not support `feature`, which `command` requires.
 pub fn require_feature(command: &str, feature: PlatformFeature) -> CliResult {
     feature.require().map_err(|error| {
         CliFailure::new(CliExit::Config, format!("{command}: {error}")).hint(error.hint())
     })
 }
 
-/// The error of a command, with a hint for the user.
+/// A command error, with an exit code and an optional hint for the user.
 #[derive(Debug)]
 pub struct CliFailure {
     exit: u8,
@@ -111,7 +110,7 @@ impl CliFailure {
         self.exit == exit as u8
     }
 
-    /// What went wrong.
+    /// Returns the error message.
     pub(crate) fn message(&self) -> &str {
         &self.message
     }

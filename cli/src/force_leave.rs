@@ -51,14 +51,14 @@ async fn force_leave(client: AgentHttpClient, args: &ForceLeaveArgs) -> CliResul
         .await;
     if let Err(failure) = result {
         let mut hint = None;
-        // The agent responds to an unknown name with status 500.
+        // The agent returns a generic 500 for an unknown node name, so check for a typo.
         if failure.has_exit(CliExit::Negative) {
             let members = members(&client, args).await;
             hint = spelling_hint(node, members.iter().map(|member| member.name.as_str()));
         }
         return Err(with_hint(failure.context("Error force leaving"), hint));
     }
-    // The request succeeds without an effect if the member is alive.
+    // The request is a successful no-op if the member is alive, so report that case.
     let members = members(&client, args).await;
     if members
         .iter()
@@ -75,7 +75,7 @@ async fn force_leave(client: AgentHttpClient, args: &ForceLeaveArgs) -> CliResul
     Ok(())
 }
 
-/// The members of the selected gossip pool; empty if they cannot be read.
+/// Returns the members of the selected gossip pool, or an empty list if the request fails.
 async fn members(client: &AgentHttpClient, args: &ForceLeaveArgs) -> Vec<ForceLeaveMember> {
     let query = Vec::from_iter(args.wan.then_some(("wan", "1")));
     optional_get(client, "/v1/agent/members", &query)

@@ -1,19 +1,19 @@
-//! Prints a config entry as HCL, as `weft config write` reads it.
+//! Formats a config entry as HCL that `weft config write` accepts.
 //!
-//! Names come first, and short values stay on one line. No field is added or removed. See "Syntax" in the documentation
-//! of hashicorp/hcl, version 1.
+//! Identifying fields are printed first, and short values are printed on one line. No field is added or removed. See
+//! "Syntax" in the documentation of hashicorp/hcl, version 1.
 
 use serde_json::{Map, Value};
 use weft_base::hcl_string;
 
-/// Maximum length of a line with several values.
+/// Maximum line length for printing a list or object inline.
 const LINE_CHARS_MAX: usize = 100;
 /// Indentation of a nested value.
 const STEP: usize = 2;
-/// Fields that come first, in this order; the others follow alphabetically.
+/// Fields that are printed first, in this order. The remaining fields are sorted alphabetically.
 const FIRST: [&str; 3] = ["Kind", "Name", "Action"];
 
-/// The entry with one line or more for each field.
+/// Formats a config entry as HCL, starting each field on a new line.
 pub(crate) fn entry(entry: &Map<String, Value>) -> String {
     let mut text = String::new();
     let width = entry.keys().map(|name| key(name).chars().count()).max();
@@ -29,7 +29,7 @@ pub(crate) fn entry(entry: &Map<String, Value>) -> String {
 /// Writes a value after `name = `. `indent` is the indentation of that line.
 fn write(value: &Value, indent: usize, text: &mut String) {
     let short = inline(value);
-    // Room for the indentation and a name.
+    // Reserve space for the indentation and the field name.
     if short.chars().count() + indent + 16 <= LINE_CHARS_MAX {
         text.push_str(&short);
         return;
@@ -59,7 +59,7 @@ fn write(value: &Value, indent: usize, text: &mut String) {
     }
 }
 
-/// The value in one line.
+/// Formats a value on a single line.
 fn inline(value: &Value) -> String {
     match value {
         Value::Array(items) => {
@@ -85,7 +85,7 @@ fn sorted(members: &Map<String, Value>) -> Vec<(&String, &Value)> {
     members
 }
 
-/// A key, in quotes unless it is a plain word.
+/// Formats a key, quoting it unless it is a plain identifier.
 fn key(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_printed_as_people_write_it() {
+    fn entry_is_printed_as_idiomatic_hcl() {
         let intentions = json!({
             "Sources": [{"Name": "web", "Action": "allow"}], "Name": "db", "Kind": "service-intentions",
             "Meta": {"weft-mode": "audit"},
@@ -123,7 +123,7 @@ Sources = [{ Name = \"web\", Action = \"allow\" }]
     }
 
     #[test]
-    fn printed_hcl_parses_to_the_same_value() {
+    fn printed_hcl_round_trips_through_parser() {
         let permission = |path: &str| json!({"Action": "allow", "HTTP": {"PathPrefix": path, "Methods": ["GET", "PUT"]}});
         let permissions: Vec<Value> = ["/a", "/b\"\\", "/${c", "/é\n"].map(permission).into();
         let value = json!({

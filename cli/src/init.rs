@@ -90,7 +90,7 @@ pub fn run(args: InitArgs) -> CliResult {
     print_summary(&request, &summary, sink)
 }
 
-/// Writes the first token to a file for the operator alone.
+/// Writes the initial management token to a file that only the owner can read.
 fn write_token(sink: &Path, summary: &InitSummary) -> CliResult {
     let Some(token) = &summary.management_token else {
         return Ok(());
@@ -101,7 +101,7 @@ fn write_token(sink: &Path, summary: &InitSummary) -> CliResult {
     })
 }
 
-/// The result as JSON. `sink`: the file that has the first token.
+/// Builds the JSON output. `sink` is the file that the initial management token was written to, if any.
 fn object(summary: &InitSummary, sink: Option<&Path>) -> Value {
     let servers = summary.servers.iter();
     let servers = servers.map(|one| json!({"name": one.name, "directory": one.directory}));
@@ -188,7 +188,7 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
     output::lines(next_steps(request, summary))
 }
 
-/// How to start the servers, with and without systemd.
+/// Returns instructions for starting the servers, with and without systemd.
 fn next_steps(request: &InitRequest, summary: &InitSummary) -> [String; 2] {
     let start =
         ShellCommand::new("weft agent").flag("config-dir", request.install_directory.display());
@@ -212,7 +212,7 @@ fn next_steps(request: &InitRequest, summary: &InitSummary) -> [String; 2] {
     }
 }
 
-/// A path as users paste it into a shell.
+/// Quotes a path so that it can be pasted into a shell.
 fn shell_path(path: &Path) -> String {
     shell_word(&path.to_string_lossy()).into_owned()
 }
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_accept_the_configuration_and_know_the_first_token() {
+    fn generated_config_loads_and_includes_initial_tokens() {
         let root = tempfile::tempdir().unwrap();
         let server = PlannedServer {
             name: "s1".to_owned(),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_keep_their_value_in_the_configuration() {
+    fn paths_with_special_characters_round_trip_through_config() {
         let root = tempfile::tempdir().unwrap();
         let server = PlannedServer {
             name: "s1".to_owned(),

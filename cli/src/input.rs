@@ -1,4 +1,5 @@
-//! Rules that the readers of arguments and files share: base64, repeated keys, and unknown fields.
+//! Shared helpers for parsing arguments and files: base64 decoding, duplicate key detection, and unknown field
+//! messages.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,7 @@ pub(crate) fn unwrapped_base64(text: &str) -> String {
     text.split(['\r', '\n']).map(str::trim_ascii).collect()
 }
 
-/// Refuses valid JSON in which an object has a key twice. The error has both line numbers.
+/// Returns an error if a JSON object contains a duplicate key. The error includes both line numbers.
 pub fn refuse_duplicate_keys(json: &str) -> Result<(), String> {
     match duplicate_keys(json).first() {
         Some(duplicate) => Err(format!("{duplicate}; remove one of them")),
@@ -23,16 +24,17 @@ pub fn refuse_duplicate_keys(json: &str) -> Result<(), String> {
     }
 }
 
-/// The known name that `written` probably means, regardless of case.
+/// Returns the known name that is most similar to `written`, ignoring case.
 pub(crate) fn closest_name<'k>(written: &str, known: &[&'k str]) -> Option<&'k str> {
     let written = written.to_lowercase();
     let names = || known.iter().map(|name| (name.to_lowercase(), *name));
-    // A longer form of a name, such as `metadata` for `Meta`, needs too many edits.
+    // Fall back to a prefix match, because a longer form such as `metadata` for `Meta` exceeds the edit distance limit.
     let abbreviation = || names().find(|(folded, _)| written.starts_with(folded));
     nearest_name(&written, names(), likely_edits(&written)).or_else(|| Some(abbreviation()?.1))
 }
 
-/// Describes an unknown field, with the closest known name, or else with all of them.
+/// Builds the message for an unknown field. It suggests the closest known name, or lists all known names if no name is
+/// similar.
 pub(crate) fn unknown_field(written: &str, known: &[&str]) -> String {
     let shown = excerpt(written);
     match closest_name(written, known) {
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_may_have_line_breaks() {
+    fn base64_decoding_ignores_line_breaks() {
         for text in ["b25lIHR3bw==", "b25l\nIHR3bw==\n", "b2\r\n  5lIHR3bw=\r\n="] {
             assert_eq!(decode_base64(text.as_bytes()).unwrap(), b"one two");
         }
@@ -56,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_names_the_closest_known_one() {
+    fn unknown_field_message_suggests_closest_name() {
         let known = ["Action", "Meta"];
         assert_eq!(
             unknown_field("actoin", &known),

@@ -135,7 +135,7 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    // Only the token goes to standard output, so that it can be redirected to a file.
+    // Print only the token to standard output, so that the output can be redirected to a file.
     output::line(&created.token)?;
     let (users, machine) = match args.node_prefix.as_ref().zip(args.uses) {
         Some((prefix, uses)) => (format!("by {uses} machines named {prefix}*"), "each"),
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_for_a_node_and_for_a_group_are_rows() {
+    fn node_and_group_tokens_are_rendered_as_table_rows() {
         let response = json!([
             {"ID": "7a", "Node": "db-1", "Status": "used", "CreatedAt": "T1", "ExpiresAt": "T2"},
             {"ID": "8b", "Node": "", "NodePrefix": "web-", "Uses": 2, "MaxUses": 5, "Status": "open", "Services": ["web", "api"],

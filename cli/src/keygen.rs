@@ -27,7 +27,7 @@ pub fn run(args: KeygenArgs) -> CliResult {
     output::print_result(args.format.output, &key, json!({"key": key}))
 }
 
-/// A new key in base64, for gossip or for sealing.
+/// Generates a random base64-encoded key for gossip encryption or sealing.
 pub(crate) fn random_key() -> Result<String, CliFailure> {
     let mut key = [0_u8; KEY_BYTES];
     SysRng.try_fill_bytes(&mut key).map_err(|error| {

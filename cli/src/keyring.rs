@@ -130,13 +130,13 @@ async fn change(
     Ok(())
 }
 
-/// Whether it is known that no member has the key.
+/// Returns `true` if the key is confirmed not to be installed on any member.
 async fn is_key_missing(client: &AgentHttpClient, key: &str) -> bool {
     let pools: Option<Vec<KeyringPoolEntry>> = optional_get(client, PATH, &[]).await;
     pools.is_some_and(|pools| !pools.iter().any(|pool| pool.keys.contains_key(key)))
 }
 
-/// The keys of one gossip pool, in Consul's format.
+/// Renders the keys of one gossip pool in Consul's format.
 fn pool_keys_text(pool: &KeyringPoolEntry, only_primary: bool) -> String {
     let title = if pool.is_wan {
         "WAN".to_owned()
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_is_shown_as_consul_does() {
+    fn keyring_output_matches_consul_format() {
         let pool = json!({"WAN": false, "Datacenter": "dc1", "NumNodes": 3, "Keys": {"a=": 3, "b=": 2}, "PrimaryKeys": {"a=": 3}});
         let pool = decode(&pool).unwrap();
         assert_eq!(pool_keys_text(&pool, true), "\ndc1 (LAN):\n  a= [3/3]");

@@ -159,15 +159,15 @@ pub fn run(args: KvArgs) -> CliResult {
     }
 }
 
-/// Refuses `kv put KEY -flag` without a value. Consul stores such a word as the value, and parsing it as a flag would
-/// replace the value with an empty one. `matches` is the whole command line.
+/// Rejects `kv put KEY -flag` without a value. Consul would store `-flag` as the value, whereas parsing it as a flag
+/// would overwrite the key with an empty value. `matches` is the whole command line.
 pub fn refuse_flag_in_place_of_value(matches: &ArgMatches) -> Result<(), String> {
     let kv = matches.subcommand_matches("kv");
     let Some(put) = kv.and_then(|kv| kv.subcommand_matches("put")) else {
         return Ok(());
     };
     let is_given = |id: &str| put.value_source(id) == Some(ValueSource::CommandLine);
-    // Locks often have no value.
+    // Lock operations are exempt, because they often have no value.
     let is_lock = is_given("session") && (is_given("acquire") || is_given("release"));
     if is_given("value") || is_lock {
         return Ok(());
@@ -182,7 +182,7 @@ pub fn refuse_flag_in_place_of_value(matches: &ArgMatches) -> Result<(), String>
     }
 }
 
-/// Removes a leading slash: Consul's keys have none, although their API path does.
+/// Removes a leading slash, which is part of the API path but not of the key.
 pub(super) fn without_leading_slash(key: &str) -> &str {
     key.strip_prefix('/').unwrap_or(key)
 }
@@ -278,7 +278,7 @@ async fn keys(client: AgentHttpClient, prefix: &str, separator: &str) -> CliResu
         .try_for_each(|key| output::data(format!("{key}\n").as_bytes()))
 }
 
-/// The value of a key, decoded unless `base64` is set.
+/// Returns the value of a key, decoded unless `base64` is set.
 fn value(pair: &KvPairEntry, base64: bool) -> Result<Vec<u8>, CliFailure> {
     if base64 {
         return Ok(pair.value.clone().into_bytes());
@@ -306,7 +306,7 @@ fn details(pair: &KvPairEntry, base64: bool) -> Result<String, CliFailure> {
         row(["Session", session]),
         row(["Value", &String::from_utf8_lossy(&value(pair, base64)?)]),
     ];
-    // Consul aligns the values in a fixed column.
+    // Match Consul's output, which aligns the values in a fixed column.
     let lines = rows.map(|row| format!("{:<16} {}", row[0], row[1]).trim_end().to_owned());
     Ok(lines.join("\n"))
 }
@@ -367,7 +367,7 @@ async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
     }
 }
 
-/// The text itself, the content of a file, or standard input.
+/// Reads a value argument. `@file` reads a file, `-` reads standard input, and anything else is used literally.
 pub(super) fn read_value_argument(text: &str) -> Result<Vec<u8>, CliFailure> {
     let unreadable = |what: &str, error: std::io::Error| {
         CliFailure::new(
@@ -446,7 +446,7 @@ async fn delete(client: AgentHttpClient, args: &KvDeleteArgs) -> CliResult {
     output::print_result(client.format(), format!("Success! {what}: {key}"), result)
 }
 
-/// Whether the key or prefix is known not to exist. The result affects only the message.
+/// Returns `true` if the key or prefix is confirmed not to exist. The result affects only the printed message.
 async fn has_nothing_to_delete(client: &AgentHttpClient, args: &KvDeleteArgs, key: &str) -> bool {
     // A stale read could miss a key that was just written.
     if args.cas || args.client.stale {
@@ -486,7 +486,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_have_consuls_layout() {
+    fn detailed_output_matches_consul_format() {
         let pair = json!({"LockIndex": 1, "Key": "a/b", "Flags": u64::MAX, "Value": "aGk=", "Session": "7a1c",
             "CreateIndex": 9, "ModifyIndex": 10});
         let expected = "\

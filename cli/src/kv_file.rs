@@ -1,9 +1,10 @@
-//! `weft kv export|import`: keys as a JSON file, in Consul's format.
+//! `weft kv export|import`: exports and imports keys as JSON in Consul's format.
 //!
 //! The format is `[{"key", "flags", "value"}]`, with values in base64. An import also accepts the API's format
-//! (`/v1/kv/?recurse`), with capitalized names and additional fields.
-//! An import validates the whole file before it writes the first key.
-//! Source: Consul docs, "Commands: KV Export", "Commands: KV Import".
+//! (`/v1/kv/?recurse`), with capitalized names and additional fields. An import validates the whole file before it
+//! writes the first key.
+//!
+//! See "Commands: KV Export" and "Commands: KV Import" in Consul's documentation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +27,7 @@ use super::kv::{read_value_argument, without_leading_slash};
 use super::output::{self, OutputFormat, note};
 
 const FIELDS: [&str; 3] = ["key", "flags", "value"];
-/// Maximum number of unknown fields that are named.
+/// Maximum number of unknown fields to list in warnings.
 const WARNINGS_MAX: usize = 10;
 /// Keys up to this length fit into the request line of any agent and reverse proxy.
 const SHORT_KEY_BYTES_MAX: usize = 1_024;
@@ -67,7 +68,7 @@ struct KvFile {
     warnings: Vec<String>,
 }
 
-/// A key in the file, with the prefix of the import.
+/// A key-value pair from an import file, with the import prefix applied to the key.
 #[derive(Debug, PartialEq, Eq)]
 struct KvFileEntry {
     key: String,
@@ -92,7 +93,8 @@ pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliR
     output::data(format!("[\n{}\n]\n", entries.join(",\n")).as_bytes())
 }
 
-/// Consul's field order and indentation, because users keep exports under version control.
+/// Formats one exported entry. Field order and indentation match Consul exactly, because users keep exports under
+/// version control.
 fn entry_text(pair: &KvPairEntry) -> String {
     let key = json!(pair.key);
     let value = json!(pair.value);
@@ -127,10 +129,11 @@ pub(super) async fn import(client: AgentHttpClient, args: &KvImportArgs) -> CliR
     Ok(())
 }
 
-/// Tests whether the agent accepts the largest value and the longest key, with writes whose index cannot match. The limit
-/// for values is configurable, and a token that may write keys often may not read the configuration.
+/// Checks that the agent accepts the largest value and the longest key, by sending CAS writes with an index that never
+/// matches. Probing is necessary because the value size limit is configurable, and a token with KV write access often
+/// cannot read the configuration.
 async fn check_size_limits(client: &AgentHttpClient, entries: &[KvFileEntry]) -> CliResult {
-    // The first write is its own check.
+    // A single entry cannot be partially imported, so no probe is needed.
     if entries.len() < 2 {
         return Ok(());
     }
@@ -175,7 +178,7 @@ fn shown_key(key: &str) -> String {
     printable_line(&excerpt(key))
 }
 
-/// Joins prefix and key with exactly one slash. A trailing slash of the key stays, because it marks a folder.
+/// Joins prefix and key with exactly one slash. A trailing slash on the key is preserved, because it marks a folder.
 fn joined(prefix: &str, key: &str) -> String {
     match without_leading_slash(prefix).trim_end_matches('/') {
         "" => without_leading_slash(key).to_owned(),
@@ -195,13 +198,13 @@ impl KvFile {
             serde_json::from_str(&text).map_err(|error| refused(unreadable(&text, &error)))?;
         refuse_duplicate_keys(&text).map_err(refused)?;
         let mut entries: Vec<KvFileEntry> = Vec::new();
-        // The position and the line of each key, and the first line of each unknown field.
+        // Track the position and line of each key, and the first line on which each unknown field appears.
         let mut keys = BTreeMap::new();
         let mut unknown_fields = BTreeMap::new();
         let mut line = 1;
         let mut counted = 0;
         for (position, item) in items.iter().enumerate() {
-            // Each item is a slice of the text.
+            // Each item borrows from `text`, so its offset can be computed from the pointers.
             let offset = item.get().as_ptr().addr() - text.as_ptr().addr();
             line += text[counted..offset].matches('\n').count();
             counted = offset;
@@ -236,7 +239,7 @@ impl KvFile {
     }
 }
 
-/// Decodes the text by its byte order mark; without one it is UTF-8.
+/// Decodes the data according to its byte order mark, defaulting to UTF-8.
 fn decoded(data: &[u8]) -> Result<String, CliFailure> {
     let wide = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks::<2>();
@@ -260,7 +263,7 @@ fn decoded(data: &[u8]) -> Result<String, CliFailure> {
     }
 }
 
-/// Describes why the text is not a list, with the affected line.
+/// Describes why the input could not be parsed as a JSON list, quoting the offending line.
 fn unreadable(text: &str, error: &serde_json::Error) -> String {
     const SHOWN: usize = 60;
     if text.trim().is_empty() {
@@ -313,7 +316,7 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
             return Err(format!("entry {number} has {name:?} twice"));
         }
     }
-    // The unknown field that most likely is a misspelling of a missing field.
+    // Describes the unknown field that is most likely a misspelling of the missing field.
     let instead_of = |missing: &str| {
         let closest = unknown
             .iter()
@@ -339,7 +342,7 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
     let shown = shown_key(&key);
     check_key(&key).map_err(|why| format!("the key \"{shown}\" {why}"))?;
     let value = match (value, instead_of("value")) {
-        // A missing value may have a misspelled name, so it does not count as empty.
+        // The unknown field may be a misspelled `value`, so fail instead of importing an empty value.
         (None, Some(other)) => return Err(format!("{shown} has no value, but the {other}")),
         (None | Some(Value::Null), _) => Vec::new(),
         (Some(Value::String(text)), _) => decode_base64(text.as_bytes())
@@ -376,7 +379,7 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
     ))
 }
 
-/// Refuses the keys that `PUT /v1/kv/` refuses.
+/// Validates a key with the same rules as `PUT /v1/kv/`.
 fn check_key(key: &str) -> Result<(), String> {
     if key.len() > KV_KEY_BYTES_MAX {
         Err(format!("is longer than {KV_KEY_BYTES_MAX} bytes"))
@@ -391,7 +394,7 @@ fn check_key(key: &str) -> Result<(), String> {
     }
 }
 
-/// An object's fields in their order, including duplicates.
+/// The fields of a JSON object in their original order, including duplicates.
 struct OrderedFields(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for OrderedFields {
@@ -433,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_can_be_imported() {
+    fn exported_entries_can_be_imported() {
         let pair = json!({"Key": "a \"b\"", "Flags": 5, "Value": "b25l"});
         let text = format!("[{}]", entry_text(&weft_api::decode(&pair).unwrap()));
         let want = ("a \"b\"".to_owned(), 5, b"one".to_vec());
@@ -441,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn api_output_is_imported_in_each_marked_encoding() {
+    fn api_output_is_imported_from_utf8_and_utf16() {
         let text = r#"[{"LockIndex":0,"Key":"ä","Flags":5,"Value":"b25l","CreateIndex":7,"ModifyIndex":7},
             {"KEY":"d/","value":null}]"#;
         let want = [
@@ -464,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_understood_whole_or_refused_with_the_cause() {
+    fn invalid_file_is_rejected_with_specific_error() {
         for (text, cause) in [
             ("", "it is empty"),
             ("{}", "not a list"),
@@ -518,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_and_key_have_one_slash_between_them() {
+    fn prefix_and_key_are_joined_with_single_slash() {
         for (prefix, key, wanted) in [
             ("", "a", "a"),
             ("", "/d/", "d/"),
@@ -532,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_reported_once_with_the_closest_name() {
+    fn unknown_field_is_reported_once_with_suggestion() {
         let text = b"[\n{\"key\":\"a\",\"value\":\"b2\\n5l\",\"flag\":1},\n{\"key\":\"b\",\"value\":\"\",\"flag\":1}]";
         let file = KvFile::parse(text, "copy").unwrap();
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Checks whether keys exist, and suggests existing keys for misspelled names.
 //!
-//! These reads only improve a message. They never load the values of a tree, and stop reading a long list of names.
+//! These requests are only used to improve messages. They never fetch values recursively, and the size of key listings
+//! is limited.
 
 use bytes::Bytes;
 use http::Method;
@@ -10,39 +11,40 @@ use crate::absent_objects::{optional, similar_name};
 use crate::client::{AgentHttpClient, complete_body};
 use crate::failure::{CliExit, CliFailure};
 
-/// Maximum size of a list of names that is read.
+/// Maximum size of a key listing response.
 const LISTING_BYTES_MAX: usize = 256 * 1024;
 
-/// Whether the key is known not to exist. Returns `false` if the key cannot be read.
+/// Returns `true` if the key is confirmed not to exist. Returns `false` if the read fails.
 pub(crate) async fn is_key_missing(client: &AgentHttpClient, key: &str) -> bool {
     let path = format!("/v1/kv/{key}");
     let response = optional(client.send(Method::GET, &path, &[], Bytes::new())).await;
     response.is_some_and(|response| response.is_missing_key())
 }
 
-/// Whether it is known that no key begins with `prefix`. Returns `false` if the keys cannot be listed.
+/// Returns `true` if no key begins with `prefix`. Returns `false` if the keys cannot be listed.
 ///
-/// A list omits keys that the token may not read, so the result is valid only for a token that can delete the prefix.
+/// A listing omits keys that the token may not read, so the result is reliable only for a token that may delete the
+/// prefix.
 pub(crate) async fn is_prefix_empty(client: &AgentHttpClient, prefix: &str) -> bool {
-    // The list for `app` has a single name for all keys under `app/`, however many there are.
+    // List without the trailing slash, so that all keys under `app/` collapse into a single name.
     let listed = prefix.strip_suffix('/').unwrap_or(prefix);
     let names = optional(list_names(client, listed)).await;
     names.is_some_and(|names| !names.iter().any(|name| name.starts_with(prefix)))
 }
 
-/// A hint for a key that does not exist, from the names in the same folder.
+/// Returns a hint for a missing key, based on the other names in the same folder.
 pub(crate) async fn key_hint(client: &AgentHttpClient, key: &str) -> Option<String> {
     let siblings = optional(list_names(client, parent_folder(key))).await?;
     hint_for_key(key, &siblings)
 }
 
-/// A hint for a prefix that has no keys, from the names in the same folder.
+/// Returns a hint for a prefix that has no keys, based on the other names in the same folder.
 pub(crate) async fn prefix_hint(client: &AgentHttpClient, prefix: &str) -> Option<String> {
     let siblings = optional(list_names(client, parent_folder(prefix))).await?;
     hint_for_prefix(prefix, &siblings)
 }
 
-/// The keys that begin with `prefix`, each shortened after the next slash.
+/// Lists the keys that begin with `prefix`, each truncated after the next slash.
 async fn list_names(client: &AgentHttpClient, prefix: &str) -> Result<Vec<String>, CliFailure> {
     let path = format!("/v1/kv/{prefix}");
     let query = [("keys", ""), ("separator", "/")];
@@ -58,7 +60,8 @@ async fn list_names(client: &AgentHttpClient, prefix: &str) -> Result<Vec<String
     names.ok_or_else(|| CliFailure::new(CliExit::Negative, "cannot read the list of keys"))
 }
 
-/// The folder that contains a key or another folder, with its trailing slash; empty at the top level.
+/// Returns the parent folder of a key or folder, including the trailing slash. Returns an empty string at the top
+/// level.
 fn parent_folder(key: &str) -> &str {
     let name = key.strip_suffix('/').unwrap_or(key);
     name.rfind('/').map_or("", |slash| &key[..=slash])
@@ -78,7 +81,8 @@ fn hint_for_prefix(prefix: &str, siblings: &[String]) -> Option<String> {
     similar_sibling(prefix, siblings.iter())
 }
 
-/// Compares only the last segments, so that a long folder name does not make all of its keys similar.
+/// Suggests the sibling that is most similar to `key`. Only the last segments are compared, because a long shared
+/// prefix would make all siblings look similar.
 fn similar_sibling<'k>(key: &str, siblings: impl Iterator<Item = &'k String>) -> Option<String> {
     let parent = parent_folder(key);
     let names: Vec<&str> = siblings
@@ -97,13 +101,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parent_of_a_folder_is_the_folder_above() {
+    fn parent_folder_handles_keys_and_folders() {
         let parents = ["a", "a/", "a/b", "a/b/", "a//", ""].map(parent_folder);
         assert_eq!(parents, ["", "", "a/", "a/", "a/", ""]);
     }
 
     #[test]
-    fn hints_compare_the_last_segment() {
+    fn spelling_hints_compare_only_last_key_segment() {
         let siblings = ["production/color", "production/limits/", "production/x"].map(String::from);
         let hint = |key| hint_for_key(key, &siblings).unwrap_or_default();
         assert_eq!(hint("production/colour"), "did you mean production/color?");

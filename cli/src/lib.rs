@@ -1,13 +1,14 @@
-//! Commands that call an agent over its HTTP API or work on files, with one module per command.
+//! CLI commands that call an agent's HTTP API or operate on local files, with one module per command.
 //!
 //! A command prints its data in the format that `-o` selects ([`OutputFormat`](output::OutputFormat)) and returns a
 //! [`CliResult`]. The binary passes an error to [`CliFailure::report`], which prints it in the same format and returns
-//! the exit code. [`CliExit`] lists the codes; [`client`] chooses one by the status of the agent's response.
-//! `weft agent` has exit codes of its own, in `weft_agent::run`.
+//! the exit code. [`CliExit`] lists the exit codes, and [`client`] maps response statuses to them. `weft agent` defines
+//! separate exit codes in `weft_agent::run`.
 //!
-//! This crate does not run an agent, a server or a proxy, and depends on no crate that does. The binary has these
-//! commands and the tree of all commands.
-//! Source: Consul docs, "Consul commands (CLI)".
+//! This crate does not run an agent, a server or a proxy, and does not depend on the crates that implement them. The
+//! commands that run them, and the top-level command tree, are defined in the binary.
+//!
+//! See "Consul commands (CLI)" in Consul's documentation.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod absent_objects;
@@ -101,7 +102,7 @@ use std::pin::{Pin, pin};
 use client::{AgentHttpClient, ClientArgs};
 use failure::{CliExit, CliFailure, CliResult};
 
-/// weft's own version.
+/// The version of weft.
 pub const WEFT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Runs a command that calls an agent, on a single-threaded runtime.
@@ -115,11 +116,11 @@ where
     result
 }
 
-/// Prevents a result that ACLs have emptied from looking like an empty cluster.
+/// Prints a note if the result may be empty because of ACLs, so that it is not mistaken for an empty cluster.
 fn explain_empty_result(client: &AgentHttpClient, result: &CliResult) {
     let is_relevant = match result {
         Ok(()) => true,
-        // With `-o json`, programs parse standard error after a failure.
+        // Skip the note for failures with `-o json`, because programs then parse standard error as JSON.
         Err(failure) => {
             client.format() == output::OutputFormat::Table
                 && (failure.has_exit(CliExit::NotFound) || failure.has_exit(CliExit::Negative))
@@ -130,7 +131,8 @@ fn explain_empty_result(client: &AgentHttpClient, result: &CliResult) {
     }
 }
 
-/// Not generic, so that the runtime is compiled once and not for each command.
+/// Runs `work` on a new single-threaded runtime. This function is not generic, so that the runtime code is compiled
+/// only once instead of once per command.
 fn block_on(work: Pin<&mut dyn Future<Output = CliResult>>) -> CliResult {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -139,7 +141,7 @@ fn block_on(work: Pin<&mut dyn Future<Output = CliResult>>) -> CliResult {
         .block_on(work)
 }
 
-/// Checks that a name in an API path is not empty. The client escapes it.
+/// Checks that a name used in an API path is not empty. Escaping is left to the client.
 pub fn require_path_segment(text: &str) -> Result<&str, CliFailure> {
     if text.is_empty() {
         Err(CliFailure::usage("a name must not be empty"))

@@ -3,8 +3,8 @@
 //! This module manages the session and the child process. The lock is advisory: a child process that ignores signals
 //! keeps running after the lock is lost.
 //!
-//! Source: Consul docs, "lock" and "Semaphore". Keys and flags are compatible, so that locks of both programs exclude
-//! each other.
+//! Keys and flags are compatible with `consul lock`, so both programs can contend for the same lock. See "lock" and
+//! "Semaphore" in Consul's documentation.
 
 mod contender;
 
@@ -23,13 +23,13 @@ use contender::LockContender;
 
 /// Consul's exit code for a failed child with `-child-exit-code`.
 const CHILD_FAILED_EXIT_CODE: u8 = 2;
-/// TTL of the session, which is renewed after half of it.
+/// Session TTL. The session is renewed at half this interval.
 const SESSION_TTL: Duration = Duration::from_secs(15);
-/// Timeout of a renewal; the next one uses a new connection.
+/// Timeout for a session renewal. The next attempt uses a new connection.
 const RENEWAL_LIMIT: Duration = Duration::from_secs(4);
-/// Pause after a failed renewal.
+/// Delay before retrying a failed session renewal.
 const RENEWAL_RETRY: Duration = Duration::from_secs(1);
-/// Timeout for destroying the session; otherwise it expires.
+/// Timeout for destroying the session. If the request times out, the session is left to expire.
 const DESTROY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Run a command while holding a lock
@@ -77,7 +77,7 @@ pub fn run(args: LockArgs) -> CliResult {
 }
 
 impl LockArgs {
-    /// The command after the prefix and an optional `--`.
+    /// Returns the child command, which follows the prefix and an optional `--`.
     fn command(&self) -> &[String] {
         let words = &self.words[1..];
         if words.first().is_some_and(|word| word == "--") {
@@ -117,7 +117,7 @@ async fn lock(client: AgentHttpClient, args: &LockArgs) -> CliResult {
     let creating = create_session(&client, args, prefix);
     let session = signals.defer_during(creating).await?;
     let result = run_with_lock(&client, args, prefix, &session, time_limit, signals).await;
-    // Destroying the session releases the lock in any case.
+    // Always destroy the session. This also releases the lock if it is still held.
     result.and(destroy_session(&client, &session).await)
 }
 
@@ -145,7 +145,7 @@ async fn create_session(
         .name
         .clone()
         .unwrap_or_else(|| format!("Lock for '{words}' at '{prefix}'"));
-    // A semaphore's contender key is useless without its session, so it is deleted with it.
+    // Delete a semaphore's contender key together with its session, because the key is useless without the session.
     let behavior = if args.limit > 1 { "delete" } else { "release" };
     let body = json!({"Name": name, "TTL": duration::format(SESSION_TTL), "Behavior": behavior});
     let response = client
@@ -154,7 +154,7 @@ async fn create_session(
     Ok(response.decode::<SessionEntry>()?.id)
 }
 
-/// Renews the session until it is lost, and returns the error.
+/// Renews the session periodically. Returns only when the session is lost, with the last error.
 async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
     let path = format!("/v1/session/renew/{session}");
     let mut deadline = Instant::now() + SESSION_TTL;
@@ -165,7 +165,7 @@ async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
         let limit = deadline.min(requested_at + RENEWAL_LIMIT);
         let failure = match tokio::time::timeout_at(limit, client.put(&path, &[], "")).await {
             Ok(Ok(_)) => {
-                // The TTL may have started when the request was sent.
+                // Conservatively measure the TTL from when the request was sent.
                 deadline = requested_at + SESSION_TTL;
                 pause = SESSION_TTL / 2;
                 continue;
@@ -173,7 +173,7 @@ async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
             Ok(Err(failure)) => failure,
             Err(_) => CliFailure::new(CliExit::Timeout, "the session was not renewed in time"),
         };
-        // The servers may be electing a leader; the session stays valid meanwhile.
+        // Retry until the TTL expires, because the session remains valid during a leader election.
         pause = RENEWAL_RETRY;
         if Instant::now() + pause >= deadline {
             return failure;
@@ -207,7 +207,7 @@ async fn run_with_lock(
     let keep_alive = renew_session(client, session);
     tokio::pin!(keep_alive);
     tokio::select! {
-        // After a stop signal, the command must not start.
+        // Poll the signals first, so that the command never starts after a stop signal.
         biased;
         name = signals.stop_requested() => {
             contest.release_in_time().await;

@@ -111,7 +111,7 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
     let before = if removals.iter().all(|names| names.is_empty()) {
         None
     } else {
-        // If the machine is unknown, the write explains that.
+        // Ignore errors here. If the machine is unknown, the write below reports that.
         client.get_as(&path, &[]).await.ok()
     };
     let answer = client.send(method, &path, &[], body).await?;
@@ -150,7 +150,8 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
     ))
 }
 
-/// Describes each name to remove that the machine did not have. This is not an error, so that scripts can repeat a removal.
+/// Returns a warning for each name to remove that was not assigned to the machine. This is not an error, so that
+/// removals are idempotent.
 fn removals_without_effect(
     args: &MachineServicesArgs,
     before: &MachineServicesResponse,
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removing_a_name_that_the_machine_lacks_is_reported() {
+    fn removing_unassigned_name_produces_warning() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let args = MachineServicesArgs {
             add: Vec::new(),

@@ -110,7 +110,7 @@ async fn maint(client: AgentHttpClient, args: &MaintArgs) -> CliResult {
     output::print_result(client.format(), summary, result)
 }
 
-/// Whether the service instance with this key, or else the node, is known not to be in maintenance mode.
+/// Returns `true` if maintenance mode is confirmed to be off for `service`, or for the node if `service` is `None`.
 async fn is_disabled(client: &AgentHttpClient, service: Option<&str>) -> bool {
     let client = match service {
         Some(_) => client.clone(),
@@ -128,12 +128,12 @@ async fn is_disabled(client: &AgentHttpClient, service: Option<&str>) -> bool {
     })
 }
 
-/// Suggests an instance on the agent for a key that the agent does not have.
+/// Suggests a service instance that is registered on the agent when `key` is unknown.
 async fn instance_hint(client: &AgentHttpClient, key: &str) -> Option<String> {
     let instances: BTreeMap<String, ServiceInstanceEntry> =
         optional_get(client, "/v1/agent/services", &[]).await?;
     let written = ServiceName::from_key(client.namespace(), key);
-    // The name of a service is often written in place of the ID of its instance.
+    // Users often pass the service name instead of the instance ID, so check for that first.
     let by_name = instances
         .values()
         .find(|instance| instance.service == written.name());
@@ -180,7 +180,7 @@ async fn list_datacenter(client: &AgentHttpClient) -> CliResult {
     }
 }
 
-/// Selects the checks that represent maintenance mode, with all of their fields.
+/// Returns the maintenance mode checks as raw JSON.
 fn maintenance_checks<'a>(
     checks: impl Iterator<Item = &'a Value>,
 ) -> Result<Vec<Value>, CliFailure> {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_datacenter_is_a_table_sorted_by_node() {
+    fn cluster_listing_is_sorted_by_node() {
         let lines: Vec<String> = rows(&checks()).iter().map(|row| row.join("|")).collect();
         assert_eq!(
             lines,
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_is_listed_in_consuls_format() {
+    fn node_listing_matches_consul_format() {
         let lines: Vec<String> = checks().iter().flat_map(paragraph).collect();
         let expected = "Service:\n  ID:     shop/db-1\n  Reason: backup\n\nNode:\n  Name:   n1\n  Reason: new kernel\n";
         assert_eq!(lines.join("\n"), expected);

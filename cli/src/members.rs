@@ -43,7 +43,7 @@ pub fn run(args: MembersArgs) -> CliResult {
 
 async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     let wanted = regex::Regex::new(&args.status).map_err(|error| {
-        // The last line describes the error; the lines before point to its position.
+        // Use only the last line of the regex error. The preceding lines just mark the position.
         let error = error.to_string();
         let why = error.lines().last().unwrap_or_default();
         let why = why.trim_start_matches("error: ");
@@ -57,7 +57,7 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     query.extend(args.segment.as_deref().map(|segment| ("segment", segment)));
     let mut members: Vec<(GossipMemberEntry, Value)> =
         client.get_items("/v1/agent/members", &query).await?;
-    // An agent is always a member of its own pool.
+    // An agent is always a member of its own pool, so an empty unfiltered list means that ACLs hid all members.
     if members.is_empty() && query.iter().all(|(name, _)| *name == "why") {
         let why = "the agent shows no member: you have no token, or it may read no node";
         return Err(
@@ -82,7 +82,7 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     })
 }
 
-/// The cells Node, Address and Status, with which every table begins.
+/// Returns the Node, Address and Status cells that start each row.
 fn leading_cells(member: &GossipMemberEntry) -> Vec<String> {
     let GossipMemberEntry { addr, port, .. } = member;
     let address = if addr.contains(':') {
@@ -93,7 +93,7 @@ fn leading_cells(member: &GossipMemberEntry) -> Vec<String> {
     row([&member.name, &address, member.status_name()])
 }
 
-/// Members with Consul's columns.
+/// Builds the member table with the same columns as Consul.
 fn standard_rows(members: &[GossipMemberEntry], is_wide: bool) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Node",
@@ -133,7 +133,7 @@ fn standard_rows(members: &[GossipMemberEntry], is_wide: bool) -> Vec<Vec<String
     rows
 }
 
-/// Members with the probe results behind their status.
+/// Builds the member table for `-why`, which includes probe results.
 fn diagnostic_rows(members: &[GossipMemberEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Node",
@@ -157,7 +157,7 @@ fn diagnostic_rows(members: &[GossipMemberEntry]) -> Vec<Vec<String>> {
         let suspected = match (why.suspected, accusers.is_empty()) {
             (false, true) => "no".to_owned(),
             (true, true) => "yes".to_owned(),
-            // The member has failed, or may fail soon.
+            // Other members have accused this member, so it has failed or may fail soon.
             (_, false) => format!("by {}", accusers.join(", ")),
         };
         let round_trip_time = if why.answered == Some(false) {
@@ -192,7 +192,7 @@ fn detailed_rows(members: &[GossipMemberEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row(["Node", "Address", "Status", "Tags"])];
     for member in members {
         let mut tags = member.tags.clone();
-        // Consul shows that servers are in every segment.
+        // As in Consul, show a server's empty segment tag as `<all>`.
         if let Some(segment) = tags.get_mut("segment").filter(|segment| segment.is_empty()) {
             "<all>".clone_into(segment);
         }
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_wide_table_adds_to_consuls_columns() {
+    fn version_column_appears_only_in_wide_output() {
         let standard = "s1 [::1]:8301 failed server 1.22.0 2 dc1 default <all>";
         assert_eq!(standard_rows(&members(), false)[1].join(" "), standard);
         assert_eq!(
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_results_are_shown() {
+    fn diagnostic_table_shows_probe_results() {
         assert_eq!(
             diagnostic_rows(&members())[1][3..],
             [

@@ -44,7 +44,7 @@ enum AgentTokenPurpose {
 }
 
 impl AgentTokenPurpose {
-    /// The names of the command line and of the API.
+    /// Returns the name used on the command line and the name used in the API path.
     const fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Default => ("default", "default"),

@@ -148,7 +148,7 @@ struct AuthMethodDeleteArgs {
 }
 
 impl AuthMethodSettingArgs {
-    /// Writes the settings that are given into an auth method.
+    /// Applies the settings specified on the command line to `method`.
     fn apply(&self, method: &mut AclAuthMethodRecord) -> CliResult {
         for (field, value) in [
             (&mut method.display_name, &self.display_name),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_are_not_given_stay() {
+    fn update_preserves_unspecified_settings() {
         let stored =
             json!({"Description": "old", "Config": {"Host": "https://a", "CACert": "pem"}});
         let mut method = decode_with_nulls(&stored).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_is_a_json_object() {
+    fn config_must_be_json_object() {
         let apply = |config: &str| {
             let mut method = AclAuthMethodRecord::default();
             let change = AuthMethodSettingArgs {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_key_in_the_configuration_is_refused() {
+    fn duplicate_config_key_is_rejected() {
         let error = parse_config("{\"BoundIssuer\": \"a\",\n\"BoundIssuer\": \"\"}").unwrap_err();
         assert!(error.message().contains("in lines 1 and 2"), "{error}");
     }

@@ -25,7 +25,7 @@ pub(super) struct AuthorizeArgs {
     client: ClientArgs,
 }
 
-/// An item of the request and of the response.
+/// A permission to check. Used in both the request and the response.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct AuthorizePermission {
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decision_is_a_row() {
+    fn decision_is_rendered_as_table_row() {
         let response =
             json!({"Resource": "service", "Access": "write", "Segment": "web", "Allow": true});
         let row = describe(&decode(&response).unwrap());
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permission_may_have_a_name() {
+    fn parses_permission_with_optional_resource_name() {
         assert_eq!(
             json!(parse("key:read=a=b:c").unwrap()),
             json!({"Resource": "key", "Access": "read", "Segment": "a=b:c"})

@@ -139,7 +139,7 @@ struct BindingRuleDeleteArgs {
 }
 
 impl BindingRuleSettingArgs {
-    /// Writes the settings that are given into a binding rule.
+    /// Applies the settings specified on the command line to `rule`.
     fn apply(&self, rule: &mut AclBindingRuleRecord) -> CliResult {
         for (field, value) in [
             (&mut rule.bind_type, &self.bind_type),
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_go_away_with_the_templated_policy() {
+    fn bind_vars_are_cleared_when_bind_type_is_not_templated_policy() {
         let settings = |bind_type: Option<&str>, bind_vars: &[&str]| BindingRuleSettingArgs {
             bind_type: bind_type.map(str::to_owned),
             bind_name: None,

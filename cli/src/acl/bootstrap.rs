@@ -37,7 +37,7 @@ async fn bootstrap(client: AgentHttpClient, args: &BootstrapArgs) -> CliResult {
     print(&client, &token.json()?, |token| text::token(token, false))
 }
 
-/// Reads a secret from a file, with or without `@` before its name, or from standard input.
+/// Reads a secret from a file, or from standard input if `file` is `-`. The file name may have an `@` prefix.
 fn read_secret(file: &str) -> Result<String, CliFailure> {
     let source = if file == "-" || file.starts_with('@') {
         file.to_owned()

@@ -1,4 +1,4 @@
-//! `weft acl token read -expanded`: a token with all rules that apply to it, in Consul's layout.
+//! `weft acl token read -expanded`: prints a token and all of its effective rules, in Consul's output format.
 //!
 //! See "Consul ACL Token Read" in Consul's documentation.
 
@@ -13,7 +13,7 @@ use weft_catalog::acl::identity::{node_rules, rules_text, service_rules, templat
 
 use super::text::{datacenters, node_identity, service_identity, token_head};
 
-/// The token and its rules as text.
+/// Renders a token and its rules as text.
 pub(super) fn expanded_token(response: &AclExpandedToken, meta: bool) -> String {
     let token = &response.token;
     let mut lines = ExpandedText {
@@ -27,7 +27,7 @@ pub(super) fn expanded_token(response: &AclExpandedToken, meta: bool) -> String 
     lines.text
 }
 
-/// Lines that are indented with tabs.
+/// Builds the tab-indented text for an expanded token.
 struct ExpandedText<'a> {
     text: String,
     response: &'a AclExpandedToken,
@@ -40,7 +40,7 @@ impl ExpandedText<'_> {
         let _ = writeln!(self.text, "{}{content}", "\t".repeat(depth));
     }
 
-    /// Policies and identities of the token or of a role.
+    /// Writes the policies and identities of a token or role.
     fn grants(&mut self, grants: &AclGrantLists, depth: usize) {
         self.section("Policies", &grants.policies, depth, Self::policy);
         let services = &grants.service_identities;
@@ -51,7 +51,7 @@ impl ExpandedText<'_> {
         self.section("Templated Policies", templated, depth, Self::template);
     }
 
-    /// A heading followed by the items; nothing if there are no items.
+    /// Writes a heading followed by `items`. Writes nothing if `items` is empty.
     fn section<T>(
         &mut self,
         heading: &str,
@@ -98,12 +98,12 @@ impl ExpandedText<'_> {
         }
         let valid_in = datacenters(&policy.datacenters);
         self.line(depth + 1, format_args!("Datacenters: {valid_in}"));
-        // A newer server may have templates that this program does not know.
+        // A newer server may return templates that are unknown to this version of the CLI.
         let rules = template_rules(name, &variable).unwrap_or_default();
         self.synthetic(name, &rules_text(&rules), depth + 1);
     }
 
-    /// The policy that an identity represents.
+    /// Writes the synthetic policy that is generated for an identity or templated policy.
     fn synthetic(&mut self, template: &str, rules: &str, depth: usize) {
         let description = format!("synthetic policy generated from templated policy: {template}");
         self.rules(&description, rules.trim_start(), depth);
@@ -113,7 +113,7 @@ impl ExpandedText<'_> {
         self.line(depth, format_args!("Description: {description}"));
         self.line(depth, "Rules:");
         for rule in rules.lines() {
-            // Rules keep their tabs.
+            // Bypass `line`, so that tabs in the rules are preserved.
             let _ = writeln!(self.text, "{}{rule}", "\t".repeat(depth + 1));
         }
         self.text.push('\n');
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_stand_below_the_policies_and_identities_that_give_them() {
+    fn rules_are_nested_under_their_policy_or_identity() {
         let token = json!({
             "AccessorID": "a1", "Policies": [{"ID": "p1", "Name": "kv"}], "Roles": [{"ID": "r1", "Name": "ops"}],
             "ExpandedPolicies": [

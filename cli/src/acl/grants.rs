@@ -1,6 +1,7 @@
-//! The flags for the grants of a token or role: policies, roles, identities and templated policies.
+//! Flags that specify the grants of a token or role: policies, roles, identities and templated policies.
 //!
-//! The servers validate all names. See "Consul ACL Token Create" and "Consul ACL Token Update" in Consul's documentation.
+//! The servers validate all names. See "Consul ACL Token Create" and "Consul ACL Token Update" in Consul's
+//! documentation.
 
 use serde_json::{Map, Value, json};
 use weft_api::acl::{
@@ -14,7 +15,7 @@ use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 use crate::object_file;
 
-/// Grants of a token or role, except for links to roles.
+/// Flags that grant policies and identities to a token or role.
 #[derive(clap::Args)]
 pub(super) struct GrantArgs {
     /// ID of a policy, or a unique prefix; may be repeated
@@ -68,7 +69,7 @@ impl TemplatedPolicyArgs {
     }
 }
 
-/// Variables of a templated policy that a flag names.
+/// Variables for the templated policy specified on the command line.
 #[derive(clap::Args)]
 pub(super) struct TemplateVariableArgs {
     /// Variable of the templated policy: name:web; may be repeated
@@ -88,7 +89,7 @@ impl TemplateVariableArgs {
     }
 }
 
-/// Links to records by ID or name. The servers look up the names.
+/// Builds links to ACL records from IDs and names. Names are resolved by the servers.
 pub(super) async fn links(
     client: &AgentHttpClient,
     table: &RecordTable,
@@ -109,7 +110,7 @@ pub(super) async fn links(
     Ok(links)
 }
 
-/// Adds the closest existing name to the error of a write that names an unknown policy or role.
+/// Adds a spelling suggestion to the error if a write failed because it references an unknown policy or role.
 pub(super) async fn suggest_link(
     client: &AgentHttpClient,
     grants: &AclGrantLists,
@@ -180,7 +181,7 @@ fn malformed(flag: &str, text: &str) -> CliFailure {
     CliFailure::usage(format!("Malformed {flag} argument: {text:?}"))
 }
 
-/// The templated policy that a flag names, and those of a file.
+/// Returns the templated policy specified by `name`, followed by the templated policies in `file`.
 pub(super) fn templated_policies(
     name: Option<&str>,
     file: Option<&str>,
@@ -200,7 +201,8 @@ pub(super) fn templated_policies(
     Ok(policies)
 }
 
-/// The templated policies in a parsed file: each template with the variables of one policy, or of several.
+/// Extracts the templated policies from a parsed file. A template may have several sets of variables, and each set
+/// yields one policy.
 fn policies_of_file(content: &Value) -> Result<Vec<AclTemplatedPolicyGrant>, String> {
     const FIELD: &str = "TemplatedPolicy";
     let mut templates = Vec::new();
@@ -229,8 +231,8 @@ fn policies_of_file(content: &Value) -> Result<Vec<AclTemplatedPolicyGrant>, Str
     Ok(policies.collect())
 }
 
-/// Adds `new` grants to those of a token or role. An identity replaces the identity of the same service; the servers
-/// remove other duplicates.
+/// Appends `new` to the grants of a token or role. A new service identity replaces an existing identity for the same
+/// service. The servers remove all other duplicates.
 pub(super) fn append(grants: &mut AclGrantLists, new: AclGrantLists) {
     grants.service_identities.retain(|known| {
         let mut added = new.service_identities.iter();
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_name_their_datacenters() {
+    fn parses_identities_with_datacenters() {
         assert_eq!(
             json!(service_identities(&texts(&["web", "db:east,west"])).unwrap()),
             json!([{"ServiceName": "web"}, {"ServiceName": "db", "Datacenters": ["east", "west"]}])
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn templated_policies_come_from_a_flag_or_a_file() {
+    fn templated_policies_are_read_from_flag_or_file() {
         let variables = TemplateVariableArgs {
             var: texts(&["name:web"]),
         };
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_identity_replaces_that_of_the_same_service() {
+    fn append_replaces_existing_identity_for_same_service() {
         let known = json!({"ServiceIdentities": [{"ServiceName": "web"}, {"ServiceName": "api"}]});
         let mut grants = weft_api::decode(&known).unwrap();
         let new = AclGrantLists {
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_templated_policies_has_no_other_content() {
+    fn templated_policy_file_with_unexpected_content_is_rejected() {
         let error =
             policies_of_file(&json!({"TemplatedPolicies": {"builtin/dns": {}}})).unwrap_err();
         assert!(

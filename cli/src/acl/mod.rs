@@ -64,7 +64,8 @@ pub fn run(args: AclArgs) -> CliResult {
     }
 }
 
-/// The text of an argument, of the file after `@`, or of standard input for `-`.
+/// Returns the value of an argument as a string. `@file` reads the value from a file, and `-` reads it from standard
+/// input.
 fn text_argument(what: &str, argument: &str) -> Result<String, CliFailure> {
     let text = weft_config::read_text_from(read_value_argument(argument)?.as_slice())
         .map_err(|error| CliFailure::usage(format!("cannot read {what}: {error}")))?;
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_may_be_saved_as_windows_does_it() {
+    fn text_argument_reads_utf16_and_utf8_files_with_bom() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "\u{feff}acl = \"read\"";
         for bytes in [

@@ -14,7 +14,7 @@ use crate::output::{self, OutputFormat};
 use crate::require_path_segment;
 use crate::stored_record::decode_with_nulls;
 
-/// Length of a whole ID.
+/// Length of a full ID.
 const UUID_CHARS: usize = 36;
 
 pub(crate) const TOKENS: RecordTable = RecordTable {
@@ -44,7 +44,7 @@ pub(crate) const ROLES: RecordTable = RecordTable {
     id: RecordIdField::Id,
     built_in: &[],
 };
-/// Auth methods are found by their names only.
+/// Auth methods are identified by name and have no ID.
 pub(crate) const AUTH_METHODS: RecordTable = RecordTable {
     noun: "auth method",
     plural: "auth methods",
@@ -62,18 +62,18 @@ pub(crate) const BINDING_RULES: RecordTable = RecordTable {
     built_in: &[],
 };
 
-/// A kind of ACL records, with its paths in the API.
+/// Describes one kind of ACL record and its API paths.
 pub(crate) struct RecordTable {
     noun: &'static str,
     plural: &'static str,
     list: &'static str,
     one: &'static str,
     id: RecordIdField,
-    /// Names that can be used instead of an ID.
+    /// Names of built-in records and their IDs. These names are accepted in place of an ID.
     built_in: &'static [(&'static str, &'static str)],
 }
 
-/// The field that identifies a record in paths.
+/// The field that identifies a record in API paths.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RecordIdField {
     AccessorId,
@@ -112,20 +112,21 @@ pub(super) struct AccessorArgs {
 }
 
 impl AccessorArgs {
-    /// The whole accessor ID.
+    /// Resolves the argument to a full accessor ID.
     pub(super) async fn find(&self, client: &AgentHttpClient) -> Result<String, CliFailure> {
         TOKENS.id_of(client, &self.accessor_id).await
     }
 }
 
 impl IdOrNameArgs {
-    /// Selects by `id`, or by `name` if there is none.
+    /// Creates a selector that uses `id` if set, and `name` otherwise.
     pub(crate) const fn new(id: Option<String>, name: Option<String>) -> Self {
         Self { id, name }
     }
 }
 
-/// During a migration, Consul gets the request, and versions before 1.17 refuse this list even if it is empty.
+/// Serializes a record, omitting `TemplatedPolicies` if the list is empty. During a migration the request is forwarded
+/// to Consul, and Consul versions before 1.17 reject that field even if it is empty.
 fn request_body(mut record: Value) -> String {
     if let Some(members) = record.as_object_mut() {
         members.retain(|name, value| name != "TemplatedPolicies" || value.get(0).is_some());
@@ -134,7 +135,7 @@ fn request_body(mut record: Value) -> String {
 }
 
 impl RecordTable {
-    /// The whole ID of a record. `prefix` must be unique.
+    /// Resolves a unique ID prefix to the full ID of a record.
     pub(super) async fn id_of(
         &self,
         client: &AgentHttpClient,
@@ -171,7 +172,7 @@ impl RecordTable {
         }
     }
 
-    /// The record that the flags select.
+    /// Fetches the record selected by `-id` or `-name`.
     pub(super) async fn find(
         &self,
         client: &AgentHttpClient,
@@ -189,7 +190,8 @@ impl RecordTable {
         }
     }
 
-    /// Reads a policy, role or auth method. The error for an unknown name has the closest existing name.
+    /// Fetches a policy, role or auth method by name. If the name is unknown, the error suggests the closest existing
+    /// name.
     pub(super) async fn find_by_name(
         &self,
         client: &AgentHttpClient,
@@ -208,12 +210,13 @@ impl RecordTable {
         }
     }
 
-    /// The existing name that `name` probably means; `None` if `name` exists or the list cannot be read.
+    /// Returns the existing name that is most similar to `name`. Returns `None` if `name` exists or the records cannot
+    /// be listed.
     pub(super) async fn closest(&self, client: &AgentHttpClient, name: &str) -> Option<String> {
         closest_listed(client, self.list, name).await
     }
 
-    /// Reads a record. `place` is the end of its path, usually its ID.
+    /// Fetches a record. `place` is the suffix of the request path, usually the record's ID.
     pub(crate) async fn read(
         &self,
         client: &AgentHttpClient,
@@ -242,7 +245,7 @@ impl RecordTable {
         client.get(self.list, query).await
     }
 
-    /// Reads the records for a `list` command, which reports an empty result.
+    /// Fetches the records for a `list` command, and prints a note if the list is empty.
     pub(super) async fn list_for_user(
         &self,
         client: &AgentHttpClient,
@@ -253,7 +256,7 @@ impl RecordTable {
         records.map_err(|failure| failure.context(&what))
     }
 
-    /// Creates a record, and returns it as it was stored.
+    /// Creates a record and returns the stored version.
     pub(crate) async fn create(
         &self,
         client: &AgentHttpClient,
@@ -264,7 +267,7 @@ impl RecordTable {
         created.map_err(|failure| failure.context(&what))?.json()
     }
 
-    /// Replaces a record that has its ID, and returns it as it was stored.
+    /// Updates the record identified by the ID in `record`, and returns the stored version.
     pub(crate) async fn update(
         &self,
         client: &AgentHttpClient,
@@ -278,7 +281,7 @@ impl RecordTable {
         updated.map_err(|failure| failure.context(&what))?.json()
     }
 
-    /// Deletes the record with this whole ID.
+    /// Deletes a record. `id` must be a full ID, not a prefix.
     pub(super) async fn delete(&self, client: &AgentHttpClient, id: &str) -> CliResult {
         let path = format!("{}/{id}", self.one);
         let noun = self.noun;
@@ -306,20 +309,20 @@ impl RecordTable {
         AbsentObject { subject, closest }.print(client.format(), object, None)
     }
 
-    /// Whether a record certainly does not exist, provided that the caller's own token is valid.
+    /// Returns `true` if the record definitely does not exist. Assumes that the caller's token is valid.
     async fn is_absent(&self, client: &AgentHttpClient, id: &str) -> bool {
         self.read(client, id, &[]).await.is_err_and(|failure| {
-            // As in Consul, reading an unknown token is denied.
+            // As in Consul, reading a nonexistent token fails with "ACL not found" instead of a 404.
             failure.has_exit(CliExit::NotFound) || failure.message().ends_with("ACL not found")
         })
     }
 
-    /// What a record of this kind is called in texts.
+    /// Returns the human-readable name of this record kind.
     pub(crate) const fn noun(&self) -> &'static str {
         self.noun
     }
 
-    /// The whole ID of a record that was read.
+    /// Extracts the full ID from a fetched record.
     pub(crate) fn id_in(&self, record: &Value) -> String {
         let identifiers = RecordIdentifiers::deserialize(record).unwrap_or_default();
         match self.id {
@@ -330,12 +333,12 @@ impl RecordTable {
     }
 }
 
-/// Whether every cluster has a record with this ID.
+/// Returns `true` if `id` identifies a built-in record, which exists in every cluster.
 pub(crate) fn is_built_in(id: &str) -> bool {
     id.starts_with("00000000-0000-0000-0000-0000000000")
 }
 
-/// Prints a record or a list of them: as JSON, or as text that ends with an empty line, as in Consul.
+/// Prints a record or a list of records as JSON or text. As in Consul, text output ends with an empty line.
 pub(super) fn print<T: DeserializeOwned + Default>(
     client: &AgentHttpClient,
     record: &Value,
@@ -355,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_prefix_must_be_unique() {
+    fn id_prefix_must_be_unique() {
         let rows =
             json!([{"AccessorID": "7a1c-1"}, {"AccessorID": "7a1c-2"}, {"AccessorID": "9f"}]);
         let complete = |prefix: &str| {

@@ -19,7 +19,7 @@ pub(super) struct AclReportArgs {
     client: ClientArgs,
 }
 
-/// Requests that were allowed only by the default policy.
+/// A report row for requests that were allowed only by the default policy.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct AclReportRow {
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_missing_permission_is_a_line() {
+    fn report_has_one_row_per_missing_permission() {
         let requests = serde_json::json!([
             {"AccessorID": "a1", "Description": "ci", "Source": "10.0.0.7", "Resource": "service", "Access": "read",
              "Name": "web", "Count": 3, "LastTime": "2026-11-23T09:31:53.250Z"},

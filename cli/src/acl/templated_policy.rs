@@ -18,7 +18,7 @@ use crate::with_client;
 
 const TEMPLATES: &str = "/v1/acl/templated-policies";
 
-/// The templates by name.
+/// Templated policies, keyed by name.
 type AclTemplateList = BTreeMap<String, AclTemplateDescription>;
 
 /// Show templated policies: predefined rules for services, agents and DNS
@@ -101,7 +101,7 @@ async fn list(client: AgentHttpClient) -> CliResult {
     })
 }
 
-/// Adds the closest existing name to the error for an unknown template.
+/// Adds a spelling suggestion to the error for an unknown template.
 async fn with_suggestion(client: &AgentHttpClient, name: &str, failure: CliFailure) -> CliFailure {
     if !failure.has_exit(CliExit::Negative) {
         return failure;
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_has_the_variables_that_are_required() {
+    fn usage_example_includes_required_variables() {
         let template = json!({"TemplateName": "builtin/service", "Description": "d", "Schema": "{}", "Template": "t"});
         let mut template: AclTemplateDescription = weft_api::decode(&template).unwrap();
         assert_eq!(

@@ -1,6 +1,7 @@
-//! Renders ACL records in the layout of Consul's commands, which scripts parse.
+//! Renders ACL records in the same format as Consul's CLI, because scripts parse this output.
 //!
-//! With `meta`, the text includes the hash and the indexes. See "Consul ACL (CLI)" in Consul's documentation.
+//! If `meta` is set, the output includes the hash and the Raft indexes. See "Consul ACL (CLI)" in Consul's
+//! documentation.
 
 use std::fmt::{Display, Write as _};
 
@@ -13,19 +14,19 @@ use weft_api::acl::{
 };
 use weft_base::terminal::printable_line;
 
-/// Width of the first column of tokens.
+/// Width of the label column when printing a token.
 const TOKEN_WIDTH: usize = 18;
-/// Width of the first column of auth methods.
+/// Width of the label column when printing an auth method.
 const METHOD_WIDTH: usize = 15;
-/// Width of the first column of all other records, and of lists.
+/// Default width of the label column, used for lists and for records other than tokens and auth methods.
 const WIDTH: usize = 14;
-/// Indentation of what belongs to a heading.
+/// Number of spaces by which the lines below a heading are indented.
 const STEP: usize = 3;
 
-/// Lines with a name and a value, aligned.
+/// Builds aligned `name: value` lines.
 struct RecordText {
     text: String,
-    /// Spaces before each line.
+    /// Number of spaces before each line.
     indent: usize,
     /// Width of the first column.
     width: usize,
@@ -40,7 +41,7 @@ impl RecordText {
         }
     }
 
-    /// Starts an entry of a list: its name, with all other lines below.
+    /// Starts a list entry with `name` as its heading. Subsequent lines are indented.
     fn entry(name: &str) -> Self {
         let mut lines = Self::new(WIDTH);
         lines.line(format_args!("{name}:"));
@@ -72,7 +73,7 @@ impl RecordText {
         self.value("Modify Index", revision.modify_index.unwrap_or_default());
     }
 
-    /// A heading with a line for each item; nothing without items.
+    /// Writes a heading followed by indented `lines`. Writes nothing if `lines` is empty.
     fn section(&mut self, heading: &str, lines: Vec<String>) {
         if lines.is_empty() {
             return;
@@ -85,7 +86,7 @@ impl RecordText {
         self.indent -= STEP;
     }
 
-    /// Policies, roles and identities of a token or role.
+    /// Writes the policies, roles and identities of a token or role.
     fn grants(&mut self, grants: &AclGrantLists) {
         let link = |link: &AclRecordLink| format!("{} - {}", link.id, link.name);
         self.section("Policies", grants.policies.iter().map(link).collect());
@@ -124,7 +125,7 @@ fn templated_policy(policy: &AclTemplatedPolicyGrant) -> Vec<String> {
     lines
 }
 
-/// The datacenters in which an identity or a templated policy is valid.
+/// Formats the datacenters in which an identity or templated policy is valid.
 pub(super) fn datacenters(names: &[String]) -> String {
     if names.is_empty() {
         "all".to_owned()
@@ -138,7 +139,7 @@ fn hexadecimal(base64: &str) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A time of the API in the form in which Go programs print it.
+/// Converts an RFC 3339 timestamp from the API to Go's default time format.
 fn go_time(time: &str) -> String {
     let Some((date, rest)) = time.split_once('T') else {
         return time.to_owned();
@@ -154,7 +155,7 @@ fn go_time(time: &str) -> String {
     format!("{date} {clock} {zone}")
 }
 
-/// The lines that a token has in all texts, without its grants.
+/// Renders the token fields that are common to the normal and the expanded output. Grants are not included.
 pub(super) fn token_head(token: &AclTokenRecord, meta: bool) -> String {
     let mut lines = RecordText::new(TOKEN_WIDTH);
     lines.value("AccessorID", &token.accessor_id);
@@ -177,7 +178,7 @@ pub(super) fn token(token: &AclTokenRecord, meta: bool) -> String {
     lines.text
 }
 
-/// Tokens with an empty line between them.
+/// Renders tokens, separated by empty lines.
 pub(super) fn tokens(tokens: &[AclTokenRecord], meta: bool) -> String {
     let texts: Vec<String> = tokens.iter().map(|one| token(one, meta)).collect();
     texts.join("\n")
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_has_consuls_lines() {
+    fn token_output_matches_consul_format() {
         let shown = json!({
             "AccessorID": "a1", "SecretID": "s1", "Description": "ci", "Local": false, "AuthMethod": "k8s",
             "CreateTime": "2026-05-22T18:52:31.250Z", "ExpirationTime": "2026-05-22T20:52:31+02:00",
@@ -361,7 +362,7 @@ Templated Policies:
     }
 
     #[test]
-    fn lists_name_each_record_and_indent_the_rest() {
+    fn list_entries_have_name_heading_and_indented_fields() {
         let role = json!({"ID": "r1", "Name": "ops", "Description": "x", "Policies": [{"ID": "p1", "Name": "kv"}]});
         assert_eq!(
             roles(&[typed(&role)], false),
@@ -381,7 +382,7 @@ Templated Policies:
     }
 
     #[test]
-    fn auth_methods_and_binding_rules_show_what_they_have() {
+    fn renders_auth_method_and_binding_rule_fields() {
         let method = json!({"Name": "ci", "Type": "jwt", "MaxTokenTTL": "5m0s", "Config": {"BoundIssuer": "x"}});
         assert_eq!(
             auth_method(&typed(&method), false),

@@ -195,7 +195,7 @@ async fn create(client: AgentHttpClient, args: &TokenCreateArgs) -> CliResult {
     print(&client, &token, |token| text::token(token, args.meta))
 }
 
-/// Adds grants, and sets the description unless the user has set one.
+/// Adds grants to the token, and sets `description` unless the token already has a description.
 fn grant(token: &mut AclTokenRecord, new: AclGrantLists, description: String) {
     append(&mut token.grants, new);
     if token.description.is_empty() {
@@ -215,7 +215,7 @@ fn grant_service(token: &mut AclTokenRecord, service: &str) {
     grant(token, new, format!("Service {service}"));
 }
 
-/// Grants the same permissions that a machine gets when it joins with a join token.
+/// Grants the same permissions that a machine receives when it joins with a join token.
 fn grant_node(token: &mut AclTokenRecord, node: &str, datacenter: &str) {
     let new = AclGrantLists {
         node_identities: vec![node_identity(node, datacenter)],
@@ -225,12 +225,12 @@ fn grant_node(token: &mut AclTokenRecord, node: &str, datacenter: &str) {
     grant(token, new, format!("Agent of {node}"));
 }
 
-/// The datacenter that the user has selected, or else that of the agent.
+/// Returns the datacenter selected with `-datacenter`, falling back to the agent's datacenter.
 async fn datacenter(client: &AgentHttpClient, args: &ClientArgs) -> Result<String, CliFailure> {
     if let Some(datacenter) = &args.datacenter {
         return Ok(datacenter.clone());
     }
-    // The nearest one comes first.
+    // The list is sorted by distance, so the agent's datacenter is first.
     let all: Vec<String> = client.get_as("/v1/catalog/datacenters", &[]).await?;
     all.into_iter().next().ok_or_else(|| {
         let text = "the agent does not know its datacenter yet";
@@ -244,7 +244,7 @@ async fn read(client: AgentHttpClient, args: &TokenReadArgs) -> CliResult {
         None => "self".to_owned(),
     };
     if args.expanded && args.own {
-        // The rules are only in the response for an accessor id.
+        // The API returns the rules only for a read by accessor ID, so look up the ID first.
         place = TOKENS.id_in(&TOKENS.read(&client, &place, &[]).await?);
     }
     if args.expanded {
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_flag_grants_what_a_service_or_an_agent_needs() {
+    fn for_service_and_for_node_flags_add_required_grants() {
         let mut token = AclTokenRecord::default();
         grant_service(&mut token, "web");
         assert_eq!(

@@ -1,6 +1,6 @@
 //! `weft acl token update`: replaces or extends the grants of a token.
 //!
-//! Unlike Consul, the command keeps identities that no flag names, unless `-no-merge` is set.
+//! Unlike Consul, this command preserves identities that are not specified by a flag, unless `-no-merge` is set.
 
 use clap::Args;
 use weft_api::acl::{AclGrantLists, AclTokenRecord};
@@ -55,7 +55,7 @@ pub(super) struct TokenUpdateArgs {
     client: ClientArgs,
 }
 
-/// Grants in addition to the existing ones of the same kind.
+/// Flags that append grants instead of replacing the existing grants.
 #[derive(Args)]
 struct AppendedGrantArgs {
     /// ID of a policy to add, or a unique prefix; may be repeated
@@ -78,7 +78,7 @@ struct AppendedGrantArgs {
     append_node_identity: Vec<String>,
 }
 
-/// Changes of the templated policies of a token or role.
+/// Flags that append or replace the templated policies of a token or role.
 #[derive(Args)]
 pub(super) struct TemplatedPolicyChangeArgs {
     /// Name of a templated policy to add
@@ -117,7 +117,7 @@ impl TemplatedPolicyChangeArgs {
     }
 }
 
-/// Replaces a list of grants unless `new` is empty. With `merges`, extends the list instead.
+/// Replaces `list` with `new`, unless `new` is empty. If `merges` is true, appends `new` to `list` instead.
 fn replace<T>(list: &mut Vec<T>, new: Vec<T>, merges: bool) {
     if !new.is_empty() && !merges {
         list.clear();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_named_grants_change() {
+    fn update_changes_only_specified_grants() {
         let kv = json!({"ID": "p1", "Name": "kv"});
         let ops = json!({"Name": "ops"});
         let web = json!([{"ServiceName": "web"}]);

@@ -30,7 +30,7 @@ pub(super) struct WhyArgs {
 /// The parsed arguments.
 #[derive(Debug, PartialEq, Eq)]
 struct AccessQuestion<'a> {
-    /// `None`: the token of the request.
+    /// Accessor ID of the token to check. If `None`, the caller's token is checked.
     accessor: Option<&'a str>,
     action: &'a str,
     name: &'a str,
@@ -47,7 +47,7 @@ struct AclWhyResponse {
     resource: String,
     access: String,
     name: String,
-    /// `None` if the default policy applies.
+    /// The deciding rule, or `None` if the default policy applies.
     rule: Option<AclWhyRule>,
     other_rules: Vec<AclWhyRule>,
     default_policy: String,
@@ -64,7 +64,8 @@ struct AclWhyRule {
 }
 
 impl<'a> AccessQuestion<'a> {
-    /// Only the action has a colon before a known access level, so the words before and after it can be told apart.
+    /// Parses `[TOKEN] ACTION [RESOURCE]`. With two arguments, the action is identified by its access level suffix,
+    /// such as `:write`.
     fn parse(words: &'a [String]) -> Result<Self, CliFailure> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let (accessor, action, name) = match words[..] {
@@ -150,7 +151,7 @@ fn describe(response: &AclWhyResponse) -> String {
     lines
 }
 
-/// A rule, with the policy or identity that contains it.
+/// Formats a rule together with the policy or identity that defines the rule.
 fn describe_rule(rule: &AclWhyRule) -> String {
     let role = match rule.role.as_str() {
         "" => String::new(),
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_action_separates_the_token_from_the_resource() {
+    fn parses_optional_token_and_resource_around_action() {
         let parse = |line: &str| -> String {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             match AccessQuestion::parse(&words) {
@@ -184,7 +185,7 @@ mod tests {
             ("operator:read", "- operator:read "),
             ("6a12 operator:read", "6a12 operator:read "),
             ("6a12 key:read a:b", "6a12 key:read a:b"),
-            // A key may look like an action.
+            // A KV key name may look like an action.
             ("key:read a:read", "- key:read a:read"),
             ("web service:write", "web service:write "),
             ("service web", "\"web\" is not an action"),
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_explanation_ends_with_the_command() {
+    fn explanation_ends_with_suggested_fix_command() {
         let response = json!({
             "Allowed": false, "AccessorID": "a1", "Description": "ci", "Resource": "service", "Access": "write", "Name": "web",
             "Rule": {"Source": "policy \"no-web\"", "Role": "", "Rule": "service \"web\" { policy = \"deny\" }"},

@@ -1,7 +1,7 @@
-//! Keeps what a canary has written to the resolver and the splitter of its service.
+//! Prevents `weft apply` from overwriting the changes that a canary made to a service's resolver and splitter.
 //!
-//! Both entries carry a digest of what the files declared, which a canary preserves. It shows whether the files have
-//! changed since, however many canaries have run.
+//! Both entries store a digest of the content declared in the files. Canaries preserve the digest, so it shows whether
+//! the files have changed, regardless of how many canaries have run.
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -93,7 +93,7 @@ fn digest(entry: &Value) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Whether the splits are as a finished canary left them.
+/// Returns `true` if `splits` matches the final state written by a finished canary.
 fn is_result_of(canary: &CanaryEntry, splits: &[ServiceSplit]) -> bool {
     let CanaryDestination {
         service,
@@ -106,12 +106,12 @@ fn is_result_of(canary: &CanaryEntry, splits: &[ServiceSplit]) -> bool {
     matches!(splits, [only] if only.service == *service && only.service_subset == *service_subset)
 }
 
-/// Whether the files declare the same splitter as before the canary.
+/// Returns `true` if the files declare the same splitter as before the canary started.
 fn is_unchanged(new: &Value, old: &Value, canary: &CanaryEntry) -> bool {
     if let Some(stored) = digest(old) {
         return digest(new) == Some(stored);
     }
-    // Earlier versions wrote no digest. `Before` is in the stored form.
+    // Earlier versions wrote no digest, so compare with the canary's `Before` field, which uses the storage format.
     let new = ParsedConfigEntry::parse(new)
         .ok()
         .and_then(|new| serde_json::from_str::<Value>(new.json()).ok());

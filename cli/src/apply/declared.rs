@@ -1,4 +1,4 @@
-//! What the files for `weft apply` declare, after the checks that need no cluster.
+//! Parses the input files of `weft apply` and runs the validation that does not require a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,19 +24,20 @@ pub(super) struct DeclaredConfig {
 
 /// A valid config entry or intention.
 pub(super) struct DeclaredBlock {
-    /// In canonical form. An entry with a secret is as written, except for `Kind`, `Name` and `Meta`.
+    /// The entry in canonical form. If the entry contains a secret, only `Kind`, `Name` and `Meta` are normalized.
     pub(super) entry: Value,
-    /// The entry has one source, which is added to the stored sources instead of replacing them.
+    /// True if this is a single intention. Its source is merged into the stored sources instead of replacing them.
     pub(super) is_intention: bool,
-    /// Position of its file or directory on the command line.
+    /// Index of the command-line path that this block was read from.
     pub(super) input: usize,
     pub(super) span: SourceSpan,
 }
 
 impl DeclaredConfig {
-    /// Puts what names no namespace into `namespace`. `known`: `None` assumes that every namespace exists.
+    /// Validates `files`. Entries that specify no namespace are placed in `namespace`. If `known` is `None`, every
+    /// namespace is assumed to exist.
     ///
-    /// Errors: all mistakes in the files, with the exit code `exit`.
+    /// If the files are invalid, returns an error with exit code `exit` that lists the problems.
     pub(super) fn new(
         files: EntryFiles,
         namespace: &str,
@@ -67,7 +68,8 @@ impl DeclaredConfig {
         })
     }
 
-    /// Adds the warnings that the servers would otherwise return.
+    /// Adds warnings about settings that have no effect. When a cluster is used, the servers return these warnings
+    /// instead.
     pub(super) fn warn_about_settings_without_effect(&mut self) {
         let warnings = self.blocks.iter().flat_map(|block| {
             let parsed = ParsedConfigEntry::parse(&block.entry).ok();
@@ -80,7 +82,7 @@ impl DeclaredConfig {
         self.warnings.extend(warnings.take(problems::PROBLEMS_MAX));
     }
 
-    /// Keys of the services that should be in the catalog.
+    /// Returns the keys of the referenced services, which are expected to exist in the catalog.
     pub(super) fn services(&self) -> BTreeSet<String> {
         let mut services = BTreeSet::new();
         for block in &self.blocks {
@@ -95,7 +97,7 @@ impl DeclaredConfig {
         services
     }
 
-    /// The file and line that declare an entry.
+    /// Returns the file and line where an entry is declared.
     pub(super) fn position_of(&self, key: &EntryKey) -> Option<String> {
         let block = self
             .blocks
@@ -106,7 +108,7 @@ impl DeclaredConfig {
 }
 
 impl DeclaredBlock {
-    /// The only source of an intention.
+    /// Returns the single source of an intention block.
     pub(super) fn source(&self) -> &Value {
         sources(&self.entry).first().unwrap_or(&Value::Null)
     }
@@ -153,7 +155,8 @@ fn find_duplicates(blocks: &[DeclaredBlock], problems: &mut ProblemList) {
     }
 }
 
-/// An entry as the API would return it: with defaults, in one spelling, and without secrets.
+/// Normalizes an entry to the form that the API would return: defaults are filled in, field names are canonical, and
+/// secrets are removed.
 pub(super) fn canonical(entry: &Value) -> Result<Value, ConfigEntryError> {
     ParsedConfigEntry::parse(entry).map(|parsed| response_form(&parsed))
 }

@@ -1,4 +1,4 @@
-//! The old and new values of an entry that changes. Secrets and ownership marks are omitted.
+//! Computes the field-level diff of a changed config entry. Secrets and ownership marks are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,10 @@ use super::declared::canonical;
 use super::keys::{EntryKey, ItemKey, sources};
 use super::ownership::{remove_marks, without_mark};
 
-/// Longer values, such as certificates, are shortened in text output.
+/// Maximum length of a value in text output. Longer values, such as certificates, are truncated.
 const VALUE_CHARS_MAX: usize = 200;
-/// Fields of an entry or source that name it, that the servers compute, or that are shown in another form.
+/// Fields that are omitted from the diff, because they are identifiers, are computed by the servers, or are displayed
+/// separately.
 const OMITTED: [&str; 12] = [
     "Kind",
     "Name",
@@ -37,7 +38,8 @@ pub(super) struct EntryDiff {
 
 #[derive(Serialize)]
 struct FieldChange {
-    /// `Routes[0].Match.HTTP.PathPrefix`, or `web => db` for the action of an intention.
+    /// Path of the field, such as `Routes[0].Match.HTTP.PathPrefix`. The action of an intention has a path such as `web
+    /// => db`.
     path: String,
     old: Option<Value>,
     new: Option<Value>,
@@ -89,7 +91,7 @@ impl EntryDiff {
     }
 }
 
-/// The values of an entry by their paths.
+/// Flattens an entry into a map from field path to value.
 fn values(mut entry: Value) -> BTreeMap<String, Value> {
     remove_marks(&mut entry);
     let mut values = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Finds and parses the files with config entries that a command line names.
+//! Finds and parses the config entry files specified on the command line.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::object_file::{self, ParsedFile, has_extension, is_yaml};
 #[derive(Default)]
 pub(crate) struct EntryFiles {
     pub(super) documents: Vec<EntryDocument>,
-    /// Syntax errors, and warnings about skipped files.
+    /// Syntax errors and warnings about skipped files.
     pub(super) problems: Vec<AgentConfigProblem>,
 }
 
 /// A file, a YAML document, or an item of a top-level list.
 pub(super) struct EntryDocument {
-    /// Position of its file or directory on the command line.
+    /// Index of the command-line path that this document was read from.
     pub(super) input: usize,
     pub(super) node: HclNode,
 }
@@ -41,7 +41,8 @@ impl EntryFiles {
         Ok(files)
     }
 
-    /// Whether each of `count` paths has exactly one entry in Consul's form, or one resource.
+    /// Returns `true` if each of the `count` input paths contains exactly one Consul-style config entry or Kubernetes
+    /// resource.
     pub(crate) fn has_one_entry_each(&self, count: usize) -> bool {
         let has_kind = |one: &EntryDocument| {
             one.node.member("Kind").is_some() && resource::list_items(&one.node).is_none()
@@ -51,7 +52,7 @@ impl EntryFiles {
             && self.documents.iter().all(has_kind)
     }
 
-    /// The first file that is meant for `weft apply`.
+    /// Returns the name of the first file that appears to contain config entries.
     pub(crate) fn first_with_entries(&self) -> Option<String> {
         let document = self
             .documents
@@ -60,7 +61,7 @@ impl EntryFiles {
         Some(document.node.span.source.name.clone())
     }
 
-    /// Whether these are files for `weft apply`, and none of them configures an agent.
+    /// Returns `true` if all files appear to contain config entries rather than agent configuration.
     pub(crate) fn has_only_entries(&self) -> bool {
         let nodes = self.documents.iter().map(|one| &one.node);
         let mut nodes = nodes
@@ -85,7 +86,7 @@ impl EntryFiles {
             let is_hidden = item.file_name().as_encoded_bytes().starts_with(b".");
             let is_supported = is_yaml(&file) || has_extension(&file, ["hcl", "json"]);
             let why = match (is_hidden, is_supported) {
-                // Such as `.git`.
+                // Silently skip hidden items such as `.git`.
                 (true, false) => continue,
                 (true, true) => "hidden files are not read",
                 _ if item.path().is_dir() => "subdirectories are not read",
@@ -93,7 +94,7 @@ impl EntryFiles {
                 (false, true) => {
                     let source = object_file::source(&file, CliExit::Negative)?;
                     match object_file::parse(&source) {
-                        // Such as a Compose file.
+                        // Skip unrelated YAML files, such as Compose files.
                         Ok(ParsedFile { documents, .. })
                             if is_yaml(&file)
                                 && !documents.is_empty()
@@ -126,8 +127,8 @@ impl EntryFiles {
         self.add_parsed(input, source, object_file::parse(source));
     }
 
-    /// Keeps the documents of a file that is too large or has duplicate keys, so that `weft validate` can still distinguish
-    /// config entries from the configuration of an agent.
+    /// Adds the documents of a parsed file and records its problems. Documents are added even if the file is too large
+    /// or has duplicate keys, so that `weft validate` can still distinguish config entries from agent configuration.
     fn add_parsed(
         &mut self,
         input: usize,
@@ -161,7 +162,7 @@ impl EntryFiles {
     }
 }
 
-/// Whether a document is meant for `weft apply`, even if it is misspelled.
+/// Returns `true` if a document appears to be input for `weft apply`, even if it contains typos.
 fn resembles_entries(node: &HclNode) -> bool {
     let has = |name| node.member(name).is_some();
     if let Some(items) = resource::list_items(node) {
@@ -178,7 +179,7 @@ fn resembles_entries(node: &HclNode) -> bool {
             .any(|entry| nearest_kind(&entry.key).is_some())
 }
 
-/// The kind of entry, or `intention`, that a word probably means.
+/// Returns the config entry kind (or `intention`) that is most similar to `word`.
 pub(super) fn nearest_kind(word: &str) -> Option<&'static str> {
     let kinds = Kind::ALL
         .iter()

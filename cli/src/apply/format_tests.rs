@@ -1,4 +1,4 @@
-//! The formats of files with config entries.
+//! Tests for the supported config entry file formats.
 
 use serde_json::{Value, json};
 use weft_config::hcl::tree::SourceText;
@@ -34,7 +34,7 @@ fn check_error(text: &str, expected: &str) {
 }
 
 #[test]
-fn duplicate_keys_are_errors_with_both_lines() {
+fn duplicate_key_error_reports_both_line_numbers() {
     for text in [
         "Kind = \"mesh\"\nKind = \"mesh\"",
         "Kind = \"mesh\"\nkind = \"mesh\"",
@@ -53,7 +53,7 @@ fn duplicate_keys_are_errors_with_both_lines() {
 }
 
 #[test]
-fn repeated_list_blocks_and_map_keys_that_differ_in_case_are_valid() {
+fn repeated_list_blocks_and_case_distinct_map_keys_are_accepted() {
     let source = |name| format!("sources {{ name = \"{name}\" action = \"allow\" }}");
     let text = format!(
         "service_intentions a {{ {} {} meta {{ k = 1 K = 2 }} }}",
@@ -66,7 +66,7 @@ fn repeated_list_blocks_and_map_keys_that_differ_in_case_are_valid() {
 }
 
 #[test]
-fn name_in_a_block_must_agree_with_its_label() {
+fn name_field_must_match_block_label() {
     assert_eq!(
         entries("service_defaults web { name = \"web\" }")[0]["Name"],
         "web"
@@ -90,7 +90,7 @@ fn name_in_a_block_must_agree_with_its_label() {
 }
 
 #[test]
-fn common_mistakes_get_advice() {
+fn errors_for_common_mistakes_include_hints() {
     check_error("Knd: mesh\nName: mesh", "did you mean \"Kind\"?");
     check_error("Kind: service-intentions\nName: *", "write \"*\" in quotes");
     check_error("Kind: mesh\nTLS:\n\tIncoming: {}", "indent with spaces");
@@ -99,14 +99,14 @@ fn common_mistakes_get_advice() {
 }
 
 #[test]
-fn settings_without_effect_are_found_without_a_cluster() {
+fn ineffective_settings_are_detected_offline() {
     let mut declared = read("proxy_defaults global { config { protocl = \"http\" } }").unwrap();
     declared.warn_about_settings_without_effect();
     assert!(matches!(&declared.warnings[..], [only] if only.message.contains("Config.protocl")));
 }
 
 #[test]
-fn yaml_words_are_booleans_only_in_boolean_fields() {
+fn yaml_yes_and_no_are_booleans_only_in_boolean_fields() {
     for (word, expected) in [("yes", true), ("On", true), ("no", false), ("OFF", false)] {
         let text = format!(
             "Kind: proxy-defaults\nTransparentProxy: {{DialedDirectly: {word}}}\nMeta: {{a: {word}}}\nConfig: {{builtin_proxy: {word}, b: {word}}}"
@@ -127,7 +127,7 @@ fn yaml_words_are_booleans_only_in_boolean_fields() {
 }
 
 #[test]
-fn yaml_anchors_may_be_in_extension_keys_and_be_overridden() {
+fn yaml_anchors_in_extension_keys_can_be_merged_and_overridden() {
     let text = "x-http: &http\n  Protocol: http\n  Meta: {a: 1}\nservice_defaults:\n  web: *http\n  api:\n    protocol: grpc\n    <<: *http\n";
     let expected = "service_defaults web { protocol = \"http\" meta { a = 1 } }\n\
                     service_defaults api { protocol = \"grpc\" meta { a = 1 } }";
@@ -135,7 +135,7 @@ fn yaml_anchors_may_be_in_extension_keys_and_be_overridden() {
 }
 
 #[test]
-fn aliases_below_a_long_key_are_refused_with_a_short_error() {
+fn aliases_under_long_key_are_rejected_with_short_error() {
     let levels = (1..5).map(|level| {
         let members = (0..10).map(|key| format!("k{key}: *a{}", level - 1));
         format!(
@@ -157,7 +157,7 @@ fn aliases_below_a_long_key_are_refused_with_a_short_error() {
 }
 
 #[test]
-fn oversized_entry_file_is_recognized_and_refused() {
+fn oversized_entry_file_is_rejected() {
     let text = format!("Kind = \"mesh\"\n#{}", "x".repeat(600_000));
     let mut files = EntryFiles::default();
     files.add(0, &SourceText::text("file", &*text));
@@ -166,7 +166,7 @@ fn oversized_entry_file_is_recognized_and_refused() {
 }
 
 #[test]
-fn consul_k8s_resources_are_config_entries() {
+fn consul_k8s_resources_are_converted_to_config_entries() {
     let intentions = format!(
         "{RESOURCE} ServiceIntentions\nmetadata: {{name: web-to-db, labels: {{a: b}}}}\nspec:\n  destination: {{name: db}}\n  sources: [{{name: web, action: allow}}]\nstatus: {{}}\n"
     );
@@ -187,12 +187,13 @@ fn consul_k8s_resources_are_config_entries() {
 }
 
 #[test]
-fn unused_parts_of_a_kubernetes_manifest_are_reported() {
+fn ignored_parts_of_kubernetes_manifest_produce_warnings() {
     let deployment = "apiVersion: apps/v1\nkind: Deployment\n";
     let text = format!(
         "{deployment}---\n{RESOURCE} ServiceDefaults\nmetadata: {{name: db, namespace: blog}}"
     );
-    // The servers refuse a namespace that does not exist, or that the token may not see.
+    // An unknown namespace is passed through. The servers reject it if it does not exist or is not visible to the
+    // token.
     for known in [KnownNamespaces::of(&["shop"]), KnownNamespaces::default()] {
         assert_eq!(
             read_for(&known, &text).unwrap().blocks[0].entry["Namespace"],

@@ -1,4 +1,4 @@
-//! The names by which declared and stored entries are matched. They ignore case, as the catalog does.
+//! Keys used to match declared entries with stored entries. Keys are case-insensitive, like catalog names.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,13 +12,13 @@ use crate::config_entry::{entry_kind, entry_namespace};
 pub(super) use crate::intention::sources::sources;
 use crate::service_names::{key_of, referenced_key};
 
-/// The entries of the cluster, as the API returns them.
+/// The config entries stored in the cluster, as returned by the API.
 pub(super) type ClusterEntries = BTreeMap<EntryKey, Value>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EntryKey {
     pub(super) kind: String,
-    /// With its namespace, in lower case.
+    /// Namespace-qualified name, in lower case.
     pub(super) name: String,
 }
 
@@ -41,11 +41,12 @@ impl fmt::Display for EntryKey {
     }
 }
 
-/// The unit of ownership: an entry, or one intention, because several teams may add callers to one destination.
+/// Identifies the unit of ownership, which is either a config entry or a single intention. Intentions are owned
+/// individually because several teams may add callers to the same destination.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ItemKey {
     pub(super) entry: EntryKey,
-    /// The caller of an intention: `web`, or `web (peer east)`.
+    /// Source of the intention, such as `web` or `web (peer east)`.
     pub(super) source: Option<String>,
 }
 
@@ -69,7 +70,8 @@ impl ItemKey {
         }
     }
 
-    /// The intentions of an entry, or the entry itself if it has none, each with its content.
+    /// Returns the key and content of each intention in `entry`. If there are no intentions, returns the key and
+    /// content of the entry itself.
     pub(super) fn all_in(entry: &Value) -> Vec<(Self, &Value)> {
         match sources(entry) {
             [] => vec![(Self::of_entry(entry), entry)],
@@ -80,7 +82,8 @@ impl ItemKey {
         }
     }
 
-    /// The service that it configures or grants access to others.
+    /// Returns the service that this item concerns: the source of an intention, or the entry's name if the source is
+    /// absent or a wildcard.
     pub(super) fn subject(&self) -> &str {
         self.source
             .as_deref()
@@ -88,7 +91,7 @@ impl ItemKey {
             .unwrap_or(&self.entry.name)
     }
 
-    /// Whether it is about the whole mesh, so that the files of any team may contain it.
+    /// Returns `true` if the item applies to the whole mesh, and may therefore appear in any team's files.
     pub(super) fn is_global(&self) -> bool {
         self.entry.name.ends_with(WILDCARD)
             || Kind::parse(&self.entry.kind).is_ok_and(|kind| !kind.has_namespaces())
@@ -104,7 +107,7 @@ impl fmt::Display for ItemKey {
     }
 }
 
-/// The namespace of an entry in lower case; `default` is spelled out.
+/// Returns the namespace of an entry in lower case, or `default` if no namespace is set.
 pub(super) fn namespace_of(entry: &Value) -> String {
     let written = entry_namespace(entry);
     ServiceName::new(&written, "")

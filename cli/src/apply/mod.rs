@@ -42,7 +42,7 @@ use super::proxy_wait::{self, ProxyRollout, ProxyWaitArgs};
 use super::service_names::KnownNamespaces;
 use super::{catalog_names, config_txn};
 
-/// Maximum number of retries after concurrent writes. In each round, at least one of the writers succeeds.
+/// Maximum number of retries after a conflict with a concurrent write. At least one writer succeeds in each round.
 const RETRIES_MAX: u32 = 30;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
@@ -106,7 +106,7 @@ pub fn run(args: ApplyArgs) -> CliResult {
     })
 }
 
-/// `weft config plan` for files with several entries.
+/// Implements `weft config plan` for files that contain several entries.
 pub(crate) async fn dry_run(
     client: AgentHttpClient,
     paths: &[String],
@@ -124,7 +124,7 @@ pub(crate) async fn dry_run(
     .await
 }
 
-/// `weft validate` for files of config entries.
+/// Implements `weft validate` for config entry files.
 pub(crate) fn validate(files: EntryFiles, format: OutputFormat, is_quiet: bool) -> CliResult {
     let mut declared = DeclaredConfig::new(files, "default", None, CliExit::Config)?;
     declared.warn_about_settings_without_effect();
@@ -172,7 +172,7 @@ async fn apply(
         declared,
         shown: Vec::new(),
     };
-    // The process id spreads the retries of pipelines that started together.
+    // Derive jitter from the process ID, so that pipelines that started together do not retry in lockstep.
     let jitter = Duration::from_millis(u64::from(std::process::id() % 16) * 5);
     for retry in 1..=RETRIES_MAX {
         match run.attempt().await {
@@ -190,7 +190,7 @@ struct ApplyRun<'a> {
     options: &'a ApplyOptions,
     set: AppliedSet,
     declared: DeclaredConfig,
-    /// The output of the previous attempt, which is not repeated.
+    /// Output of the previous attempt, stored to avoid printing the same plan again.
     shown: Vec<String>,
 }
 
@@ -236,8 +236,8 @@ impl ApplyRun<'_> {
             }
             return Ok(());
         }
-        // A run without changes waits too, because the previous one may have timed out. If that one pruned something,
-        // the files no longer show which proxies it affected.
+        // Wait for the proxies even if nothing changed, because the previous run may have timed out while waiting. If
+        // that run pruned entries, the affected proxies can no longer be derived from the files.
         let wait = ProxyWaitArgs::new(
             (!matches!(options.wait.as_str(), "0" | "0s")).then(|| options.wait.clone()),
         );
@@ -252,7 +252,8 @@ impl ApplyRun<'_> {
         proxies.map_or(Ok(()), |proxies| self.check_certificate_files(&proxies))
     }
 
-    /// Only the gateways can read these files, so a plan cannot check them.
+    /// Fails if a gateway cannot use the files of a `file-system-certificate` entry. This is checked after the write,
+    /// because only the gateways can read those files.
     fn check_certificate_files(&self, proxies: &ProxyRollout) -> CliResult {
         for block in &self.declared.blocks {
             let key = keys::EntryKey::of(&block.entry);
@@ -287,7 +288,8 @@ impl ApplyRun<'_> {
         Ok(())
     }
 
-    /// A dry run fails wherever a pipeline with the same flags would.
+    /// Checks whether the plan may be applied, and prompts for confirmation if needed. A dry run fails in the same
+    /// cases as a non-interactive run with the same flags.
     fn approve(&self, plan: &ApplyPlan) -> CliResult {
         let refusal = |reasons: &[String]| {
             CliFailure::new(

@@ -1,6 +1,6 @@
-//! The writes that make the stored entries match the files.
+//! Computes the writes that make the stored entries match the files.
 //!
-//! Merges intentions, prunes, and determines which removals need confirmation.
+//! Merges intentions, prunes entries, and determines which removals need confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,14 @@ use crate::service_names::empty_entry;
 
 #[derive(Default)]
 pub(super) struct PlannedWrites {
-    /// `None`: the entry is deleted.
+    /// New content of each entry. A value of `None` deletes the entry.
     pub(super) entries: BTreeMap<EntryKey, Option<Value>>,
     pub(super) warnings: Vec<String>,
-    /// Removals of what other files may have written.
+    /// Descriptions of the removed items that may belong to other files.
     pub(super) doubtful: Vec<String>,
-    /// Removals of what only its content attributes to these files.
+    /// Descriptions of the removed items for which ownership was inferred only from similar content.
     pub(super) inferred: Vec<String>,
-    /// Something was removed from the files, and stays because `-prune` is not set.
+    /// True if an item was removed from the files but remains in the cluster because `-prune` is not set.
     pub(super) has_leftovers: bool,
 }
 
@@ -76,7 +76,8 @@ impl PlannedWrites {
         planner.writes
     }
 
-    /// The items for `/v1/txn/config`. Each has the index of the stored entry, so that it fails if that has changed.
+    /// Builds the operations for `/v1/txn/config`. Each operation includes the modify index of the stored entry, so the
+    /// transaction fails if the entry was changed concurrently.
     pub(super) fn operations(&self, stored: &ClusterEntries) -> Vec<Value> {
         let operations = self.entries.iter().map(|(key, entry)| {
             let old = stored.get(key).unwrap_or(&Value::Null);
@@ -100,7 +101,7 @@ struct WritePlanner<'a> {
     set: &'a AppliedSet,
     owners: SetOwnership<'a>,
     prunes: bool,
-    /// The namespaces in which it may prune.
+    /// Namespaces in which entries may be pruned.
     namespaces: BTreeSet<String>,
     writes: PlannedWrites,
 }
@@ -138,7 +139,7 @@ impl WritePlanner<'_> {
             .map(|block| (ItemKey::of_source(&block.entry, block.source()), *block))
             .collect();
         let mut merged = Vec::new();
-        // In their stored order, so that nothing changes if the files have not.
+        // Preserve the stored order of the sources, so that applying unchanged files is a no-op.
         for source in writable_sources(old) {
             let item = ItemKey::of_source(old, &source);
             if let Some(at) = added.iter().position(|(key, _)| *key == item) {
@@ -177,7 +178,7 @@ impl WritePlanner<'_> {
         self.writes.entries.insert(key, is_needed.then_some(entry));
     }
 
-    /// The mark of a declared item.
+    /// Returns the ownership mark to write for a declared item, and warns if the owner changes.
     fn take_over(
         &mut self,
         item: &ItemKey,
@@ -186,7 +187,8 @@ impl WritePlanner<'_> {
     ) -> OwnerMark {
         let own = self.owners.marks[block.input].clone();
         match previous {
-            // What is declared for several namespaces, such as `proxy-defaults`, must not change with every run.
+            // Keep the existing mark on an entry such as `proxy-defaults` that is applied for several namespaces.
+            // Otherwise, every run would change the mark.
             Some(mark) if self.set.is_in_other_namespace(&mark) => return mark,
             Some(mark) if mark == own || (mark.label == own.label && mark.location().is_none()) => {
             }
@@ -199,7 +201,8 @@ impl WritePlanner<'_> {
         own
     }
 
-    /// Decides about a stored item that the files do not declare, and warns if it stays although it may be theirs.
+    /// Returns `true` if a stored item that is not declared in the files should be pruned. Adds a warning if the item
+    /// is retained but may belong to these files.
     fn is_pruned(&mut self, item: &ItemKey, entry: &Value, content: &Value) -> bool {
         let Some(mark) = OwnerMark::of_item(entry, content) else {
             return false;
@@ -211,7 +214,7 @@ impl WritePlanner<'_> {
             Some("deny") => "still denies these calls",
             _ => "is still in effect",
         };
-        // Inputs from pipes have nothing in common unless they have a name.
+        // Piped inputs from different runs are treated as unrelated unless `-name` is set.
         let is_anonymous = self.set.name == STDIN && !self.set.is_named;
         let warning = match (self.owners.relation(&mark), self.prunes) {
             (OwnerRelation::Removed, _) if is_in_scope => {

@@ -1,6 +1,6 @@
-//! Where a file or directory comes from, in a form that is the same in every checkout of a Git repository.
+//! Determines the origin of an input file or directory. The origin is the same in every checkout of a Git repository.
 //!
-//! Does not run `git`, which the images of CI jobs often lack. Credentials in a remote's URL are removed.
+//! Does not run `git`, which is often missing from CI images. Credentials are stripped from remote URLs.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,11 +9,12 @@ use std::path::Path;
 /// The origin of standard input and other pipes.
 pub(super) const STDIN: &str = "stdin";
 
-/// A path on the command line.
+/// The origin of a path passed on the command line.
 pub(super) struct InputOrigin {
-    /// `example.com/acme/shop//deploy/mesh.hcl` in a repository with a remote, otherwise the absolute path.
+    /// Location such as `example.com/acme/shop//deploy/mesh.hcl` if the path is in a Git repository with a remote.
+    /// Otherwise, the absolute path.
     pub(super) location: String,
-    /// The names in its parent directory; `None` if they are unknown.
+    /// Names of the files in the parent directory, or `None` if unknown.
     pub(super) siblings: Option<BTreeSet<String>>,
 }
 
@@ -37,12 +38,12 @@ impl InputOrigin {
     }
 }
 
-/// The repository in a location.
+/// Returns the repository part of a location.
 pub(super) fn repository(location: &str) -> Option<&str> {
     Some(location.split_once("//")?.0)
 }
 
-/// The file name of `other`, if it is in the same directory as `location`.
+/// Returns the file name of `other` if it is in the same directory as `location`.
 pub(super) fn sibling_name<'a>(location: &str, other: &'a str) -> Option<&'a str> {
     let (directory, own) = location.rsplit_once('/')?;
     let (other_directory, name) = other.rsplit_once('/')?;
@@ -69,7 +70,7 @@ fn location_in_repository(path: &Path) -> Option<String> {
     ))
 }
 
-/// Host and path of the remote `origin`, which are the same for SSH and HTTPS.
+/// Returns the host and path of the Git remote `origin`. The result is the same for SSH and HTTPS URLs.
 fn remote(config: &str) -> Option<String> {
     let section = config
         .lines()
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_checkout_has_the_same_origin_without_credentials() {
+    fn origin_ignores_url_scheme_and_credentials() {
         for url in [
             "https://ci:s3cret@example.com/acme/shop.git",
             "git@example.com:acme/shop.git",

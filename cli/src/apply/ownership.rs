@@ -1,8 +1,9 @@
-//! Which stored entries and intentions were written by the files that are being applied.
+//! Determines which stored entries and intentions are owned by the files being applied.
 //!
-//! Each has a mark with the name of its set of files and with their origin. The name alone is not enough, because many
-//! teams call their file `mesh.hcl`. A location in a Git repository is proof. A plain path is not: CI jobs use a new
-//! directory for each run, or the same one for all teams. So there the content has to match as well.
+//! Each applied item has an ownership mark with the name and origin of its file set. The name alone is not enough,
+//! because many teams call their file `mesh.hcl`. A matching location in a Git repository proves ownership. A plain
+//! path does not, because CI jobs may use a new directory for each run, or the same directory for all teams. For plain
+//! paths, the content must therefore match as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,23 +16,23 @@ use super::declared::DeclaredConfig;
 use super::keys::{ClusterEntries, ItemKey, sources};
 use super::origin::{InputOrigin, repository, sibling_name};
 
-/// All keys that `weft apply` adds to `Meta` begin with this.
+/// Prefix of all keys that `weft apply` adds to `Meta`.
 pub(super) const MARK_PREFIX: &str = "weft-applied-";
 const APPLIED_BY: &str = "weft-applied-by";
 const APPLIED_FROM: &str = "weft-applied-from";
 
-/// A set of files as it is applied to one namespace.
+/// A set of files and the namespace that the set is applied to.
 pub(super) struct AppliedSet {
     pub(super) name: String,
-    /// The name comes from `-name`, not from a file name.
+    /// True if the name was set with `-name` instead of being derived from a file name.
     pub(super) is_named: bool,
-    /// In lower case.
+    /// Target namespace, in lower case.
     pub(super) namespace: String,
     pub(super) inputs: Vec<InputOrigin>,
 }
 
 impl AppliedSet {
-    /// Its name in marks: `shop`, or `shop in staging`.
+    /// Returns the label used in ownership marks, such as `shop` or `shop in staging`.
     pub(super) fn label(&self) -> String {
         if is_default(&self.namespace) {
             self.name.clone()
@@ -40,7 +41,7 @@ impl AppliedSet {
         }
     }
 
-    /// Whether a mark has this name for another namespace.
+    /// Returns `true` if `mark` belongs to a set with the same name that was applied to a different namespace.
     pub(super) fn is_in_other_namespace(&self, mark: &OwnerMark) -> bool {
         let rest = mark.label.strip_prefix(&self.name);
         mark.label != self.label()
@@ -48,7 +49,8 @@ impl AppliedSet {
     }
 }
 
-/// The files that applied something. An entry has this in its metadata, an intention at the end of its description.
+/// Identifies the files that applied an item. Stored in the metadata of an entry, or at the end of the description of
+/// an intention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct OwnerMark {
     pub(super) label: String,
@@ -58,7 +60,8 @@ pub(super) struct OwnerMark {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MarkOrigin {
     Location(String),
-    /// Earlier versions recorded no location. What they wrote at one index came from the same files.
+    /// Modify index of an item written by an earlier version, which recorded no location. Items with the same index
+    /// were applied from the same files.
     WrittenAt(u64),
     Unknown,
 }
@@ -76,7 +79,8 @@ impl OwnerMark {
         })
     }
 
-    /// `item`: the entry, or one of its sources. A source without a mark has that of its entry.
+    /// Returns the ownership mark of `item`, which is either `entry` itself or one of its sources. A source without a
+    /// mark inherits the entry's mark.
     pub(super) fn of_item(entry: &Value, item: &Value) -> Option<Self> {
         let description = description(item);
         let Some((rest, label)) = split_suffix(&description, "(applied by ") else {
@@ -106,7 +110,8 @@ impl OwnerMark {
         }
     }
 
-    /// The label comes last, where earlier versions look for it.
+    /// Appends this mark to the description of an intention source. The label must be last, because earlier versions
+    /// expect it there.
     pub(super) fn set_on_source(&self, source: &mut Value) {
         let origin = self
             .location()
@@ -156,7 +161,7 @@ pub(super) fn remove_marks(entry: &mut Value) {
     }
 }
 
-/// The part of an intention's description that the user wrote.
+/// Strips the ownership mark from an intention's description.
 pub(super) fn without_mark(description: &str) -> &str {
     let Some((rest, _)) = split_suffix(description, "(applied by ") else {
         return description;
@@ -169,28 +174,28 @@ fn split_suffix<'a>(text: &'a str, opening: &str) -> Option<(&'a str, &'a str)> 
     Some((rest.trim_end(), value))
 }
 
-/// How the files in a mark relate to those that are being applied.
+/// Relationship between the files identified by an ownership mark and the files being applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnerRelation {
     Same,
-    /// Recognized only by file name and content.
+    /// Probably the same files, based only on the file name and content.
     Similar,
-    /// They have this name, and nothing shows whether they are these files.
+    /// The name matches, but there is no evidence that the files are the same.
     Doubtful,
-    /// They have this name, but exist elsewhere alongside these files.
+    /// A different set of files that has the same name and another location.
     Namesake,
-    /// A file with another name that was renamed or deleted in this directory.
+    /// A differently named file in the same directory that has since been renamed or deleted.
     Removed,
     Unrelated,
 }
 
-/// The result of comparing the files with the marks in the cluster.
+/// The result of comparing the input files with the ownership marks in the cluster.
 pub(super) struct SetOwnership<'a> {
     set: &'a AppliedSet,
-    /// The mark that each input writes.
+    /// Ownership mark to write for each input path.
     pub(super) marks: Vec<OwnerMark>,
     recognized: BTreeMap<OwnerMark, OwnerRelation>,
-    /// Something was applied from the same location before, whatever its content.
+    /// True if any items were previously applied from the same location, regardless of their content.
     is_known_location: bool,
 }
 
@@ -223,7 +228,8 @@ impl<'a> SetOwnership<'a> {
                 label: label.clone(),
                 origin: MarkOrigin::Location(input.location.clone()),
             };
-            // A new directory keeps the first one in its marks, so that unchanged files change nothing.
+            // When the files are applied from a new directory, reuse the mark of the original directory, so that
+            // applying unchanged files is a no-op.
             let may_adopt = repository(&input.location).is_none() && !groups.contains_key(&own);
             for (mark, applied) in &groups {
                 if let Some(relation) =
@@ -289,7 +295,9 @@ impl<'a> SetOwnership<'a> {
     }
 }
 
-/// Whether the input at `location`, which declares `items`, is a new version of the files that `applied` with `mark`.
+/// Determines whether the input at `location` is a new version of the files identified by `mark`. `items` are the items
+/// that the input declares, and `applied` are the stored items with that mark. Returns `None` if the input is not
+/// recognized.
 fn recognize(
     is_named: bool,
     location: &str,
@@ -304,7 +312,7 @@ fn recognize(
     if let (Some(own), Some(other)) = (repository(location), mark.location().and_then(repository)) {
         return (is_same_location || (is_named && own == other)).then_some(OwnerRelation::Same);
     }
-    // Global entries are no evidence, unless one side has nothing else.
+    // Any team may declare mesh-wide entries, so ignore them unless one of the two sets contains nothing else.
     let counts_global = [items, applied]
         .iter()
         .any(|all| all.iter().all(ItemKey::is_global));

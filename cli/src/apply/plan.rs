@@ -1,4 +1,5 @@
-//! The plan of `weft apply`: the changes, their effects according to the servers, and the reasons not to write them.
+//! Builds the plan for `weft apply`: the changes, their effects as computed by the servers, and any errors or risks
+//! that block the write.
 
 use serde_json::Value;
 use weft_catalog::config_entry::Kind;
@@ -22,9 +23,9 @@ pub(super) struct ApplyPlan {
     pub(super) actions: EntryActions,
     pub(super) diffs: Vec<EntryDiff>,
     pub(super) warnings: Vec<String>,
-    /// Routes and listeners that would not be served. Nothing is written if there are any.
+    /// Errors about routes and listeners that would not be served. Any error blocks the write.
     pub(super) errors: Vec<String>,
-    /// What is written only after a confirmation or with `-yes`.
+    /// Descriptions of the changes that require interactive confirmation or `-yes`.
     pub(super) risks: Vec<String>,
     pub(super) denies_traffic: bool,
     pub(super) has_leftovers: bool,
@@ -60,7 +61,8 @@ impl ApplyPlan {
         let diffs = diffs.collect();
         let denied = plan_text::denied_calls(&dry_run.response);
         let denies_traffic = !denied.is_empty();
-        // Similar content is not enough evidence to interrupt traffic.
+        // If the change would deny live traffic, also require confirmation for removals that are based only on similar
+        // content.
         if denies_traffic {
             writes.doubtful.append(&mut writes.inferred);
         }
@@ -110,7 +112,7 @@ impl ApplyPlan {
             match declared.position_of(&key) {
                 _ if !problem.is_error => self.warnings.push(text),
                 Some(position) => self.errors.push(format!("{position}: {text}")),
-                // The owner of a gateway may remove it although other teams still have routes.
+                // The owner of a gateway may remove the gateway even if routes of other teams are still bound to it.
                 None if problem.condition == "Bound" => detached.push(text),
                 None => self.errors.push(text),
             }
@@ -141,7 +143,8 @@ fn listed(heading: &str, items: &[String]) -> Option<String> {
     (!items.is_empty()).then(|| lines.join("\n  "))
 }
 
-/// Adds the files and the canary of the services that a refusal names.
+/// Adds a hint to a validation error from the servers. The hint lists the file positions and canaries of the services
+/// mentioned in the error.
 fn with_sources(
     failure: CliFailure,
     declared: &DeclaredConfig,

@@ -1,6 +1,7 @@
-//! Errors and warnings about a config entry, with their file and line.
+//! Reports errors and warnings about config entries with their file and line.
 //!
-//! The catalog validates JSON, which has no positions. Its messages name a field or quote a value, which is looked up here.
+//! The catalog validates JSON, which has no source positions. This module recovers the position from the field name or
+//! value mentioned in an error message.
 
 use weft_base::excerpt;
 use weft_catalog::config_entry::ConfigEntryError;
@@ -10,13 +11,13 @@ use weft_config::{AgentConfigProblem, ProblemCode};
 
 use crate::failure::{CliExit, CliFailure};
 
-/// Maximum number of errors, and of warnings, that are shown.
+/// Maximum number of errors to show. The same limit applies separately to warnings.
 pub(super) const PROBLEMS_MAX: usize = 50;
-/// Maximum length of a field's path, several times that of any known field. Each field has a copy of its path, so
-/// without this limit a long key above many fields would need gigabytes.
+/// Maximum length of a field path, several times longer than any valid path. Each field stores a copy of its path, so
+/// without this limit a long key with many nested fields could use gigabytes of memory.
 const PATH_BYTES_MAX: usize = 512;
 
-/// The names of all duration fields end in one of these.
+/// Suffixes that identify duration fields.
 const DURATION_SUFFIXES: [&str; 7] = [
     "timeout",
     "interval",
@@ -26,10 +27,10 @@ const DURATION_SUFFIXES: [&str; 7] = [
     "ttl",
     "ejectiontime",
 ];
-/// Maps in which the user chooses the keys.
+/// Map fields with user-defined keys.
 const FREE_FORM_FIELDS: [&str; 4] = ["meta", "config", "add", "set"];
 
-/// The first errors and warnings about the input of a command.
+/// Collects a bounded number of errors and warnings about a command's input.
 #[derive(Default)]
 pub(super) struct ProblemList {
     errors: Vec<AgentConfigProblem>,
@@ -55,7 +56,7 @@ impl ProblemList {
     }
 
     pub(super) fn add_duplicates(&mut self, duplicates: &[DuplicateKey]) {
-        // Counting the lines of a duplicate takes time, so those that would not be shown are not described.
+        // Computing line numbers is expensive, so skip the duplicates that would not be shown.
         let room = PROBLEMS_MAX - self.errors.len();
         for duplicate in duplicates.iter().take(room) {
             self.push(AgentConfigProblem::from(duplicate).hint("set the key once"));
@@ -66,12 +67,12 @@ impl ProblemList {
         !self.errors.is_empty()
     }
 
-    /// Whether further errors would not be shown.
+    /// Returns `true` if the maximum number of errors has been reached.
     pub(super) const fn is_full(&self) -> bool {
         self.errors.len() >= PROBLEMS_MAX
     }
 
-    /// Fails with the exit code `exit` if there are errors.
+    /// Returns the warnings, or fails with exit code `exit` if there are errors.
     pub(super) fn into_warnings(
         mut self,
         exit: CliExit,
@@ -89,14 +90,15 @@ impl ProblemList {
     }
 }
 
-/// A field at any depth of an entry.
+/// A field of a config entry, possibly nested.
 struct SourceField<'a> {
-    /// As [`folded`] returns it: `routes[1].match.http`.
+    /// Path of the field as normalized by [`folded`], such as `routes[1].match.http`.
     path: String,
     entry: &'a HclEntry,
 }
 
-/// One problem for each message in `error`. `header`: the position of a message that names no field of `body`.
+/// Converts each message in `error` to a problem with a source position. Messages that mention no field of `body` use
+/// the position `header`.
 pub(super) fn locate(
     error: &ConfigEntryError,
     body: &HclNode,
@@ -104,7 +106,7 @@ pub(super) fn locate(
 ) -> Vec<AgentConfigProblem> {
     let mut text = error.to_string();
     let fields = fields(body, "");
-    // An `intention` block is validated as the only source of an entry.
+    // An `intention` block is validated as `Sources[0]` of an entry, so remove that prefix from the message.
     if !fields.iter().any(|field| field.path == "sources") {
         text = text
             .replace("Sources[0].", "")
@@ -125,7 +127,7 @@ pub(super) fn locate(
 }
 
 fn named_field<'a>(message: &str, fields: &[SourceField<'a>]) -> Option<&'a HclEntry> {
-    // What follows these phrases is valid, and may be in the file as well.
+    // Ignore the text after these phrases. It lists valid alternatives, which could match other fields in the file.
     let end = ["did you mean", "is not one of"]
         .iter()
         .find_map(|phrase| message.find(phrase));
@@ -144,7 +146,8 @@ fn named_field<'a>(message: &str, fields: &[SourceField<'a>]) -> Option<&'a HclE
         .map(|(_, entry)| entry)
 }
 
-/// Warns about durations below a millisecond that have no unit. As in Consul, they are nanoseconds.
+/// Returns warnings for durations that have no unit and are below one millisecond. As in Consul, a number without a
+/// unit is interpreted as nanoseconds.
 pub(super) fn missing_units(body: &HclNode) -> Vec<AgentConfigProblem> {
     let warning = |SourceField { path, entry }: SourceField<'_>| {
         let HclValue::Int(number @ 1..1_000_000) = entry.node.value else {
@@ -169,7 +172,7 @@ pub(super) fn missing_units(body: &HclNode) -> Vec<AgentConfigProblem> {
     fields(body, "").into_iter().filter_map(warning).collect()
 }
 
-/// A problem as text. The source line is left out if the file may contain a private key.
+/// Formats a problem. The source line is omitted if the file may contain a private key.
 pub(super) fn describe(problem: &AgentConfigProblem) -> String {
     let Some(span) = &problem.span else {
         return problem.to_string();
@@ -187,7 +190,7 @@ pub(super) fn describe(problem: &AgentConfigProblem) -> String {
     .to_string()
 }
 
-/// `shop.hcl:12`.
+/// Formats a span as file and line, such as `shop.hcl:12`.
 pub(super) fn position(span: &SourceSpan) -> String {
     format!("{}:{}", span.source.name, span.line_column().0)
 }
@@ -206,7 +209,8 @@ fn fields<'a>(node: &'a HclNode, prefix: &str) -> Vec<SourceField<'a>> {
     all
 }
 
-/// Removes the differences between spellings of a path. A single block is the same as a list of one.
+/// Normalizes a field path for comparison. Removes case, underscores and `[0]`, because a single block is equivalent to
+/// a one-element list.
 fn folded(text: &str) -> String {
     text.to_ascii_lowercase()
         .replace('_', "")

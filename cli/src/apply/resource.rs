@@ -1,6 +1,7 @@
-//! Converts the custom resources of consul-k8s to config entries.
+//! Converts consul-k8s custom resources to config entries.
 //!
-//! The fields of a resource's `spec` are those of the entry. Only the kind, the name and the namespace are elsewhere.
+//! A resource's `spec` has the same fields as the config entry, except for the kind, name and namespace, which are read
+//! from other parts of the resource.
 
 use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::form::same_name;
@@ -11,7 +12,7 @@ use super::files::nearest_kind;
 use crate::object_file::{member_text, unknown_key};
 
 const API_VERSION: &str = "consul.hashicorp.com/v1alpha1";
-/// The kinds of resources that describe a config entry.
+/// Maps Kubernetes resource kinds to config entry kinds.
 const KINDS: [(&str, Kind); 11] = [
     ("ExportedServices", Kind::ExportedServices),
     ("IngressGateway", Kind::IngressGateway),
@@ -25,9 +26,9 @@ const KINDS: [(&str, Kind); 11] = [
     ("ServiceSplitter", Kind::ServiceSplitter),
     ("TerminatingGateway", Kind::TerminatingGateway),
 ];
-/// `status` is in the output of `kubectl get`.
+/// Allowed top-level keys of a resource. `status` is accepted because `kubectl get` prints it.
 const RESOURCE_KEYS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
-/// The fields of Kubernetes' `ObjectMeta`. Apart from name and namespace, they concern only Kubernetes.
+/// Fields of the Kubernetes `ObjectMeta` type. Only `name` and `namespace` are used.
 const METADATA_KEYS: [&str; 15] = [
     "annotations",
     "creationTimestamp",
@@ -57,7 +58,7 @@ pub(super) struct ResourceEntry {
     pub(super) span: SourceSpan,
 }
 
-/// The items of a `kind: List`, which `kubectl get` prints for several resources.
+/// Returns the items of a `kind: List` resource, which `kubectl get` prints for multiple resources.
 pub(super) fn list_items(resource: &HclNode) -> Option<&[HclNode]> {
     resource.member("apiVersion")?;
     let kind = member_text(resource, "kind").ok()?;
@@ -67,13 +68,14 @@ pub(super) fn list_items(resource: &HclNode) -> Option<&[HclNode]> {
     Some(items.node.items())
 }
 
-/// Whether a resource is meant to be a config entry, even if it has a mistake.
+/// Returns `true` if a resource appears to be a config entry, even if it contains typos.
 pub(super) fn resembles_entry(resource: &HclNode) -> bool {
     let text = |name| member_text(resource, name).unwrap_or_default();
     text("apiVersion").starts_with("consul.") || nearest_kind(&text("kind")).is_some()
 }
 
-/// Returns a warning instead of an error for a resource that is unrelated to weft, such as a Deployment.
+/// Converts a resource to a config entry. For an unrelated resource such as a Deployment, the returned problem is only
+/// a warning.
 pub(super) fn convert(resource: &HclNode) -> Result<ResourceEntry, AgentConfigProblem> {
     let kind = entry_kind(resource)?;
     check_keys(resource, &RESOURCE_KEYS)?;
@@ -87,7 +89,7 @@ pub(super) fn convert(resource: &HclNode) -> Result<ResourceEntry, AgentConfigPr
     }
     let mut fields: Vec<HclEntry> = spec.members().cloned().collect();
     let name = match kind {
-        // Consul stores a Mesh of any name as `mesh`.
+        // Consul ignores the name of a Mesh resource and always stores the entry as `mesh`.
         Kind::Mesh => String::new(),
         Kind::ServiceIntentions => {
             let destination = object_member(&spec, "destination")?;
@@ -127,7 +129,7 @@ fn entry_kind(resource: &HclNode) -> Result<Kind, AgentConfigProblem> {
     Ok(kind)
 }
 
-/// A member that must be a map. A missing member counts as an empty map.
+/// Returns the field `name`, which must be a map. A missing field is treated as an empty map.
 fn object_member(parent: &HclNode, name: &str) -> Result<HclNode, AgentConfigProblem> {
     match parent.member(name) {
         Some(entry) if entry.node.as_object().is_some() => Ok(entry.node.clone()),

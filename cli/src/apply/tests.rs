@@ -1,4 +1,4 @@
-//! Files are read and planned against entries in memory.
+//! Tests that parse input files and plan changes against an in-memory cluster.
 
 use serde_json::{Value, json};
 use weft_config::hcl::tree::SourceText;
@@ -31,7 +31,7 @@ fn entries(text: &str) -> Vec<Value> {
         .collect()
 }
 
-/// The set `mesh` from this location.
+/// Returns a file set named `mesh` with the given location.
 fn from(location: &str) -> AppliedSet {
     let inputs = vec![InputOrigin {
         location: location.to_owned(),
@@ -55,7 +55,7 @@ impl FakeCluster {
         cluster
     }
 
-    /// Writes unless that needs confirmation.
+    /// Plans the changes and applies them, unless they require confirmation.
     fn apply(&mut self, set: &AppliedSet, text: &str, prunes: bool) -> PlannedWrites {
         let writes = PlannedWrites::new(&read(text).unwrap(), &self.0, set, prunes);
         for (key, entry) in writes.entries.iter().filter(|_| writes.doubtful.is_empty()) {
@@ -87,7 +87,7 @@ impl FakeCluster {
 }
 
 #[test]
-fn all_formats_declare_the_same() {
+fn all_file_formats_produce_identical_entries() {
     for text in [
         "# shop\nKind: service-defaults\nName: api\nProtocol: http\n---\nSourceName: web\nDestinationName: api\n",
         "- {kind: service-defaults, name: api, protocol: http}\n- intention: {web: {api: {}}}",
@@ -102,7 +102,7 @@ fn all_formats_declare_the_same() {
 }
 
 #[test]
-fn an_intention_may_name_namespaces_and_a_peer() {
+fn intention_can_specify_namespaces_and_peer() {
     for text in [
         r#"intention "default/web" "db" { namespace = "shop", peer = "east" }"#,
         r#"{"SourceName": "web", "SourceNS": "default", "SourcePeer": "east", "DestinationName": "db", "DestinationNS": "shop"}"#,
@@ -115,7 +115,7 @@ fn an_intention_may_name_namespaces_and_a_peer() {
 }
 
 #[test]
-fn mistakes_have_their_line() {
+fn errors_include_line_number() {
     for (text, line, expected) in [
         ("\nintention web {}", 2, "two names"),
         (
@@ -162,20 +162,20 @@ fn mistakes_have_their_line() {
 }
 
 #[test]
-fn an_error_does_not_quote_a_private_key() {
+fn error_does_not_leak_private_key() {
     let text = r#"{"Kind": "inline-certificate", "Name": "a", "PrivateKey": "-----BEGIN PRIVATE KEY-----s3cret", "X": 1}"#;
     assert!(!read(text).err().unwrap().contains("s3cret"));
 }
 
 #[test]
-fn a_duration_without_a_unit_gets_a_warning() {
+fn duration_without_unit_produces_warning() {
     let text = "service_resolver a { request_timeout = 30, connect_timeout = 5000000000, meta { ttl = 3 } }";
     let warnings = read(text).unwrap().warnings;
     assert!(matches!(&warnings[..], [only] if only.message.contains("30 nanoseconds")));
 }
 
 #[test]
-fn skipped_files_are_named() {
+fn skipped_files_produce_warnings() {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in [
         ("a.YML", "Kind: mesh"),
@@ -191,7 +191,7 @@ fn skipped_files_are_named() {
 }
 
 #[test]
-fn only_the_same_files_prune_without_confirmation() {
+fn prune_requires_confirmation_unless_files_are_recognized() {
     let blog_with_api = format!("{API}{BLOG}");
     for (first, second, text, is_pruned) in [
         ("/shop/mesh.hcl", "/shop/mesh.hcl", API, true),
@@ -228,7 +228,7 @@ fn only_the_same_files_prune_without_confirmation() {
 }
 
 #[test]
-fn a_name_identifies_related_input_from_anywhere() {
+fn explicit_name_allows_pruning_related_input_from_any_location() {
     let named = AppliedSet {
         is_named: true,
         ..from("stdin")
@@ -240,7 +240,7 @@ fn a_name_identifies_related_input_from_anywhere() {
 }
 
 #[test]
-fn two_teams_with_one_file_name_prune_only_their_own() {
+fn prune_ignores_other_teams_file_with_same_name() {
     let mut cluster = FakeCluster::with("/shop/mesh.hcl", SHOP);
     cluster.apply(&from("/blog/mesh.hcl"), BLOG, false);
     cluster.put(json!({"Kind": "service-defaults", "Name": "by-hand"}));
@@ -262,7 +262,7 @@ fn two_teams_with_one_file_name_prune_only_their_own() {
 }
 
 #[test]
-fn a_file_is_pruned_if_it_was_deleted_but_not_if_it_was_left_out() {
+fn entries_of_omitted_file_are_pruned_only_if_file_was_deleted() {
     for (other, callers) in [("blog.hcl", 2), ("README.md", 1)] {
         let mut cluster = FakeCluster::with("/shop/mesh.hcl", SHOP);
         cluster.apply(&from("/shop/blog.hcl"), BLOG, false);
@@ -274,7 +274,7 @@ fn a_file_is_pruned_if_it_was_deleted_but_not_if_it_was_left_out() {
 }
 
 #[test]
-fn marks_of_earlier_versions_are_grouped_by_their_write() {
+fn legacy_ownership_marks_are_grouped_by_modify_index() {
     for (index, callers) in [(7, 0), (9, 1)] {
         let mut cluster = FakeCluster::default();
         let source = json!({"Name": "web", "Action": "allow", "Description": "(applied by mesh)"});
@@ -286,7 +286,7 @@ fn marks_of_earlier_versions_are_grouped_by_their_write() {
 }
 
 #[test]
-fn a_whole_entry_does_not_take_the_callers_of_others_with_it() {
+fn replacing_or_pruning_entry_protects_callers_of_other_owners() {
     let whole = format!(
         r#"{API} service_intentions api {{ sources = [{{ name = "web", action = "allow" }}] }}"#
     );
@@ -304,7 +304,7 @@ fn a_whole_entry_does_not_take_the_callers_of_others_with_it() {
 }
 
 #[test]
-fn access_that_stays_is_named() {
+fn warns_when_removed_intention_still_allows_calls() {
     let mut renamed = AppliedSet {
         name: "store".to_owned(),
         ..from("/shop/store.hcl")
@@ -324,7 +324,7 @@ fn access_that_stays_is_named() {
 }
 
 #[test]
-fn only_named_namespaces_are_pruned() {
+fn prune_is_limited_to_referenced_namespaces() {
     let mut cluster = FakeCluster::with(
         "/mesh.hcl",
         &format!("{API} service_defaults \"mail/old\" {{}}"),
@@ -335,7 +335,7 @@ fn only_named_namespaces_are_pruned() {
 }
 
 #[test]
-fn a_canary_is_kept_until_the_files_change_its_splitter() {
+fn canary_splits_are_preserved_until_declared_splitter_changes() {
     let text = "service_resolver api { connect_timeout = \"3s\" }\nservice_splitter api { splits = [{ weight = 100 }] }";
     for (state, subset) in [
         ("running", "v3"),
@@ -365,7 +365,7 @@ fn a_canary_is_kept_until_the_files_change_its_splitter() {
 }
 
 #[test]
-fn a_plan_has_old_and_new_values() {
+fn plan_shows_old_and_new_values() {
     let cluster = FakeCluster::with("/mesh.hcl", SHOP);
     let new = entries(
         "service_defaults api { protocol = \"grpc\" }\nintention web api { action = \"deny\" }",

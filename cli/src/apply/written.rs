@@ -1,7 +1,7 @@
-//! Reads the forms in which a file may contain config entries, for every command that reads entries.
+//! Extracts config entries from parsed files. Shared by all commands that read config entries.
 //!
-//! A document is one entry, one intention, a consul-k8s resource, or named blocks. This module does not validate the
-//! fields of an entry.
+//! A document contains one entry, one intention, a consul-k8s resource, or named blocks. This module does not validate
+//! the fields of an entry.
 
 use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::{FieldSchema, same_name};
@@ -24,19 +24,20 @@ use crate::service_names::{KnownNamespaces, empty_entry, set_reference};
 
 /// A config entry or an intention from a file.
 pub(crate) struct EntryFromFile {
-    /// In the form of the HTTP API.
+    /// The entry in HTTP API format.
     pub(crate) entry: Value,
-    /// The entry has one source, which is added to the stored sources instead of replacing them.
+    /// True if this is a single intention. Its source is merged into the stored sources instead of replacing them.
     pub(super) is_intention: bool,
-    /// Position of its file or directory on the command line.
+    /// Index of the command-line path that this entry was read from.
     pub(crate) input: usize,
-    /// The fields with their positions.
+    /// Parsed fields with their source positions.
     pub(super) body: HclNode,
     pub(super) span: SourceSpan,
 }
 
 impl EntryFromFile {
-    /// Reads the entries for the `weft config` commands, which send them to the servers for validation. Prints warnings.
+    /// Reads the entries for the `weft config` commands and prints any warnings. The entries are validated later by the
+    /// servers.
     pub(crate) async fn read_all(
         client: &AgentHttpClient,
         files: EntryFiles,
@@ -61,8 +62,8 @@ impl EntryFromFile {
         Ok(entries)
     }
 
-    /// The entry without a name that the file has omitted. The servers add that name, and commands report such an entry
-    /// by its kind alone.
+    /// Returns the entry, without `Name` if the file omitted the name and the kind implies it. The servers fill in the
+    /// name, and commands refer to such an entry by its kind only.
     pub(crate) fn without_implied_name(&self) -> Value {
         let mut entry = self.entry.clone();
         let has_optional_name = [Kind::Mesh, Kind::ProxyDefaults].iter().any(|kind| {
@@ -77,7 +78,7 @@ impl EntryFromFile {
         entry
     }
 
-    /// The file and line of the first mistake that can be found without a cluster.
+    /// Returns the file and line of the first error found by local validation.
     pub(crate) fn position_of_mistake(&self) -> Option<String> {
         let error = ParsedConfigEntry::parse(&self.entry)
             .and_then(|parsed| parsed.check_write())
@@ -88,7 +89,8 @@ impl EntryFromFile {
     }
 }
 
-/// Puts entries without a namespace into `namespace`. If `known` is `None`, every namespace is assumed to exist.
+/// Extracts the entries from `files`. Entries that specify no namespace are placed in `namespace`. If `known` is
+/// `None`, every namespace is assumed to exist.
 pub(super) fn read_entries(
     files: EntryFiles,
     namespace: &str,
@@ -175,8 +177,9 @@ impl EntryReader<'_> {
         );
     }
 
-    /// Kubernetes namespaces are mirrored under the same name. Only a cluster without namespaces ignores them, as Consul's
-    /// community edition does. Elsewhere, a fallback could change the entry of another service with the same name.
+    /// Uses the resource's Kubernetes namespace as the entry's namespace. As in Consul's community edition, it is
+    /// ignored if the cluster has no namespaces. In other clusters there is no fallback to `default`, which could
+    /// overwrite the entry of another service with the same name.
     fn use_kubernetes_namespace(&mut self, resource: &mut ResourceEntry) {
         let namespace = &resource.kubernetes_namespace;
         if is_default(namespace)
@@ -237,7 +240,7 @@ impl EntryReader<'_> {
         }
     }
 
-    /// The labels in `node`, each with the body of its block.
+    /// Returns the label and body of each labelled block in `node`.
     fn labelled<'n>(&mut self, node: &'n HclNode, usage: &str) -> Vec<(&'n HclEntry, &'n HclNode)> {
         let mut all = Vec::new();
         for group in node.items() {
@@ -254,7 +257,8 @@ impl EntryReader<'_> {
         all
     }
 
-    /// The header of a block determines its kind and name, so a different value in the block could have no effect.
+    /// Reports an error if `field` in the block's body differs from `label`. The block header determines the kind and
+    /// name, so a conflicting value would otherwise be silently ignored.
     fn check_agrees_with_label(&mut self, body: &HclNode, field: &str, label: &str) {
         if let Some(entry) = body.member(field)
             && let Some(value) = self.text(body, field)
@@ -292,8 +296,8 @@ impl EntryReader<'_> {
             .unwrap_or(name);
         let body = self.resolve(body, config_entry::fields(kind));
         let mut fields = fields_except(&body, &["Kind", "Name", "Meta"]);
-        // A saved response has a hash, which the servers ignore. YAML reads a number above `i64::MAX` as text, which
-        // would cause a warning.
+        // Drop the `Hash` field of a saved API response, which the servers ignore. YAML parses a number above
+        // `i64::MAX` as a string, which would cause a warning.
         fields.retain(|key, value| {
             key != "Hash"
                 || value
@@ -314,7 +318,7 @@ impl EntryReader<'_> {
         self.add(entry, false, body, span);
     }
 
-    /// Reads an intention in the form of `/v1/connect/intentions`.
+    /// Reads an intention in the format used by `/v1/connect/intentions`.
     fn intention_of_api(&mut self, node: &HclNode, span: &SourceSpan) {
         const NAME_FIELDS: [&str; 4] =
             ["SourceNS", "SourceName", "DestinationNS", "DestinationName"];
@@ -374,7 +378,7 @@ impl EntryReader<'_> {
         resolved.node
     }
 
-    /// Returns `None` after reporting a value of the wrong type.
+    /// Returns the string field `name`. If the field has the wrong type, records a problem and returns `None`.
     fn text(&mut self, node: &HclNode, name: &str) -> Option<String> {
         member_text(node, name)
             .map_err(|problem| self.problems.push(problem))
@@ -387,14 +391,14 @@ impl EntryReader<'_> {
     }
 }
 
-/// The fields of one source of a `service-intentions` entry.
+/// Returns the schema for a source of a `service-intentions` entry.
 fn source_schema() -> &'static [FieldSchema] {
     let mut fields = config_entry::fields(Kind::ServiceIntentions).iter();
     let sources = fields.find(|field| field.key == "Sources");
     sources.map_or(&[], |field| field.members)
 }
 
-/// `name` with the namespace that is written beside it, unless the name has a namespace itself.
+/// Qualifies `name` with `namespace`, unless the name is already qualified.
 fn with_namespace(namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         return name.to_owned();

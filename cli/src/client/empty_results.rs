@@ -11,16 +11,16 @@ use super::AgentResponse;
 
 const WITHOUT_TOKEN: &str = "the result may be empty because ACLs are enabled and the request had no token; set WEFT_HTTP_TOKEN, or use -token-file";
 const FILTERED: &str = "the result may be empty because the token lacks the permission to read it; `weft acl token read -self` shows the token's policies";
-/// Commands read these paths to interpret their arguments, and not for their result.
+/// Paths that commands read only to resolve their arguments. Responses from these paths do not count as results.
 const AUXILIARY_PATHS: [&str; 3] = ["/v1/namespaces", "/v1/agent/self", "/v1/status/"];
 
-/// What the responses to the requests of one command had in common.
+/// Tracks whether all responses received by a command were empty, and whether ACLs may be the cause.
 #[derive(Default)]
 pub(super) struct EmptyResultTracker(Mutex<ObservedResults>);
 
 #[derive(Default)]
 struct ObservedResults {
-    /// The command has written, or has received data.
+    /// True if the command has sent a write request or received data.
     has_result: bool,
     explanation: Option<&'static str>,
 }
@@ -56,7 +56,7 @@ impl AgentResponse {
         self.status == StatusCode::OK && is_empty_json || self.is_missing_key()
     }
 
-    /// Whether the response is empty, the request had no token, and ACLs deny by default.
+    /// Returns `true` if the response is empty, the request had no token, and the default ACL policy is `deny`.
     pub(crate) fn may_be_hidden_without_token(&self) -> bool {
         let policy = self.headers.get("x-consul-default-acl-policy");
         !self.sent_token && policy.is_some_and(|policy| policy == "deny") && self.is_empty_result()
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_result_under_acls_is_explained() {
+    fn explains_empty_result_only_when_acls_may_be_the_cause() {
         assert_eq!(
             explanation_of(&response("[]\n", DENY, false)),
             Some(WITHOUT_TOKEN)
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_has_written_or_received_data_needs_no_explanation() {
+    fn no_explanation_after_write_or_non_empty_response() {
         for (is_read, path, expected) in [
             (true, "/v1/namespaces", Some(WITHOUT_TOKEN)),
             (true, "/v1/kv/a", None),

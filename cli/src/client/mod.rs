@@ -1,9 +1,9 @@
-//! HTTP client of all commands that call an agent.
+//! HTTP client used by all commands that call an agent.
 //!
-//! Owns: the agent's address (flags, then `WEFT_*`, then `CONSUL_*`), one connection per request, and the exit code for
-//! each response status.
-//! Never: retries a request, because it may not be idempotent.
-//! Source: Consul docs, "Commands: environment variables".
+//! Resolves the agent's address (from flags, then `WEFT_*`, then `CONSUL_*`), opens one connection per request, and
+//! maps response statuses to exit codes. Requests are never retried, because they may not be idempotent.
+//!
+//! See "Commands: environment variables" in Consul's documentation.
 
 mod empty_results;
 mod settings;
@@ -41,54 +41,55 @@ use super::output::OutputFormat;
 /// Body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// Maximum size of a response that is kept in memory; snapshots are streamed.
+/// Maximum size of a buffered response body. Snapshots are streamed, so the limit does not apply to them.
 const ANSWER_MAX_BYTES: usize = 1 << 30;
-/// Maximum length of an error text that is read.
+/// Maximum number of bytes to read from the body of an error response.
 const REFUSAL_MAX_BYTES: usize = 1 << 20;
 /// Timeout for connecting to an agent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Error text while the servers have no leader.
+/// Error message returned while the cluster has no leader.
 const LEADERLESS: &str = "No cluster leader";
-/// Beginning of the response to a request that the agent or its server does not know.
+/// Prefix of the error message for an endpoint that the agent or its server does not support.
 const UNKNOWN_PATH: &str = "Invalid URL path";
-/// Characters to escape in query parameters: all except RFC 3986's unreserved ones.
+/// Characters to escape in query parameters: everything except the unreserved characters of RFC 3986.
 const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-/// Characters to escape in a path, which keeps its slashes.
+/// Characters to escape in a path. Slashes are not escaped.
 const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_QUERY.remove(b'/');
 
-/// HTTP client of one agent.
+/// HTTP client for a single agent.
 #[derive(Clone)]
 pub struct AgentHttpClient {
     settings: ClientSettings,
-    /// The cluster that is to answer during a migration; `None`: the owner of the data.
+    /// The cluster that should serve requests during a migration. If `None`, the cluster that owns the data serves
+    /// them.
     cluster: Option<&'static str>,
-    /// Shared by all clones, and so by all requests of a command.
+    /// Shared between clones, so that all requests of a command are tracked together.
     empty_results: Arc<EmptyResultTracker>,
 }
 
-/// A complete response.
+/// A fully buffered response.
 pub struct AgentResponse {
     pub status: StatusCode,
     pub headers: http::HeaderMap,
     pub(crate) body: Bytes,
-    /// The request had a token.
+    /// True if the request included a token.
     sent_token: bool,
-    /// The request was denied, and its token is the name of a file.
+    /// True if the request was denied and the token value is the path of an existing file.
     token_is_file_name: bool,
-    /// The agent's address has a path.
+    /// True if the agent's address includes a path prefix.
     has_path_prefix: bool,
 }
 
-/// Query parameters, in order. One with an empty value is sent without `=`.
+/// Ordered query parameters. A parameter with an empty value is sent without `=`.
 pub type QueryParameters<'a> = &'a [(&'a str, &'a str)];
 
 impl AgentHttpClient {
     pub(crate) fn new(args: &ClientArgs) -> Result<Self, CliFailure> {
-        // A value that is not UTF-8 must fail its check instead of counting as unset.
+        // Convert non-UTF-8 values lossily, so that they fail validation instead of being treated as unset.
         let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
         Ok(Self {
             settings: ClientSettings::resolve(args, &variable)?,
@@ -97,7 +98,7 @@ impl AgentHttpClient {
         })
     }
 
-    /// A client of the same agent whose requests have this [`CLUSTER_HEADER`].
+    /// Returns a copy of this client that sets [`CLUSTER_HEADER`] to `cluster` on each request.
     pub(crate) fn for_cluster(&self, cluster: &'static str) -> Self {
         Self {
             cluster: Some(cluster),
@@ -105,7 +106,7 @@ impl AgentHttpClient {
         }
     }
 
-    /// The namespace of `-namespace`; `*` stands for all.
+    /// Returns the namespace selected with `-namespace`. `*` selects all namespaces.
     pub fn namespace(&self) -> &str {
         let given = self.settings.namespace.as_deref();
         given
@@ -113,7 +114,7 @@ impl AgentHttpClient {
             .unwrap_or(DEFAULT_NAMESPACE)
     }
 
-    /// Whether `-namespace` or its environment variable is set.
+    /// Returns `true` if `-namespace` or its environment variable is set.
     pub(crate) fn has_explicit_namespace(&self) -> bool {
         self.settings
             .namespace
@@ -121,12 +122,12 @@ impl AgentHttpClient {
             .is_some_and(|name| !name.is_empty())
     }
 
-    /// The datacenter of `-datacenter`.
+    /// Returns the datacenter selected with `-datacenter`.
     pub(crate) fn datacenter(&self) -> Option<&str> {
         self.settings.datacenter.as_deref()
     }
 
-    /// A client whose reads any server may answer, also without a leader.
+    /// Returns a copy of this client that allows stale reads. Any server can serve them, even if there is no leader.
     #[must_use]
     pub(crate) fn with_stale_reads(&self) -> Self {
         let mut client = self.clone();
@@ -134,7 +135,7 @@ impl AgentHttpClient {
         client
     }
 
-    /// The notice of a command that shows the data of one agent, and that has the flag `-cluster`.
+    /// Returns a notice that the output covers only one agent, for commands that support `-cluster`.
     pub fn single_agent_notice(&self, what: &str) -> String {
         format!(
             "this shows only the {what} of the agent at {}; add -cluster for all agents",
@@ -142,12 +143,12 @@ impl AgentHttpClient {
         )
     }
 
-    /// Why ACLs may be the reason that all reads of this command were empty; `None` if they are not.
+    /// Returns an explanation if all reads of this command were empty and ACLs may be the cause.
     pub(crate) fn empty_result_explanation(&self) -> Option<&'static str> {
         self.empty_results.explanation()
     }
 
-    /// A client of the same agent for another namespace.
+    /// Returns a copy of this client that uses `namespace`.
     #[must_use]
     pub fn in_namespace(&self, namespace: &str) -> Self {
         let mut client = self.clone();
@@ -155,19 +156,21 @@ impl AgentHttpClient {
         client
     }
 
-    /// A client for what has no namespace, such as nodes and keys, and for parameters and bodies that have keys.
+    /// Returns a copy of this client that sends no namespace. Use it for resources that are not namespaced, such as
+    /// nodes and KV keys, and for requests that already contain namespace-qualified names.
     #[must_use]
     pub fn without_namespace(&self) -> Self {
         self.in_namespace(DEFAULT_NAMESPACE)
     }
 
-    /// A client for the namespace of a service in the mesh.
+    /// Returns a copy of this client that uses the namespace of the service key `key`.
     #[must_use]
     pub fn in_namespace_of(&self, key: &str) -> Self {
         self.in_namespace(ServiceName::parse(key).namespace())
     }
 
-    /// The key of a name or an id in an argument: `db` is in the namespace of `-namespace`, and `shop/db` in `shop`.
+    /// Converts a name or ID argument to a namespace-qualified key. `db` is resolved in the namespace selected with
+    /// `-namespace`, and `shop/db` in `shop`.
     pub fn key(&self, text: &str) -> String {
         if text.is_empty() {
             String::new()
@@ -178,7 +181,8 @@ impl AgentHttpClient {
         }
     }
 
-    /// Reads a list for all namespaces. Older agents and Consul refuse that, and have only `default`.
+    /// Fetches a list across all namespaces. Falls back to the `default` namespace for Consul and older agents, which
+    /// reject the wildcard.
     pub async fn get_in_all_namespaces(
         &self,
         path: &str,
@@ -197,7 +201,8 @@ impl AgentHttpClient {
         &self.settings.target
     }
 
-    /// Whether the address has a path, so that its host is a reverse proxy and not the agent.
+    /// Returns `true` if the address has a path prefix, which means that the host is a reverse proxy in front of the
+    /// agent.
     pub fn is_behind_reverse_proxy(&self) -> bool {
         !self.settings.target.path_prefix().is_empty()
     }
@@ -206,17 +211,17 @@ impl AgentHttpClient {
         self.settings.format
     }
 
-    /// Whether the agent runs on this machine, so that its addresses can be tested from here.
+    /// Returns `true` if the agent runs on this machine, so that its addresses can be probed locally.
     pub fn is_on_this_machine(&self) -> bool {
         match &self.settings.target {
             AgentAddress::Unix(_) => true,
             AgentAddress::Tcp { .. } if self.is_behind_reverse_proxy() => false,
-            // Only an address of this machine can be bound.
+            // Binding succeeds only if the address is local.
             AgentAddress::Tcp { host, .. } => std::net::UdpSocket::bind((host.as_str(), 0)).is_ok(),
         }
     }
 
-    /// Name or address of the agent's host; `None` with a unix socket.
+    /// Returns the agent's host name or IP address, or `None` for a Unix socket.
     pub fn host(&self) -> Option<&str> {
         match &self.settings.target {
             AgentAddress::Unix(_) => None,
@@ -224,19 +229,19 @@ impl AgentHttpClient {
         }
     }
 
-    /// The ACL token of all requests.
+    /// Returns the ACL token that is sent with every request.
     pub fn token(&self) -> Option<&str> {
         self.settings.token.as_deref()
     }
 
-    /// Sends a GET request and parses the JSON response. Any status except success is an error.
+    /// Sends a GET request and parses the JSON response. Returns an error for a non-2xx status.
     pub async fn get(&self, path: &str, query: QueryParameters<'_>) -> Result<Value, CliFailure> {
         self.call(Method::GET, path, query, Bytes::new())
             .await?
             .json()
     }
 
-    /// Sends a PUT request. Any status except success is an error.
+    /// Sends a PUT request. Returns an error for a non-2xx status.
     pub async fn put(
         &self,
         path: &str,
@@ -246,7 +251,7 @@ impl AgentHttpClient {
         self.call(Method::PUT, path, query, body.into()).await
     }
 
-    /// Sends a request. Any status except success is an error.
+    /// Sends a request. Returns an error for a non-2xx status.
     pub async fn call(
         &self,
         method: Method,
@@ -262,7 +267,7 @@ impl AgentHttpClient {
         }
     }
 
-    /// Sends a request and returns the response with any status.
+    /// Sends a request and returns the response regardless of its status.
     pub async fn send(
         &self,
         method: Method,
@@ -296,7 +301,7 @@ impl AgentHttpClient {
         Ok(response)
     }
 
-    /// Sends a request and streams both bodies. Any status except success is an error.
+    /// Sends a request, streaming the request and response bodies. Returns an error for a non-2xx status.
     pub async fn open(
         &self,
         method: Method,
@@ -310,7 +315,7 @@ impl AgentHttpClient {
             return Ok(body);
         }
         let text = http_body_util::Limited::new(body, REFUSAL_MAX_BYTES);
-        // An incomplete error text is still useful.
+        // Ignore errors while reading the body, because the status is still worth reporting.
         let text = text.collect().await.map(|all| all.to_bytes());
         let text = String::from_utf8_lossy(&text.unwrap_or_default())
             .trim()
@@ -318,7 +323,7 @@ impl AgentHttpClient {
         Err(failure(parts.status, &text, self.token().is_some()))
     }
 
-    /// Sends a request and streams both bodies, with any status.
+    /// Sends a request, streaming the request and response bodies. Returns the response regardless of its status.
     async fn stream(
         &self,
         method: Method,
@@ -413,21 +418,21 @@ impl AgentHttpClient {
     }
 }
 
-/// The number of bytes that a path has in a request.
+/// Returns the length of `path` in bytes after percent-encoding.
 pub(crate) fn escaped_path_length(path: &str) -> usize {
     utf8_percent_encode(path, ESCAPED_IN_PATH)
         .map(str::len)
         .sum()
 }
 
-/// A body that is complete already.
+/// Wraps in-memory bytes in a request body.
 pub fn complete_body(body: Bytes) -> RequestBody {
     Full::new(body)
         .map_err(|never| match never {})
         .boxed_unsync()
 }
 
-/// An error with its causes, without repetitions.
+/// Formats an error and its chain of causes, skipping duplicate messages.
 pub(crate) fn error_with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -442,7 +447,7 @@ pub(crate) fn error_with_causes(error: &(dyn std::error::Error + 'static)) -> St
     text
 }
 
-/// Sends a request over a new connection, which ends with it.
+/// Sends a single request over a new connection.
 pub(crate) async fn send_over<S>(
     stream: S,
     request: Request<RequestBody>,
@@ -453,7 +458,7 @@ where
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(std::io::Error::other)?;
-    // The task ends with the connection, which ends with the request.
+    // The connection task exits once the request completes and the connection closes.
     tokio::spawn(connection);
     sender
         .send_request(request)
@@ -483,13 +488,13 @@ impl AgentResponse {
         })
     }
 
-    /// The body as text, without surrounding whitespace.
+    /// Returns the body as a string, with surrounding whitespace trimmed.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    /// Whether a read of the key-value store found nothing. A 404 with a body is about the route, for example because the
-    /// path in the agent's address is wrong.
+    /// Returns `true` if a KV read found no key, which is signalled by a 404 with an empty body. A 404 with a body
+    /// indicates an unknown endpoint, for example because of a wrong path prefix in the agent's address.
     pub(crate) fn is_missing_key(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && self.body.is_empty()
     }
@@ -511,7 +516,8 @@ impl AgentResponse {
     }
 }
 
-/// Converts a response without success to an error with its exit code. `sent_token`: the request had a token.
+/// Converts an error response to a `CliFailure` with the matching exit code. `sent_token` is true if the request
+/// included a token.
 fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
     let exit = match status {
         _ if text.contains(LEADERLESS) => CliExit::Unreachable,
@@ -526,8 +532,8 @@ fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
     } else {
         text
     };
-    // Only Consul's list of several errors and a report about the configuration have lines of their own. Any other line break
-    // comes from a name.
+    // Preserve line breaks only in Consul-style multi-error messages and configuration reports. In other messages, a
+    // line break can only be part of a user-supplied name.
     let is_list = shown
         .lines()
         .next()
@@ -547,7 +553,7 @@ fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
     }
 }
 
-/// Advice for errors whose text does not contain any.
+/// Returns a hint for known errors if the message does not already include advice.
 fn remedy(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static str> {
     let denied = status == StatusCode::FORBIDDEN;
     if text.contains(LEADERLESS) {
@@ -588,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_choose_the_exit_code() {
+    fn response_status_maps_to_exit_code() {
         for (status, text, expected) in [
             (500, "No cluster leader", "unreachable"),
             (403, "", "denied"),
@@ -604,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_the_agent_does_not_know_is_newer_than_the_agent() {
+    fn unknown_endpoint_error_suggests_upgrade() {
         let text = "Invalid URL path: not a recognized HTTP API endpoint";
         let hint = remedy(StatusCode::NOT_FOUND, text, true);
         assert!(hint.unwrap_or_default().contains("upgrade all servers"));
@@ -612,14 +618,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_without_a_token_shows_how_to_send_one() {
+    fn denied_request_without_token_suggests_setting_token() {
         let denied = |text, sent_token| {
             let hint = remedy(StatusCode::FORBIDDEN, text, sent_token);
             hint.unwrap_or_default()
         };
         assert!(denied("Permission denied", false).contains("export CONSUL_HTTP_TOKEN="));
         assert_eq!(denied("Permission denied", true), "");
-        // The agent has explained it already.
+        // No hint is added if the agent's message already explains how to send a token.
         let explained =
             "Permission denied: … Send one with -token, CONSUL_HTTP_TOKEN or the header";
         assert_eq!(denied(explained, false), "");

@@ -1,4 +1,4 @@
-//! The agent's address and credentials: from flags, then `WEFT_*`, then `CONSUL_*`, then defaults.
+//! Resolves the agent's address and credentials. The order of precedence is flags, `WEFT_*`, `CONSUL_*`, then defaults.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ pub(crate) enum AgentAddress {
         host: String,
         port: u16,
         tls: Option<Arc<AgentTlsConnector>>,
-        /// The path below which a reverse proxy serves the API; empty without one.
+        /// Path prefix under which a reverse proxy serves the API. Empty for a direct connection.
         path_prefix: String,
     },
     Unix(PathBuf),
@@ -160,7 +160,7 @@ impl ClientSettings {
         })
     }
 
-    /// Query parameters of every request.
+    /// Returns the query parameters that are added to every request.
     pub(crate) fn query(&self) -> Vec<(&'static str, String)> {
         let named = [
             ("dc", &self.datacenter),
@@ -179,7 +179,8 @@ impl ClientSettings {
     }
 }
 
-/// The full name and the value of `WEFT_<name>`, otherwise of `CONSUL_<name>`. An empty variable counts as unset.
+/// Returns the full name and value of `WEFT_<name>`, falling back to `CONSUL_<name>`. An empty variable is treated as
+/// unset.
 fn env_variable(env: EnvironmentLookup<'_>, name: &str) -> Option<(String, String)> {
     ["WEFT_", "CONSUL_"].iter().find_map(|prefix| {
         let name = format!("{prefix}{name}");
@@ -188,7 +189,8 @@ fn env_variable(env: EnvironmentLookup<'_>, name: &str) -> Option<(String, Strin
     })
 }
 
-/// Refuses every value that is not a boolean: to guess could turn off TLS or its verification.
+/// Reads a boolean environment variable. Invalid values are rejected, because guessing could disable TLS or certificate
+/// verification.
 fn env_bool(env: EnvironmentLookup<'_>, name: &str) -> Result<Option<bool>, CliFailure> {
     let parse = |(name, value): (String, String)| {
         parse_bool(&value).ok_or_else(|| {
@@ -201,7 +203,7 @@ fn env_bool(env: EnvironmentLookup<'_>, name: &str) -> Result<Option<bool>, CliF
     env_variable(env, name).map(parse).transpose()
 }
 
-/// The `Authorization` header for `USER` or `USER:PASSWORD`.
+/// Builds the `Authorization` header value from `USER` or `USER:PASSWORD`.
 fn basic_auth(mut credentials: String) -> String {
     if !credentials.contains(':') {
         credentials.push(':');
@@ -209,7 +211,8 @@ fn basic_auth(mut credentials: String) -> String {
     format!("Basic {}", STANDARD.encode(credentials))
 }
 
-/// The ACL token. Precedence as in Consul: `-token-file`, `-token`, then the file and the token of the environment.
+/// Resolves the ACL token. As in Consul, the order of precedence is `-token-file`, `-token`, the token file environment
+/// variable, then the token environment variable.
 fn token(
     args: &ClientArgs,
     twin: &dyn Fn(&str) -> Option<String>,
@@ -255,7 +258,7 @@ fn read_token(file: &Path) -> Result<String, CliFailure> {
     Ok(text.trim().to_owned())
 }
 
-/// Parses the agent's address. `source` is the flag or the variable that has it.
+/// Parses the agent's address. `source` names the flag or environment variable for error messages.
 fn target(
     source: &str,
     address: &str,
@@ -275,9 +278,9 @@ fn target(
         }
         _ => invalid(&error).hint(ADDRESS_FORMS),
     })?;
-    // As in Consul, `http://` does not turn off the TLS that the environment enables.
+    // As in Consul, an `http://` scheme does not disable TLS if an environment variable enables it.
     let secure = ssl || parsed.scheme == Some(AddressScheme::Https);
-    // An address with a path belongs to a reverse proxy, not to an agent.
+    // An address with a path refers to a reverse proxy, so it defaults to the standard HTTP or HTTPS port.
     let default_port = match (secure, parsed.path.is_empty()) {
         (false, true) => 8500,
         (true, true) => 8501,
@@ -316,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_weft_over_consul() {
+    fn precedence_is_flags_then_weft_env_then_consul_env() {
         let env = [
             ("CONSUL_HTTP_ADDR", "c:1"),
             ("WEFT_HTTP_ADDR", "w:2"),
@@ -340,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_have_consuls_precedence() {
+    fn token_precedence_matches_consul() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str| {
             let path = folder.path().join(name);
@@ -380,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_many_forms() {
+    fn parses_supported_address_formats() {
         for (address, expected) in [
             ("127.0.0.9", "http://127.0.0.9:8500"),
             (":9500", "http://127.0.0.1:9500"),
@@ -409,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_carry_datacenter_and_staleness() {
+    fn query_includes_datacenter_and_stale_parameters() {
         let args = ClientArgs {
             datacenter: Some("dc2".into()),
             stale: true,
@@ -428,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_boolean_is_an_error_that_names_the_variable() {
+    fn invalid_boolean_error_includes_variable_name() {
         for variable in ["CONSUL_HTTP_SSL", "WEFT_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"] {
             for value in ["yes", "on", "true "] {
                 assert_eq!(
@@ -440,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_address_names_the_variable_but_no_password() {
+    fn invalid_address_error_names_variable_and_hides_password() {
         assert_eq!(
             error_of("CONSUL_HTTP_ADDR", "https://me:secret@h"),
             "CONSUL_HTTP_ADDR is invalid: it must not contain a user name or a password"
@@ -448,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn basic_authentication_without_a_password_keeps_the_colon() {
+    fn basic_auth_without_password_includes_trailing_colon() {
         let settings = resolve(ClientArgs::default(), &[("CONSUL_HTTP_AUTH", "me")]);
         assert_eq!(settings.basic_auth.as_deref(), Some("Basic bWU6"));
     }

@@ -1,6 +1,6 @@
 //! HTTPS connections to an agent.
 //!
-//! Owns: the CAs that verify the agent's certificate, and the client certificate.
+//! Loads the client certificate and the CA certificates used to verify the agent.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use weft_identity::tls::{InsecureVerifier, client_config};
 
 use crate::failure::CliFailure;
 
-/// CA files of common distributions.
+/// Paths of the system CA bundle on common distributions.
 const SYSTEM_ROOTS: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -84,7 +84,7 @@ impl AgentTlsConnector {
 }
 
 impl TlsFiles {
-    /// The CA certificates; none if the agent's certificate is not verified.
+    /// Loads the CA certificates. Returns an empty list if verification is disabled.
     pub(crate) fn roots(&self) -> Result<Vec<CertificateDer<'static>>, CliFailure> {
         if !self.verify {
             return Ok(Vec::new());

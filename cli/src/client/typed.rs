@@ -1,4 +1,4 @@
-//! Reads responses into the types of [`weft_api`].
+//! Deserializes responses into the types of [`weft_api`].
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -6,8 +6,8 @@ use serde_json::Value;
 use super::{AgentHttpClient, AgentResponse, QueryParameters};
 use crate::failure::{CliExit, CliFailure};
 
-/// Reads the JSON of a response as `T`. A command that also prints the response with `-o json` keeps the JSON, because
-/// the types omit fields.
+/// Deserializes a JSON response as `T`. For `-o json`, commands should print the original JSON, because the types omit
+/// some fields.
 pub fn decode<T: DeserializeOwned + Default>(response: &Value) -> Result<T, CliFailure> {
     weft_api::decode(response).map_err(|error| {
         CliFailure::new(
@@ -22,7 +22,7 @@ pub fn decode<T: DeserializeOwned + Default>(response: &Value) -> Result<T, CliF
 }
 
 impl AgentHttpClient {
-    /// Sends a GET request and reads the response as `T`. Any status except success is an error.
+    /// Sends a GET request and deserializes the response as `T`. Returns an error for a non-2xx status.
     pub async fn get_as<T: DeserializeOwned + Default>(
         &self,
         path: &str,
@@ -31,7 +31,7 @@ impl AgentHttpClient {
         decode(&self.get(path, query).await?)
     }
 
-    /// Reads a list, and returns each item with its original JSON, for commands that filter or sort what they print.
+    /// Fetches a list and returns each item with its original JSON. Used by commands that filter or sort their output.
     pub(crate) async fn get_items<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -45,19 +45,19 @@ impl AgentHttpClient {
 }
 
 impl AgentResponse {
-    /// Whether the agent reports that ACLs have removed items from the response. It does not report that to requests
-    /// without a token, except below `/v1/internal/ui/`.
+    /// Returns `true` if the agent reports that ACLs filtered items out of the response. For requests without a token,
+    /// the agent reports this only on `/v1/internal/ui/` endpoints.
     pub(crate) fn is_filtered_by_acls(&self) -> bool {
         let header = self.headers.get("x-consul-results-filtered-by-acls");
         header.is_some_and(|value| value == "true")
     }
 
-    /// The reason id of an error. Consul sends none.
+    /// Returns the reason ID of an error response. Consul does not send this header.
     pub(crate) fn reason_id(&self) -> Option<&str> {
         self.headers.get("x-weft-reason")?.to_str().ok()
     }
 
-    /// Reads the body as `T`.
+    /// Deserializes the body as `T`.
     pub fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, CliFailure> {
         decode(&self.json()?)
     }

@@ -8,10 +8,10 @@ use http::{HeaderMap, Method};
 use crate::output::note;
 
 const WARNINGS_HEADER: &str = "x-weft-warnings";
-/// Maximum number of warnings that are remembered. Further ones are printed each time.
+/// Maximum number of warnings stored for deduplication. Additional warnings are printed every time they occur.
 const REMEMBERED_MAX: usize = 256;
 
-/// Commands such as `weft run` repeat their requests, and would repeat the warnings.
+/// Warnings that were already printed. Prevents duplicates in commands that repeat their requests, such as `weft run`.
 static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Prints the warnings of a response to standard error, each only once per process.
@@ -22,8 +22,8 @@ pub(crate) fn print_warning_headers(headers: &HeaderMap) {
     }
 }
 
-/// Whether the warnings of a response describe stored config entries instead of the request. Many commands read entries
-/// that the user has not named, so only the commands that show an entry print these warnings.
+/// Returns `true` if the warnings in the response concern stored config entries rather than the request. Many commands
+/// read entries internally, so these warnings are printed only by commands that display an entry.
 pub(super) fn describes_stored_entries(method: &Method, path: &str) -> bool {
     method == Method::GET
         && (path.starts_with("/v1/config/") || path.starts_with("/v1/discovery-chain/"))
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_request_does_not_repeat_its_warnings() {
+    fn duplicate_warnings_are_printed_once() {
         let mut headers = HeaderMap::new();
         let mut printed = BTreeSet::new();
         headers.append(WARNINGS_HEADER, "first".parse().unwrap());

@@ -1,6 +1,7 @@
-//! `weft containers labels`: watches a Compose project, and prints its labels.
+//! `weft containers labels`: observes a Compose project and prints the labels for its containers.
 //!
-//! The command changes nothing. Audit mode is a label in the printed file, so an interrupted command cannot leave it enabled.
+//! The command is read-only. Audit mode is enabled by a label in the printed file, so interrupting the command cannot
+//! leave audit mode enabled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,7 +76,8 @@ pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -
     output::print_report(client.format(), file.yaml(), json!(file))
 }
 
-/// The calls to the project. They are collected, because a proxy forgets them when it is replaced.
+/// Polls for the calls made to the project. Results are accumulated across polls, because a proxy loses its call
+/// history when it is replaced.
 async fn watch(
     client: &AgentHttpClient,
     project: &ComposeProject,

@@ -138,7 +138,7 @@ fn require_enabled(report: &ContainersResponse, client: &AgentHttpClient) -> Cli
         return Ok(());
     }
     let hint = match PlatformFeature::Containers.require() {
-        // An agent on this machine would refuse the setting.
+        // The agent is local and this platform does not support containers, so do not suggest enabling the setting.
         Err(unsupported) if client.is_on_this_machine() => {
             format!("{unsupported}: {}", unsupported.hint())
         }
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_are_sorted_and_followed_by_their_problems() {
+    fn lists_sorted_containers_and_their_problems() {
         let response = json!({
             "Enabled": true,
             "Containers": [

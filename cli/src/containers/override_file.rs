@@ -1,6 +1,6 @@
-//! The Compose override file with weft's labels for a project.
+//! Generates the Compose override file that contains weft's labels for a project.
 //!
-//! Existing labels of a service are kept or extended. This module sends no requests.
+//! Existing labels of a service are preserved or extended. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,14 +23,14 @@ pub(super) struct ComposeContainer {
     pub(super) name: String,
     project: String,
     compose_service: String,
-    /// Its key in the catalog; empty: it has none.
+    /// Catalog key of the container's service. Empty if the container is not registered.
     service: String,
     in_mesh: bool,
     labels: BTreeMap<String, String>,
     published_ports: BTreeSet<u16>,
     #[serde(rename = "UDPPorts")]
     udp_ports: BTreeSet<u16>,
-    /// Empty: it has a network of its own.
+    /// Docker network mode. Empty if the container has its own network namespace.
     network_mode: String,
 }
 
@@ -45,7 +45,7 @@ impl ComposeContainer {
             .is_some_and(|is| is.eq_ignore_ascii_case(value))
     }
 
-    /// Why it gets no labels.
+    /// Returns the reason why this container cannot join the mesh, if any.
     fn exclusion(&self) -> Option<&'static str> {
         match self.network_mode.as_str() {
             "" => self
@@ -65,18 +65,19 @@ impl ComposeContainer {
 pub(super) struct ObservedCall {
     pub(super) source: String,
     pub(super) destination: String,
-    /// Whether an intention allows it.
+    /// True if an intention allows the call.
     allowed: bool,
 }
 
-/// The services of a project, by their names in Compose.
+/// The services of a Compose project, keyed by Compose service name.
 pub(super) struct ComposeProject {
     running: BTreeMap<String, ComposeContainer>,
     stopped: BTreeSet<String>,
 }
 
 impl ComposeProject {
-    /// `containers`: those of all projects. `services`: more of this one.
+    /// Builds the project `name` from `containers`, which may belong to any project. `services` lists additional
+    /// services to include even if they are not running.
     pub(super) fn new(
         name: &str,
         containers: Vec<ComposeContainer>,
@@ -100,7 +101,8 @@ impl ComposeProject {
             .into_iter()
             .filter(|one| one.project == name)
             .collect();
-        // The last container stands for its service. One of `compose run` publishes no ports, and may have older labels.
+        // Sort so that the most representative container of each service is last and wins in the map. Containers
+        // started by `compose run` publish no ports and may have outdated labels.
         own.sort_by_key(|one| (one.in_mesh, one.published_ports.len(), one.is_audited()));
         let running: BTreeMap<_, _> = own
             .into_iter()
@@ -121,7 +123,7 @@ impl ComposeProject {
         Ok(project)
     }
 
-    /// The running services that can be in the mesh.
+    /// Returns the running services that are eligible to join the mesh.
     fn members(&self) -> impl Iterator<Item = &ComposeContainer> {
         self.running
             .values()
@@ -152,7 +154,8 @@ impl ComposeProject {
             })
     }
 
-    /// Puts the services into the mesh. Those that are in it stay enforced, unless `audits_all`.
+    /// Builds an override file that adds the services to the mesh in audit mode. Services that are already in the mesh
+    /// remain enforced, unless `audits_all` is true.
     pub(super) fn audit_file(&self, audits_all: bool) -> OverrideFile {
         let mut file = self.file(true, |container, service| {
             if audits_all || !container.in_mesh {
@@ -165,7 +168,7 @@ impl ComposeProject {
         file
     }
 
-    /// Allows the callers, and ends audit mode.
+    /// Builds an override file that allows the observed callers and disables audit mode.
     pub(super) fn enforcing_file(&self, calls: &[ObservedCall]) -> OverrideFile {
         self.file(false, |container, service| {
             let is_audited = container.is_audited();
@@ -177,7 +180,7 @@ impl ComposeProject {
             {
                 let source = &call.source;
                 if labels_decide && call.allowed {
-                    // The label, a route or an operator has allowed it already.
+                    // The call is already allowed by the label, a route or an operator.
                 } else if labels_decide && !is_audited {
                     service
                         .notes
@@ -199,7 +202,7 @@ impl ComposeProject {
             }
             service.extend(ALLOW, callers);
             if is_audited {
-                // The label may be in the project's own file.
+                // Set the label to `false` explicitly, because the project's own Compose file may enable it.
                 service.set(AUDIT, "false");
             }
             if !container.udp_ports.is_empty() {
@@ -211,7 +214,7 @@ impl ComposeProject {
         })
     }
 
-    /// The name in labels of the service with this key, if it belongs to the project.
+    /// Returns the name to use in labels for the service `key`, or `None` if the service is not part of this project.
     fn own_name<'k>(&self, key: &'k str) -> Option<&'k str> {
         let service = ServiceName::parse(key);
         let is_stopped = self
@@ -259,7 +262,7 @@ impl ComposeProject {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct OverrideFile {
-    /// Whether it turns audit mode on.
+    /// True if the file enables audit mode.
     audit: bool,
     services: BTreeMap<String, ServiceOverride>,
     notes: Vec<String>,
@@ -305,7 +308,7 @@ impl ServiceOverride {
         self.labels.insert(label.to_owned(), value.to_owned());
     }
 
-    /// Adds items to a label that is a list.
+    /// Adds items to a comma-separated label.
     fn extend(&mut self, label: &str, items: impl IntoIterator<Item = String>) {
         let value = self.labels.entry(label.to_owned()).or_default();
         let present = value
@@ -326,7 +329,7 @@ fn with_commas(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.join(",")
 }
 
-/// A string of JSON is one of YAML too. Compose would take `$` for a variable.
+/// Quotes a string for YAML, using JSON syntax. `$` is escaped because Compose would interpret it as a variable.
 fn quoted(text: &str) -> String {
     Value::from(text.replace('$', "$$")).to_string()
 }
@@ -337,7 +340,8 @@ mod tests {
 
     use super::*;
 
-    /// `containers`: the fields of each, by its name. The job `migrate` does not run.
+    /// Builds the test project from a map of container name to fields. The project also includes the stopped job
+    /// `migrate`.
     fn shop(containers: &Value) -> ComposeProject {
         let containers = containers
             .as_object()
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn services_join_in_audit_mode_and_keep_their_labels() {
+    fn audit_file_enables_mesh_and_preserves_existing_labels() {
         let project = shop(&json!({
             "db": {"InMesh": true},
             "plex": {"NetworkMode": "host"},
@@ -388,7 +392,7 @@ services:
     }
 
     #[test]
-    fn a_caller_is_added_unless_an_enforced_label_denies_it() {
+    fn observed_caller_is_allowed_unless_denied_by_enforced_label() {
         let audited = json!({AUDIT: "true"});
         for (labels, source, allowed, expected, note) in [
             (&audited, "shop/web-app", false, "web-app", "UDP (port 53)"),

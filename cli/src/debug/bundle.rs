@@ -1,4 +1,4 @@
-//! The files of a debug bundle, and their archive.
+//! Writes the files of a debug bundle and packs them into an archive.
 //!
 //! Each file has a size limit, and `index.json` lists the files. An incomplete archive is removed.
 
@@ -13,7 +13,7 @@ use weft_base::platform;
 
 use crate::failure::{CliExit, CliFailure, CliResult};
 
-/// Maximum size of a file. Further data is dropped, which the index reports.
+/// Maximum size of a file. Excess data is dropped, and the index marks the file as truncated.
 const FILE_MAX_BYTES: u64 = 64 << 20;
 
 /// A debug bundle that is being written.
@@ -39,7 +39,7 @@ impl DebugBundle {
             );
             return Err(CliFailure::usage(message).hint("for example -output=incident"));
         }
-        // Removes a trailing slash: the archive is written next to the directory, not into it.
+        // Strip any trailing slash, so that the archive is written next to the directory instead of inside it.
         let directory = &*directory.components().collect::<PathBuf>();
         let archive = archive_path(directory);
         if archive.exists() || directory.exists() {
@@ -93,13 +93,13 @@ impl DebugBundle {
             .map_err(|error| failed("cannot write", &path, &error))
     }
 
-    /// Current size of a file in bytes.
+    /// Returns the current size of a file in bytes.
     pub(super) fn size(&self, name: &str) -> u64 {
         let file = self.files.iter().find(|one| one.name == name);
         file.map_or(0, |one| one.size)
     }
 
-    /// Writes the index: `about`, and each file with its size.
+    /// Writes `index.json`, which contains the fields of `about` and the name and size of each file.
     pub(super) fn index(&mut self, mut about: Value) -> CliResult {
         let files = self.files.iter();
         let files = files
@@ -146,7 +146,7 @@ fn archive_path(directory: &Path) -> PathBuf {
     name.into()
 }
 
-/// Creates a new file that only the current user can read: it describes a cluster.
+/// Creates a new file that only the current user can read, because bundles contain details about the cluster.
 fn create(path: &Path) -> Result<File, CliFailure> {
     platform::private_file()
         .write(true)
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_ends_at_its_limit_and_the_index_notes_it() {
+    fn file_is_truncated_at_size_limit_and_flagged_in_index() {
         let top = tempfile::tempdir().unwrap();
         let mut bundle = DebugBundle::create(&top.path().join("b")).unwrap();
         let half = vec![b'x'; usize::try_from(FILE_MAX_BYTES / 2).unwrap()];
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_archive_lies_beside_its_directory_whatever_ends_the_path() {
+    fn archive_is_written_next_to_directory_despite_trailing_slash() {
         let top = tempfile::tempdir().unwrap();
         for name in ["one/", "two//", "three/."] {
             let mut bundle = DebugBundle::create(&top.path().join(name)).unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_archive_is_not_overwritten() {
+    fn existing_archive_is_not_overwritten() {
         let top = tempfile::tempdir().unwrap();
         let mut bundle = DebugBundle::create(&top.path().join("b")).unwrap();
         bundle.append("agent.log", b"kept").unwrap();

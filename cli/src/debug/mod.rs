@@ -1,7 +1,8 @@
 //! `weft debug`: records information about an agent for troubleshooting.
 //!
 //! All data passes through `redact`, so that a bundle contains no secrets.
-//! Source: Consul docs, "Commands: Debug".
+//!
+//! See "Commands: Debug" in Consul's documentation.
 
 mod bundle;
 mod redact;
@@ -29,13 +30,13 @@ use super::progress::TimedProgress;
 use bundle::DebugBundle;
 use redact::SecretRedactor;
 
-/// Minimum duration and interval.
+/// Minimum value of `-duration` and `-interval`.
 const DURATION_MIN: Duration = Duration::from_secs(1);
-/// Maximum duration: a bundle is not a monitoring system.
+/// Maximum value of `-duration` and `-interval`. Bundles are not intended for long-term monitoring.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Timeout of a request.
+/// Timeout for each request to the agent.
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
-/// Longer log lines are split.
+/// Maximum length of a log line. Longer lines are split.
 const LINE_MAX_BYTES: usize = 1 << 20;
 /// API path of the agent's identity and configuration.
 const SELF_PATH: &str = "/v1/agent/self";
@@ -83,7 +84,8 @@ enum CaptureTarget {
     Raft,
     Metrics,
     Logs,
-    /// Consul's Go profiles. The index lists them as missing, because weft has none.
+    /// Go pprof profiles, accepted for Consul compatibility. weft cannot produce them, so the index lists them as
+    /// missing.
     Profiles,
 }
 
@@ -103,7 +105,7 @@ impl CaptureTarget {
             "agent" => Self::Agent,
             "host" => Self::Host,
             "config" => Self::Config,
-            // Consul's older name.
+            // Older Consul versions call this target `cluster`.
             "members" | "cluster" => Self::Members,
             "raft" => Self::Raft,
             "metrics" => Self::Metrics,
@@ -202,7 +204,7 @@ async fn debug(client: AgentHttpClient, args: &DebugArgs) -> CliResult {
     let clock = SystemClock::new();
     let recording = RecordingSettings::of(args, &clock)?;
     let mut signals = ForwardedSignals::listen();
-    // Checked first: an agent that does not answer cannot be recorded, and nothing has been written yet.
+    // Query the agent before creating any files, so that nothing is left behind if the agent does not respond.
     let about = tokio::select! {
         about = request_with_timeout(SELF_PATH, client.get(SELF_PATH, &[])) => about?,
         name = signals.stop_requested() => {
@@ -229,7 +231,7 @@ async fn debug(client: AgentHttpClient, args: &DebugArgs) -> CliResult {
     capture.finish(&started, interrupted, args.archive)
 }
 
-/// A running recording.
+/// State of a capture in progress.
 struct DebugCapture<'a> {
     client: &'a AgentHttpClient,
     recording: RecordingSettings,
@@ -252,7 +254,7 @@ struct DebuggedAgent {
 #[serde(default, rename_all = "PascalCase")]
 struct DebuggedAgentConfig {
     node_name: Option<String>,
-    /// A weft agent reports the version of Consul's API that it implements.
+    /// Consul version. A weft agent reports the Consul API version that it implements.
     version: Option<String>,
 }
 
@@ -265,12 +267,12 @@ struct DebuggedMember {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct DebuggedMemberTags {
-    /// For example `1.22.0:weft-0.2.0`.
+    /// Build tag, such as `1.22.0:weft-0.2.0`.
     build: String,
 }
 
 impl DebuggedAgent {
-    /// The program that the agent runs, and its version.
+    /// Returns the agent's product name (weft or Consul) and version.
     fn version(&self) -> String {
         let Some(reported) = &self.config.version else {
             return "unknown".to_owned();
@@ -282,7 +284,7 @@ impl DebuggedAgent {
     }
 }
 
-/// A target that the bundle lacks.
+/// A capture target that could not be included in the bundle.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct MissingCaptureTarget {
@@ -290,7 +292,7 @@ struct MissingCaptureTarget {
     reason: String,
 }
 
-/// Samples of the metrics that failed.
+/// Tracks failed attempts to sample the metrics.
 #[derive(Default)]
 struct FailedSamples {
     number: u64,
@@ -320,7 +322,7 @@ impl DebugCapture<'_> {
         Ok(())
     }
 
-    /// Captures the data that is read only once. Returns whether a signal interrupted it.
+    /// Captures all one-shot targets. Returns `true` if interrupted by a signal.
     async fn capture_documents(
         &mut self,
         about: &Value,
@@ -341,7 +343,7 @@ impl DebugCapture<'_> {
         Ok(false)
     }
 
-    /// Captures the data of a target that is read only once.
+    /// Captures a single one-shot target.
     async fn capture_document(&mut self, target: CaptureTarget, about: &Value) -> CliResult {
         match target {
             CaptureTarget::Agent => self.document("agent.json", split_configuration(about).0),
@@ -396,7 +398,7 @@ impl DebugCapture<'_> {
         }
     }
 
-    /// Records metrics and logs until the time is over. Returns whether a signal interrupted it.
+    /// Records metrics and logs for the configured duration. Returns `true` if interrupted by a signal.
     async fn record_metrics_and_logs(
         &mut self,
         clock: &SystemClock,
@@ -409,7 +411,7 @@ impl DebugCapture<'_> {
         }
         let mut log = None;
         if logs {
-            // Creates the file even if nothing is logged.
+            // Create the file even if nothing is logged.
             self.bundle.append(LOG, b"")?;
             log = tokio::select! {
                 log = self.open_log() => log,
@@ -429,7 +431,7 @@ impl DebugCapture<'_> {
         let interrupted = loop {
             tokio::select! {
                 biased;
-                // Wait for a running sample.
+                // Do not stop while a metrics request is in flight.
                 () = &mut end, if sample.is_terminated() => break false,
                 _ = signals.stop_requested() => break true,
                 _ = samples.tick(), if metrics && sample.is_terminated() => {
@@ -572,7 +574,7 @@ fn split_configuration(about: &Value) -> (Value, Value) {
     (description, configuration.unwrap_or_default())
 }
 
-/// Waits for a response with a timeout; errors include the path.
+/// Awaits a request with a timeout. Error messages include `path`.
 async fn request_with_timeout<T>(
     path: &str,
     asking: impl Future<Output = Result<T, CliFailure>>,
@@ -587,13 +589,13 @@ async fn request_with_timeout<T>(
     }
 }
 
-/// The log stream, with the incomplete last line.
+/// The agent's log stream, with a buffer for the last incomplete line.
 struct LogStream {
     body: Incoming,
     rest: Vec<u8>,
 }
 
-/// The next bytes of the log; `None` at the end of the stream.
+/// Returns the next chunk of the log, or `None` at the end of the stream.
 async fn next(log: &mut Option<LogStream>) -> Result<Option<Bytes>, String> {
     let Some(log) = log else { return Ok(None) };
     match log.body.frame().await {
@@ -603,7 +605,7 @@ async fn next(log: &mut Option<LogStream>) -> Result<Option<Bytes>, String> {
     }
 }
 
-/// Adds the current time to a sample. The response may not be an object.
+/// Adds the timestamp `at` to a metrics sample. A sample that is not a JSON object is wrapped in an object.
 fn with_timestamp(mut sample: Value, at: String) -> Value {
     match sample.as_object_mut() {
         Some(fields) => {
@@ -619,7 +621,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_names_the_program_of_the_agent() {
+    fn version_distinguishes_weft_from_consul() {
         for (version, build, expected) in [
             (
                 "1.22.0",
@@ -637,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_of_any_form_has_its_time() {
+    fn timestamp_is_added_to_object_and_non_object_samples() {
         let at = || "now".to_owned();
         assert_eq!(
             with_timestamp(json!({"Gauges": []}), at()),

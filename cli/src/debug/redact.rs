@@ -1,6 +1,6 @@
 //! Removes secrets from captured data.
 //!
-//! Secrets are recognized in JSON and in log lines, even if the agent has not masked its own.
+//! Secrets are detected in JSON and in log lines, so redaction does not depend on the agent masking them.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// Replacement for a secret.
 pub(super) const MASK: &str = "<redacted>";
-/// Parts of names with secret values; compared in lower case, without underscores and dashes.
+/// Substrings that mark a field name as secret. Names are compared in lower case, without underscores and dashes.
 const SECRET_NAMES: [&str; 9] = [
     "token",
     "secret",
@@ -20,15 +20,15 @@ const SECRET_NAMES: [&str; 9] = [
     "encryptkey",
     "authorization",
 ];
-/// Names with secret values that must match completely.
+/// Field names that are considered secret only on an exact match.
 const SECRET_WORDS: [&str; 2] = ["encrypt", "accessorkey"];
 /// Characters that end an unquoted value in a log line.
 const DELIMITERS: [char; 10] = ['\\', ' ', '\t', '"', '\'', ',', ';', '&', '}', ']'];
 
-/// Masks secrets and counts them.
+/// Masks secrets and counts the replacements.
 #[derive(Default)]
 pub(super) struct SecretRedactor {
-    /// Secrets with a known text, such as the token of this client.
+    /// Known secret values, such as this client's token.
     known: Vec<String>,
     pub(super) masked: u64,
 }
@@ -55,13 +55,13 @@ impl SecretRedactor {
             }
             Value::Array(items) => items.iter_mut().for_each(|item| self.json(item)),
             Value::String(text) if text.contains("PRIVATE KEY-----") => self.mask(text),
-            // The text may contain a URL, a header or a whole document.
+            // Scan strings as well, because they may contain a URL, a header or an embedded document.
             Value::String(text) => *text = self.line(text),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
 
-    /// Masks every text below a secret name, whatever its structure.
+    /// Recursively masks all non-empty strings in `value`.
     fn mask_all(&mut self, value: &mut Value) {
         match value {
             Value::String(text) if !text.is_empty() => self.mask(text),
@@ -101,7 +101,7 @@ impl SecretRedactor {
             out.push_str(before);
             rest = behind;
             if !is_secret(name) {
-                // The value may contain further pairs, for example a URL's query.
+                // Keep scanning inside the value, which may contain more key-value pairs, such as a URL query.
                 continue;
             }
             let value = value_range(name, behind);
@@ -122,7 +122,7 @@ fn is_secret(name: &str) -> bool {
     SECRET_WORDS.contains(&plain.as_str()) || SECRET_NAMES.iter().any(|part| plain.contains(part))
 }
 
-/// The name in lower case, without separators.
+/// Converts a name to lower case and removes underscores and dashes.
 fn normalized_name(name: &str) -> String {
     name.chars()
         .filter(|c| !matches!(c, '_' | '-'))
@@ -130,15 +130,16 @@ fn normalized_name(name: &str) -> String {
         .collect()
 }
 
-/// The name before a separator, quoted or not: in `"name":`, `name =`, `x["name"]=`.
+/// Extracts the field name at the end of `text`, which precedes a separator. Handles forms such as `"name":`, `name =`
+/// and `x["name"]=`.
 fn name_before(text: &str) -> &str {
     let text = text.trim_end_matches([' ', '\t', '"', '\'', '\\', ']']);
     let before = text.trim_end_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c));
     &text[before.len()..]
 }
 
-/// The range of the value after a separator: the content of quotes or brackets, or the text up to a delimiter. In
-/// doubt, it is too long rather than too short.
+/// Returns the range of the value that follows a separator: the content of quotes or brackets, or the text up to the
+/// next delimiter. Errs on the side of masking too much.
 fn value_range(name: &str, text: &str) -> Range<usize> {
     // Separators may have two characters: `==`, `:=`, `=>`.
     let value = text.trim_start_matches([' ', '\t', '=', ':', '>']);
@@ -155,9 +156,10 @@ fn value_range(name: &str, text: &str) -> Range<usize> {
             inside(end_of_quote(&value[opened + 1..], quote, slashes))
         }
         Some('[' | '{' | '(') if word == 0 => inside(end_of_bracket(&value[opened + 1..])),
-        // Values such as `Bearer …` and `Digest username="…", response="…"`.
+        // Mask the rest of the line, because values such as `Bearer …` and `Digest username="…", response="…"` contain
+        // delimiters.
         _ if normalized_name(name).contains("authorization") => bare_to(value.len()),
-        // Byte strings in Rust's debug format.
+        // Handle byte strings in Rust's `Debug` format.
         Some(quote @ ('"' | '\'')) if &value[..word] == "b" => {
             bare_to(opened + 1 + end_of_quote(&value[opened + 1..], quote, slashes))
         }
@@ -166,7 +168,7 @@ fn value_range(name: &str, text: &str) -> Range<usize> {
     }
 }
 
-/// Position of the closing quote. `slashes` is the number of backslashes before the opening quote.
+/// Returns the position of the closing quote. `slashes` is the number of backslashes before the opening quote.
 fn end_of_quote(text: &str, quote: char, slashes: usize) -> usize {
     let mut run = 0;
     for (at, c) in text.char_indices() {
@@ -178,7 +180,7 @@ fn end_of_quote(text: &str, quote: char, slashes: usize) -> usize {
     text.len()
 }
 
-/// Position of the closing bracket; brackets in quotes do not count.
+/// Returns the position of the closing bracket. Brackets inside quotes are ignored.
 fn end_of_bracket(text: &str) -> usize {
     let mut depth = 1;
     let mut quoted = false;
@@ -203,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_in_json_are_masked_whatever_their_shape() {
+    fn secrets_in_nested_json_are_masked() {
         let mut value = json!({
             "Encrypt": "c2VjcmV0", "EncryptVerifyIncoming": true, "KeyFile": "/etc/key.pem",
             "ACLTokens": {"Agent": "abc", "Default": ""}, "tokens": ["x"], "Path": "/v1?token=mine-mine",
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_in_lines_are_masked_and_the_rest_stands() {
+    fn log_line_redaction_masks_only_secrets() {
         let mut redactor = SecretRedactor::new(["mine-mine".to_owned()]);
         for (line, expected) in [
             (
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_found_wherever_it_stands_and_masked_whole() {
+    fn secrets_in_urls_and_headers_are_fully_masked() {
         for (line, expected) in [
             ("https://h/x?token=S3", "https://h/x?token=<redacted>"),
             (

@@ -1,4 +1,4 @@
-//! Tables of the traffic through the proxies of one agent.
+//! Renders tables of the traffic handled by one agent's proxies.
 
 use weft_api::traffic::AgentEdgeEntry;
 
@@ -6,8 +6,8 @@ use super::{EdgeOrder, bytes_cell, latency_cell};
 use crate::output::{cell, key_value_list, row};
 use crate::traffic_rates::percentage;
 
-/// One row for each pair of services. If both services are on this node, and the caller has no other instances, only the
-/// caller's metrics are shown.
+/// Builds one row per pair of services. If both services are on this node and the caller has no other instances, only
+/// the caller's metrics are shown.
 pub(super) fn edge_rows(
     edges: &[AgentEdgeEntry],
     order: EdgeOrder,
@@ -40,11 +40,11 @@ pub(super) fn edge_rows(
     rows
 }
 
-/// Whether a local caller accounts for all traffic of an inbound edge. Callers on other nodes are only counted on the inbound
-/// side.
+/// Returns `true` if a local outbound edge accounts for all traffic of an inbound edge. Traffic from callers on other
+/// nodes appears only on the inbound edge.
 fn covers(outbound: &AgentEdgeEntry, inbound: &AgentEdgeEntry) -> bool {
     let size = |edge: &AgentEdgeEntry| edge.requests + edge.connections_opened;
-    // Sidecar tasks report up to a second apart.
+    // Allow for one second of traffic, because sidecar tasks report their metrics up to a second apart.
     let not_yet_reported = inbound.requests_per_second.ceil() as u64 + 1;
     !outbound.is_inbound()
         && (&outbound.source, &outbound.destination) == (&inbound.source, &inbound.destination)
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_call_is_shown_once_with_the_callers_metrics() {
+    fn local_call_is_listed_once_with_caller_metrics() {
         let edges = [
             edge("inbound", "web", "db", 1.0),
             edge("outbound", "web", "db", 1.0),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_a_row_for_each_direction() {
+    fn service_table_has_one_row_per_direction() {
         let rows = service_rows(
             &[
                 edge("outbound", "db", "", 1.0),

@@ -1,4 +1,4 @@
-//! Tables of the traffic in the whole datacenter.
+//! Renders tables of the traffic in the whole datacenter.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{EdgeOrder, bytes_cell, latency_cell};
 use crate::output::{cell, key_value_list, row};
 use crate::traffic_rates::TrafficRates;
 
-/// One row for each pair of services, and for the clients of each gateway.
+/// Builds one row per pair of services, plus one row for the external clients of each gateway.
 pub(super) fn edge_rows(
     traffic: &ClusterTrafficResponse,
     order: EdgeOrder,
@@ -48,16 +48,16 @@ pub(super) fn edge_rows(
     rows
 }
 
-/// The sum of a service's calls in one direction.
+/// Aggregated metrics of a service's calls in one direction.
 #[derive(Default)]
 struct DirectionTotal {
     rates: TrafficRates,
-    /// Percentiles cannot be added, so this is the highest of the calls.
+    /// Highest p99 latency among the calls. The maximum is used because percentiles cannot be summed.
     highest_p99_millis: Option<f64>,
     bytes_per_second: f64,
 }
 
-/// One row for each service and direction; with `only`, for that service.
+/// Builds one row per service and direction. If `only` is set, other services are omitted.
 pub(super) fn service_rows(
     traffic: &ClusterTrafficResponse,
     only: Option<&str>,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_have_no_latency() {
+    fn tcp_edges_show_no_latency() {
         let rows = edge_rows(&traffic(), EdgeOrder::BusiestFirst, false);
         assert_eq!(rows[1].join(" "), "web db 5.0 2.0% 0.0% - - - 100B -");
         assert_eq!(
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_calls_of_a_service_are_added_by_direction() {
+    fn service_calls_are_aggregated_by_direction() {
         let rows: Vec<String> = service_rows(&traffic(), Some("WEB"))
             .iter()
             .map(|row| row.join(" "))

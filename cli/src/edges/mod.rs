@@ -1,4 +1,5 @@
-//! `weft edges`, `weft stat` and `weft top`: the traffic between services, of one agent or of the whole datacenter.
+//! `weft edges`, `weft stat` and `weft top`: show the traffic between services, for one agent or for the whole
+//! datacenter.
 
 mod agent_tables;
 mod cluster_tables;
@@ -74,7 +75,7 @@ struct TrafficScopeArgs {
 enum TrafficTable<'a> {
     /// One row for each pair of services.
     Edges(EdgeOrder),
-    /// One row for each service and direction; optionally of a single service.
+    /// One row for each service and direction, optionally restricted to a single service.
     Services(Option<&'a str>),
 }
 
@@ -84,11 +85,11 @@ enum EdgeOrder {
     BusiestFirst,
 }
 
-/// One reading of the traffic.
+/// A snapshot of the traffic metrics.
 struct TrafficReading {
     response: Value,
     rows: Vec<Vec<String>>,
-    /// What the reading does not cover.
+    /// Notes about data that is missing from this snapshot.
     notes: Vec<String>,
 }
 
@@ -133,7 +134,7 @@ pub fn top(args: TopArgs) -> CliResult {
                 output::unchanged(CLEAR_SCREEN.as_bytes())?;
             } else if updates > 0 {
                 output::separate_results(client.format())?;
-                // The note about the scope does not change.
+                // Print the single-agent notice only on the first update, because it never changes.
                 reading.notes.retain(|_| args.scope.cluster);
             }
             reading.print(client.format())?;
@@ -206,7 +207,7 @@ impl TrafficReading {
             (table, response["Edges"].as_array_mut())
         {
             edges.retain(|edge| {
-                // An edge that cannot be read stays, and is reported below.
+                // Retain edges that fail to decode, so that the error is reported below.
                 decode::<AgentEdgeEntry>(edge).map_or(true, |edge| {
                     edge.local_service().eq_ignore_ascii_case(service)
                 })

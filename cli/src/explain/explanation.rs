@@ -12,11 +12,11 @@ use crate::client::{AgentHttpClient, QueryParameters, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat};
 
-/// Id of the step that fails if no server can be reached.
+/// ID of the step that fails if no server can be reached.
 const SERVERS: &str = "servers";
 
-/// Fetches an explanation. If the agent cannot reach a server, or the servers have no leader, that is the cause. `question`
-/// is the heading of the explanation in that case.
+/// Fetches an explanation. If no server is reachable or there is no leader, returns a locally built explanation that
+/// reports this, with `question` as its heading.
 pub(super) async fn fetch(
     client: &AgentHttpClient,
     question: &str,
@@ -32,7 +32,7 @@ pub(super) async fn fetch(
         .ok_or_else(|| answer.failure_of_status())
 }
 
-/// The explanation for a request that no server has answered; `None` after other errors.
+/// Builds the explanation for a request that no server could handle. Returns `None` for other errors.
 fn without_servers(question: &str, reason: &str, error: &str) -> Option<Value> {
     let summary = match reason {
         "raft.no_leader" => "The servers have no leader.",
@@ -63,7 +63,8 @@ pub(super) fn print(format: OutputFormat, explanation: &Value) -> CliResult {
     }
 }
 
-/// The result of the command: an error without a message unless the subject is seen to work.
+/// Maps the verdict to the command's result. Returns an error without a message unless the subject is confirmed to
+/// work.
 pub(super) fn conclude(explanation: &Value) -> CliResult {
     let explanation: ExplanationResponse = decode(explanation)?;
     let exit = match explanation.verdict.as_str() {
@@ -75,7 +76,7 @@ pub(super) fn conclude(explanation: &Value) -> CliResult {
     Err(CliFailure::exit_with(exit as u8))
 }
 
-/// Question, first cause, steps, and the command that removes the cause.
+/// Renders an explanation as text: the heading, the root cause, the steps, and the suggested fix.
 pub(super) fn text(explanation: &ExplanationResponse) -> String {
     let titles = explanation
         .steps
@@ -115,7 +116,7 @@ fn mark(step: &ExplanationStepEntry) -> &'static str {
     }
 }
 
-/// The reason id and the config entry of a step, in parentheses.
+/// Formats a step's reason ID and config entry in parentheses.
 fn references(step: &ExplanationStepEntry) -> String {
     let mut references = Vec::new();
     if !step.reason.is_empty() {
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_cause_is_above_the_steps_and_its_remedy_below() {
+    fn output_lists_cause_then_steps_then_suggested_fix() {
         let mut intention = step(
             "Intention",
             "failed",
@@ -179,7 +180,7 @@ Suggested fix:
     }
 
     #[test]
-    fn the_exit_code_follows_the_verdict() {
+    fn verdict_determines_exit_code() {
         let exit = |verdict: &str, cause: &str| {
             let explanation = json!({"Verdict": verdict, "Cause": cause});
             conclude(&explanation)
@@ -198,7 +199,7 @@ Suggested fix:
     }
 
     #[test]
-    fn missing_servers_are_a_cause_and_other_errors_are_not() {
+    fn fallback_explanation_is_built_only_for_unavailable_servers() {
         let error = "No cluster leader";
         let explanation = without_servers("web calls db", "raft.no_leader", error).unwrap();
         let text = text(&decode(&explanation).unwrap());

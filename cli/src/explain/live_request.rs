@@ -1,4 +1,4 @@
-//! `weft explain request URL`: sends a request through the mesh, and shows what the proxies did with it.
+//! `weft explain request URL`: sends a request through the mesh, and shows how the proxies handled the request.
 //!
 //! The request is sent exactly once, and redirects are not followed.
 
@@ -24,15 +24,15 @@ use crate::observation;
 use crate::output::{self, OutputFormat, note};
 use crate::request_tap::{RequestTapReader, TapRecord};
 
-/// The header by which proxies recognize the request; its value is the id of the tap.
+/// Header that lets proxies recognize the request. Its value is the tap ID.
 const MARK: &str = "x-weft-explain";
-/// Replaces a name that the token may not read.
+/// Placeholder for a name that the token is not permitted to read.
 const HIDDEN: &str = "hidden";
 const HANDSHAKE_FAILED: &str = "the TLS handshake failed";
-/// Maximum time for the response, with its body.
+/// Timeout for receiving the complete response, including the body.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A request to send, by its URL.
+/// An HTTP request to send through the mesh.
 pub(super) struct LiveRequest {
     url: String,
     host: String,
@@ -42,22 +42,22 @@ pub(super) struct LiveRequest {
     /// Path and query.
     target: String,
     method: String,
-    /// Name and value.
+    /// Header names and values.
     headers: Vec<(String, String)>,
-    /// `None` for `http://`.
+    /// TLS connector, or `None` for an `http://` URL.
     tls: Option<AgentTlsConnector>,
 }
 
-/// What the client received.
+/// Summary of the response received by the client.
 struct LiveResponse {
     status: u16,
-    /// Reason id of a proxy; empty if the application has responded.
+    /// Reason ID set by a proxy. Empty if the response came from the application.
     reason: String,
-    /// Where a redirect leads; empty for other responses.
+    /// Redirect target. Empty if the response is not a redirect.
     location: String,
 }
 
-/// The upstream of a local proxy that the URL leads to.
+/// The upstream of a local proxy that the URL routes to.
 #[derive(Debug, PartialEq, Eq)]
 struct CalledUpstream {
     source: String,
@@ -81,7 +81,8 @@ struct LiveRequestUpstream {
 }
 
 impl LiveRequest {
-    /// `headers` have the form `name:value`. `ca_file` verifies the server of an `https://` URL.
+    /// Builds a request for `url`. Each of `headers` has the form `name:value`. `ca_file` is used to verify the server
+    /// of an `https://` URL.
     pub(super) fn new(
         url: &str,
         method: &str,
@@ -97,7 +98,7 @@ impl LiveRequest {
         };
         let authority = uri.authority().ok_or_else(|| refuse("no host"))?;
         let target = &weft_base::url::request_target(uri.path(), uri.query());
-        // A password is not part of the `Host` header.
+        // Strip the userinfo, which must not appear in the `Host` header.
         let host = authority.as_str().rsplit('@').next().unwrap_or_default();
         let headers = headers.iter().filter_map(|header| header.split_once(':'));
         let (hosts, headers): (Vec<_>, Vec<_>) =
@@ -136,7 +137,7 @@ impl LiveRequest {
         }
     }
 
-    /// Method, path and headers.
+    /// Returns a request builder with the method, path and headers set.
     fn head(&self) -> http::request::Builder {
         let head = Request::builder()
             .method(self.method.as_str())
@@ -147,7 +148,7 @@ impl LiveRequest {
         })
     }
 
-    /// Sends the request and reads the whole response. The error is a text for the user.
+    /// Sends the request and reads the whole response. On failure, returns a human-readable error message.
     async fn send(&self, mark: &str) -> Result<LiveResponse, String> {
         match tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(mark)).await {
             Ok(response) => response.map_err(|error| client::error_with_causes(&error)),
@@ -178,7 +179,7 @@ impl LiveRequest {
             None => client::send_over(stream, request).await?,
         };
         let (parts, mut body) = response.into_parts();
-        // Proxies record a request once its response is complete.
+        // Drain the body, because proxies record a request only after its response is complete.
         while let Some(frame) = body.frame().await {
             frame.map_err(std::io::Error::other)?;
         }
@@ -201,7 +202,7 @@ impl LiveRequest {
         })
     }
 
-    /// Whether a client that follows a redirect to `location` sends the same request again.
+    /// Returns `true` if following a redirect to `location` would repeat the same request.
     fn is_redirect_loop(&self, location: &str) -> bool {
         let is_https = |(name, value): &(String, String)| {
             name.eq_ignore_ascii_case("x-forwarded-proto") && value == "https"
@@ -218,7 +219,7 @@ impl LiveRequest {
                 .to_ascii_lowercase(),
             self.target
         );
-        // After a POST, a redirect to the same URL is usual.
+        // Only check GET and HEAD, because redirecting a POST to the same URL is normal.
         matches!(self.method.as_str(), "GET" | "HEAD")
             && (location == own || location == self.target)
     }
@@ -250,7 +251,7 @@ fn without_port(authority: &str) -> &str {
     split.map_or(authority, |(host, _)| host)
 }
 
-/// Adds the usual causes to the error of a TLS handshake.
+/// Appends likely causes to a TLS handshake error.
 fn handshake_error(error: &std::io::Error) -> std::io::Error {
     let cause = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
@@ -265,14 +266,14 @@ fn handshake_error(error: &std::io::Error) -> std::io::Error {
     std::io::Error::other(format!("{HANDSHAKE_FAILED}: {error}{cause}"))
 }
 
-/// Sends the request, and explains the call. The result of the request decides about the exit code.
+/// Sends the request and explains the call. The outcome of the request determines the exit code.
 pub(super) async fn explain(
     client: &AgentHttpClient,
     request: &LiveRequest,
     from: Option<String>,
 ) -> CliResult {
     let upstream = local_upstream(client, request).await;
-    // With a source, the token needs fewer permissions.
+    // Restrict the tap to the source service if it is known, because that requires fewer permissions.
     let source = from
         .clone()
         .or_else(|| Some(upstream.as_ref()?.source.clone()))
@@ -288,13 +289,13 @@ pub(super) async fn explain(
         .into_iter()
         .map(|record| (record.request, record.json))
         .unzip();
-    // The port selects the listener of a gateway.
+    // For gateways, include the port in the host, because the port selects the listener.
     let host = match upstream {
         Some(_) => request.authority.clone(),
         None => format!("{}:{}", without_port(&request.authority), request.port),
     };
     let called = upstream.or_else(|| called_upstream(&recorded));
-    // Without a readable destination, the servers can still find the route of a gateway.
+    // If the destination is hidden or unknown, the servers can still determine the gateway's route from the source.
     let called = called
         .filter(|called| called.destination != HIDDEN)
         .or_else(|| {
@@ -348,14 +349,15 @@ pub(super) async fn explain(
             }
         }
     }
-    // The application has responded, and not with an error of its own.
+    // Succeed only if the application itself responded with a non-5xx status and there is no redirect loop.
     match status {
         1..500 if reason.is_empty() && !is_loop => Ok(()),
         _ => Err(CliFailure::exit_with(CliExit::Negative as u8)),
     }
 }
 
-/// The upstream that the URL leads to, if the agent runs here and its token may see its proxies.
+/// Returns the upstream that the URL routes to. Returns `None` if the agent is not local or the token may not list its
+/// proxies.
 async fn local_upstream(client: &AgentHttpClient, request: &LiveRequest) -> Option<CalledUpstream> {
     if !client.is_on_this_machine() {
         return None;
@@ -367,7 +369,8 @@ async fn local_upstream(client: &AgentHttpClient, request: &LiveRequest) -> Opti
     request.upstream(&client::decode::<Vec<_>>(&proxies).ok()?)
 }
 
-/// Waits for the records of both proxies, at most some seconds: a request that failed has only one.
+/// Polls for the tap records of the outbound and inbound proxies. Gives up after a few seconds, because a failed
+/// request may be recorded by only one proxy.
 async fn recorded_requests(tap: &mut RequestTapReader<'_>) -> Result<Vec<TapRecord>, CliFailure> {
     let mut recorded: Vec<TapRecord> = Vec::new();
     for _ in 0..observation::READS_MAX {
@@ -383,7 +386,7 @@ async fn recorded_requests(tap: &mut RequestTapReader<'_>) -> Result<Vec<TapReco
         }
         tokio::time::sleep(observation::READ_INTERVAL).await;
     }
-    // The caller's proxy first.
+    // List the caller's proxy first.
     recorded.sort_by_key(|record| !record.request.outbound);
     Ok(recorded)
 }
@@ -418,7 +421,7 @@ async fn explain_call(
     explanation::fetch(client, &question, "/v1/agent/explain/call", &query).await
 }
 
-/// Status and reason of a request, and its duration.
+/// Formats the status, duration and reason of a request.
 fn outcome(status: u32, reason: &str, took: Duration) -> String {
     let status = match status {
         0 => "no response".to_owned(),
@@ -432,7 +435,7 @@ fn outcome(status: u32, reason: &str, took: Duration) -> String {
     format!("{status} after {took}{reason}")
 }
 
-/// What it means that there is no record of the request.
+/// Returns a message that explains why no proxy recorded the request.
 fn unrecorded_text(status: u16, reason: &str) -> String {
     if status == 0 {
         "No proxy reported the request. If the port is open, check whether it expects TLS, a client certificate or the PROXY protocol.\n".to_owned()
@@ -444,7 +447,7 @@ fn unrecorded_text(status: u16, reason: &str) -> String {
     }
 }
 
-/// One paragraph for each proxy, with its decisions.
+/// Renders one paragraph per proxy, listing the decisions that the proxy made.
 fn recorded_text(recorded: &[TappedRequestEntry]) -> String {
     let mut lines = Vec::new();
     for request in recorded {
@@ -488,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_has_a_host_a_port_and_a_target() {
+    fn url_is_parsed_into_host_port_and_target() {
         let parts = |url: &str| {
             let request = request(url);
             (
@@ -522,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_of_an_upstream_names_both_services() {
+    fn upstream_port_identifies_source_and_destination() {
         let proxies = json!([
             {"Service": "api", "Upstreams": [{"Name": "db", "Bind": "127.0.0.1:5001"}]},
             {"Service": "web", "Upstreams": [{"Name": "db", "Bind": "127.0.0.1:5000"}]},
@@ -545,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn both_proxies_show_their_decisions() {
+    fn output_shows_decisions_of_both_proxies() {
         let recorded = [
             json!({"Node": "n1", "Outbound": true, "Source": "web", "Destination": "db", "Status": 403,
                 "Reason": "intention.deny", "TookMicros": 2_100, "Trail": ["endpoint 10.0.0.7:21000 (of 3)"]}),
@@ -566,7 +569,7 @@ db on n2 is called by web: no response after 0.9ms
     }
 
     #[test]
-    fn a_redirect_to_the_same_url_is_a_loop() {
+    fn redirect_to_same_url_is_detected_as_loop() {
         assert!(request("http://shop:80/a").is_redirect_loop("http://shop/a"));
         assert!(!request("http://shop/a").is_redirect_loop("https://shop/a"));
         let headers = ["Host:shop", "X-Forwarded-Proto:https"].map(str::to_owned);
@@ -575,7 +578,7 @@ db on n2 is called by web: no response after 0.9ms
     }
 
     #[test]
-    fn an_unknown_issuer_points_to_the_chain() {
+    fn unknown_issuer_error_suggests_missing_intermediate_certificate() {
         let error =
             std::io::Error::other(rustls::Error::from(rustls::CertificateError::UnknownIssuer));
         assert!(handshake_error(&error).to_string().contains("intermediate"));

@@ -1,6 +1,6 @@
-//! `weft explain`: explains a call, a request, a DNS answer, the health of a service, a lock or a reason id.
+//! `weft explain`: explains a call, a request, a DNS answer, the health of a service, a lock or a reason ID.
 //!
-//! The servers find the cause, from the catalog and the reports of the agents. This module only prints their explanation.
+//! The servers determine the cause from the catalog and from agent reports. This module only prints the result.
 
 mod explanation;
 mod live_request;
@@ -91,7 +91,7 @@ struct ExplainCallArgs {
     client: ClientArgs,
 }
 
-/// The parts of a request that select a route or an intention, besides its path.
+/// Request attributes other than the path that are used to match routes and intentions.
 #[derive(clap::Args)]
 struct RequestLineArgs {
     /// Method of the request
@@ -176,7 +176,8 @@ pub fn run(args: ExplainArgs) -> CliResult {
     }
 }
 
-/// Explains the health of the service with this name. If there is none, the exit code is that of an unknown reason id.
+/// Explains the health of the service `name`. If there is no such service, fails with the same exit code as for an
+/// unknown reason ID.
 async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
     let key = client.key(name);
     let (message, closest) = match ClusterInventory::read(&client.without_namespace()).await {
@@ -303,7 +304,7 @@ impl RequestLineArgs {
     }
 }
 
-/// Parses a header and removes the blanks around its name and value.
+/// Parses a header and trims the whitespace around its name and value.
 fn header_argument(text: &str) -> Result<String, String> {
     match text.split_once(':') {
         Some((name, value)) if !name.trim().is_empty() => {
@@ -318,14 +319,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_sent_without_blanks() {
+    fn header_name_and_value_are_trimmed() {
         let parsed = header_argument("x-tester: yes, no ").unwrap();
         assert_eq!(parsed, "x-tester:yes, no");
         assert!(header_argument("x-tester").is_err() && header_argument(": yes").is_err());
     }
 
     #[test]
-    fn a_request_becomes_query_parameters() {
+    fn method_and_headers_are_converted_to_query_parameters() {
         let parts = RequestLineArgs {
             method: Some("POST".to_owned()),
             header: vec!["a:1".to_owned(), "b:2".to_owned()],

@@ -10,14 +10,14 @@ use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 use crate::service_names::KnownNamespaces;
 
-/// The service identity of the calling pod `NAMESPACE/POD`. A called pod is returned unchanged, because the servers resolve its
-/// port. If there is no such pod, returns the key of the service with that name.
+/// Resolves a `NAMESPACE/POD` argument. A calling pod resolves to its service identity. A destination pod is returned
+/// unchanged, because the servers resolve its port. If there is no such pod, the argument is treated as a service name.
 pub(super) async fn service(
     client: &AgentHttpClient,
     text: &str,
     is_caller: bool,
 ) -> Result<String, CliFailure> {
-    // The servers read ports, addresses, DNS names, and placeholders such as `(nobody)`.
+    // Pass through ports, addresses, DNS names and placeholders such as `(nobody)`, which the servers resolve.
     if text.contains([':', '('])
         || (!is_caller && text.contains('.') && !text.contains('/') && !text.ends_with(".peer"))
     {

@@ -1,6 +1,6 @@
-//! The meaning of a reason id or error code.
+//! Looks up the meaning of a reason ID or error code.
 //!
-//! The only source is the guide's page of errors, which is compiled into the program.
+//! The descriptions are parsed from the error reference in the user guide, which is embedded in the binary.
 
 use serde_json::{Map, Value, json};
 
@@ -14,7 +14,7 @@ pub(super) fn is_known(reason: &str) -> bool {
     !find(reason).is_empty()
 }
 
-/// Suggests the closest reason id, or else the ids of the same family.
+/// Suggests the closest reason ID. If no ID is similar, lists the IDs with the same prefix.
 pub(super) fn similar_ids_hint(reason: &str) -> Option<String> {
     if let Some(closest) = closest_name(reason, names()) {
         return Some(format!("did you mean {closest}?"));
@@ -24,7 +24,7 @@ pub(super) fn similar_ids_hint(reason: &str) -> Option<String> {
     (!similar.is_empty()).then(|| format!("similar reason ids: {}", similar.join(", ")))
 }
 
-/// Prints what a known reason id means.
+/// Prints the description of a known reason ID.
 pub(super) fn show(reason: &str, format: OutputFormat) -> CliResult {
     let found = find(reason);
     if format == OutputFormat::Json {
@@ -45,7 +45,7 @@ pub(super) fn show(reason: &str, format: OutputFormat) -> CliResult {
     Ok(())
 }
 
-/// A row of a table in the guide's page.
+/// A table row from the error reference page.
 struct ReasonTableRow<'a> {
     /// The heading above the table.
     area: &'a str,
@@ -56,7 +56,7 @@ struct ReasonTableRow<'a> {
 
 struct ReasonMeaning {
     area: String,
-    /// Cells by column header, without empty cells.
+    /// Column header and text of each non-empty cell.
     facts: Vec<(String, String)>,
 }
 
@@ -73,7 +73,7 @@ fn rows() -> impl Iterator<Item = ReasonTableRow<'static>> {
             area = heading;
         }
         let Some(cells) = cells(line) else {
-            // The next table has its own header row.
+            // The table has ended, so reset the header row for the next table.
             if !line.starts_with('|') {
                 heads.clear();
             }
@@ -88,7 +88,7 @@ fn rows() -> impl Iterator<Item = ReasonTableRow<'static>> {
     })
 }
 
-/// The reason ids in a row's first cell: "`raft.stopped`, `raft.disk_full`".
+/// Returns the reason IDs in a row's first cell, such as "`raft.stopped`, `raft.disk_full`".
 fn reasons(row: &ReasonTableRow<'static>) -> impl Iterator<Item = &'static str> {
     let first = row.cells.first().copied().unwrap_or_default();
     first.split(", ").map(|name| name.trim_matches('`'))
@@ -98,7 +98,7 @@ fn names() -> impl Iterator<Item = &'static str> {
     rows().flat_map(|row| reasons(&row).collect::<Vec<_>>())
 }
 
-/// Finds the rows for a reason id; otherwise the row of its family, such as `session.…`.
+/// Finds the rows for a reason ID. Falls back to the wildcard row for its prefix, such as `session.…`.
 fn find(reason: &str) -> Vec<ReasonMeaning> {
     let is_family = |name: &str| {
         let begin = name.strip_suffix(['…', '*']);
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_found_by_name_before_its_family() {
+    fn exact_reason_match_takes_precedence_over_prefix_match() {
         let text = |reason: &str| {
             let found = &find(reason)[0];
             format!("{}: {:?}", found.area, found.facts)
@@ -156,13 +156,13 @@ mod tests {
         assert!(text("session.ttl").contains("the session's fields"));
         assert!(text("WFT2004").contains("an unknown key"));
         assert!(find("no.such").is_empty());
-        // A reason id of an HTTP response, and one of a proxy's problem.
+        // `proxy.limit` is documented twice: as an HTTP response reason and as a proxy problem.
         assert_eq!(find("proxy.limit").len(), 2);
         assert!(names().count() > 200);
     }
 
     #[test]
-    fn a_text_loses_its_marks() {
+    fn markdown_formatting_is_stripped() {
         assert_eq!(
             markdown_to_text("**no**; see [a `root`](x.md#y), [sic]"),
             "no; see a root, [sic]"

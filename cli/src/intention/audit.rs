@@ -1,6 +1,6 @@
-//! `weft intention audit`: calls that are allowed only because of audit mode.
+//! `weft intention audit`: lists the calls that are allowed only because of audit mode.
 //!
-//! Combines the exact counts from the traffic metrics with the sampled requests, which have paths and rules.
+//! Combines exact counts from the traffic metrics with sampled requests, which provide the paths and matching rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +12,9 @@ use crate::failure::CliResult;
 use crate::observation;
 use crate::output::{self, OutputFormat, row};
 
-/// Reason id of requests and connections that an intention denies in audit mode.
+/// Reason ID for requests and connections that would be denied if audit mode were disabled.
 const AUDITED: &str = "intention.audited";
-/// Maximum number of requests that are named for each pair of services.
+/// Maximum number of requests listed for each pair of services.
 const NAMED_MAX: usize = 4;
 
 #[derive(clap::Args)]
@@ -23,14 +23,14 @@ pub(super) struct IntentionAuditArgs {
     pub(super) client: ClientArgs,
 }
 
-/// The audited calls of one service to another.
+/// The audited calls from one service to another.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct AuditedCalls {
-    /// Requests, or connections if the service does not use HTTP.
+    /// Number of requests, or number of connections if the service does not use HTTP.
     count: u64,
-    /// Recorded requests with the first two segments of their path, such as `GET /api/orders`.
+    /// Method and first two path segments of the sampled requests, such as `GET /api/orders`.
     requests: BTreeSet<String>,
-    /// Intentions that deny them; `default policy` if none does.
+    /// Intentions that would deny the calls. Contains `default policy` for calls that match no intention.
     denied_by: BTreeSet<String>,
 }
 
@@ -62,7 +62,7 @@ struct IntentionAuditSamples {
 struct IntentionAuditSample {
     source: String,
     destination: String,
-    /// Empty for a connection.
+    /// HTTP method. Empty for a TCP connection.
     method: String,
     path: String,
     rule: String,
@@ -115,14 +115,14 @@ fn audited_calls(
         if count > 0 {
             let services = (call.source.clone(), call.destination.clone());
             let of_pair = calls.entry(services).or_default();
-            // The proxies record only some of many requests.
+            // The proxies only sample requests, so the traffic metrics may have a higher count.
             of_pair.count = of_pair.count.max(count);
         }
     }
     calls
 }
 
-/// The first two segments of a path: `/api/orders` of `/api/orders/17`.
+/// Returns the first two segments of a path. For example, `/api/orders/17` yields `/api/orders`.
 fn first_segments(path: &str) -> &str {
     let third_slash = path.match_indices('/').nth(2);
     third_slash.map_or(path, |(end, _)| &path[..end])
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_come_from_the_traffic_and_rules_from_the_requests() {
+    fn audit_combines_traffic_counts_with_sampled_rules() {
         let request = |source: &str, method: &str, path: &str, rule: &str, skipped: u64| {
             json!({"Source": source, "Destination": "db", "Method": method, "Path": path, "Rule": rule,
                 "Skipped": skipped, "Audited": true})

@@ -1,6 +1,7 @@
-//! `weft intention suggest -egress`: `service-defaults` entries for the external hosts that services have called.
+//! `weft intention suggest -egress`: suggests `service-defaults` entries for the external hosts that services have
+//! called.
 //!
-//! Hosts that a service already represents are omitted.
+//! Hosts that are already the destination of a service are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use super::observed_calls::SuggestExternalCall;
 use super::suggestion::SuggestedEntry;
 use crate::hcl_text;
 
-/// Port of the services whose names do not contain it.
+/// Default port, which is omitted from generated service names.
 const USUAL_PORT: u64 = 443;
 
 /// A stored `service-defaults` entry.
@@ -34,7 +35,7 @@ struct EgressServiceDestination {
     port: u64,
 }
 
-/// A host that is called, but that no service represents.
+/// An external host that was called and is not yet the destination of any service.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SuggestedHost {
     sources: BTreeSet<String>,
@@ -42,14 +43,15 @@ struct SuggestedHost {
     denied: u64,
 }
 
-/// The suggested entries, each with a comment about the calls that it is for.
+/// The suggested entries, each with a comment that describes the observed calls.
 pub(super) struct EgressSuggestion {
     entries: Vec<(String, Map<String, Value>)>,
     since: Option<u64>,
 }
 
 impl EgressSuggestion {
-    /// `stored` must contain all `service-defaults` entries. `only` limits the suggestion to one host.
+    /// Builds suggestions for the observed `calls`. `stored` must contain all `service-defaults` entries. `only` limits
+    /// the suggestions to one host.
     pub(super) fn new(
         calls: &[SuggestExternalCall],
         stored: &[EgressServiceDefaults],
@@ -94,7 +96,7 @@ impl EgressSuggestion {
         }
     }
 
-    /// The entries, which must not exist yet.
+    /// Returns the entries with a CAS index of 0, so that writing them cannot overwrite existing entries.
     pub(super) fn into_entries(self) -> Vec<SuggestedEntry> {
         let entries = self.entries.into_iter();
         entries
@@ -102,7 +104,7 @@ impl EgressSuggestion {
             .collect()
     }
 
-    /// The entries in HCL, with comments.
+    /// Renders the entries as HCL with comments.
     pub(super) fn text(&self) -> String {
         let since = self.since.map_or(String::new(), |since| {
             format!(" since {}", rfc3339(UnixMillis(since)))
@@ -126,7 +128,7 @@ fn stored_name(entry: &EgressServiceDefaults) -> String {
     name.key().to_ascii_lowercase()
 }
 
-/// The hosts and ports that services represent.
+/// Returns the hosts and ports that are already the destination of a service.
 fn known_hosts(stored: &[EgressServiceDefaults]) -> BTreeSet<(String, u64)> {
     let hosts = stored.iter().flat_map(|entry| {
         let port = entry.destination.port;
@@ -136,7 +138,7 @@ fn known_hosts(stored: &[EgressServiceDefaults]) -> BTreeSet<(String, u64)> {
     hosts.collect()
 }
 
-/// A name for the service of a host, such as `api-example-com`, that no other entry has.
+/// Generates an unused service name for a host, such as `api-example-com`.
 fn free_name(host: &str, port: u64, taken: &mut BTreeSet<String>) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let mut name: String = host.chars().map(letter).collect();
@@ -156,7 +158,7 @@ mod tests {
     use crate::intention::observed_calls::SuggestCallsResponse;
 
     #[test]
-    fn each_host_without_a_service_gets_one() {
+    fn suggests_service_for_each_unregistered_host() {
         let row = |source: &str, host: &str, port: u64, denied: u64| json!({"Source": source, "Host": host, "Port": port, "Passed": 1, "Denied": denied, "SinceMillis": 1_800_000_000_000_u64});
         let seen = json!({"Outside": [
             row("web", "api.example.com", 443, 0),

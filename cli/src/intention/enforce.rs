@@ -17,7 +17,7 @@ use crate::output;
 use crate::proxy_wait::ProxyWaitArgs;
 use crate::stored_record::decode_with_nulls;
 
-/// Key of the metadata that turns audit mode on.
+/// Metadata key that enables audit mode.
 const MODE: &str = "weft-mode";
 
 #[derive(clap::Args)]
@@ -46,14 +46,14 @@ struct EnforcedConfigEntry {
 }
 
 impl EnforcedConfigEntry {
-    /// Returns whether the mode was set.
+    /// Removes the audit mode key from the metadata. Returns `true` if the key was present.
     fn remove_mode(&mut self) -> bool {
         self.meta.remove(MODE).is_some()
     }
 }
 
 pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs) -> CliResult {
-    // The mesh entry is about all namespaces, and the user has named one.
+    // The mesh entry affects all namespaces, so reject the command if the user selected a specific namespace.
     if args.destination.is_none()
         && !is_default(client.namespace())
         && client.namespace() != WILDCARD
@@ -75,7 +75,7 @@ pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs
         .await?;
     let mut entry = match response.status {
         StatusCode::OK => decode_with_nulls(&response.json()?)?,
-        // Without the entry, the mesh is not in audit mode.
+        // If the `mesh` entry does not exist, the mesh is not in audit mode.
         StatusCode::NOT_FOUND if args.destination.is_none() => EnforcedConfigEntry::default(),
         StatusCode::NOT_FOUND => {
             let text = format!("there is no service-intentions entry for {name}");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_mode_is_removed() {
+    fn remove_mode_preserves_other_metadata() {
         let mut entry = json!({"Kind": "mesh", "Meta": {"weft-mode": "audit", "owner": "ops"}});
         assert!(remove_mode(&mut entry));
         assert_eq!(entry, json!({"Kind": "mesh", "Meta": {"owner": "ops"}}));

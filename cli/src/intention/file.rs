@@ -10,7 +10,7 @@ use crate::input::{closest_name, unknown_field};
 use crate::object_file;
 use crate::output::note;
 
-/// The fields that take effect if the source is in a peered cluster.
+/// Fields that are supported when the source is in a peered cluster.
 const PEER_FIELDS: [&str; 9] = [
     "SourceName",
     "SourceNS",
@@ -22,7 +22,7 @@ const PEER_FIELDS: [&str; 9] = [
     "Permissions",
     "Description",
 ];
-/// The fields that servers add, which a saved response contains.
+/// Server-generated fields, which may be present in a saved API response.
 const SERVER_FIELDS: [&str; 7] = [
     "ID",
     "Precedence",
@@ -32,7 +32,7 @@ const SERVER_FIELDS: [&str; 7] = [
     "CreateIndex",
     "ModifyIndex",
 ];
-/// The fields that would restrict an intention, so that ignoring them would allow too much.
+/// Fields that restrict an intention. Ignoring them would allow more traffic than intended.
 const NARROWING_FIELDS: [&str; 6] = [
     "JWT",
     "SourcePartition",
@@ -55,11 +55,12 @@ fn parse(intention: &Value) -> Result<IntentionWriteRequest, String> {
     IntentionWriteRequest::deserialize(intention).map_err(|error| error.to_string())
 }
 
-/// Returns warnings about the fields that the agent will not see. The agent reports unknown fields itself, but an
-/// intention with a peer reaches it only as a part of a config entry.
+/// Validates the fields and returns warnings for fields that will be ignored. The agent normally reports unknown fields
+/// itself. An intention with a peer is converted to a config entry first, so the agent never receives its unknown
+/// fields.
 fn check_fields(intention: &Value) -> Result<Vec<String>, String> {
     let fields = || intention.as_object().into_iter().flatten();
-    // These fields become query parameters, in which the agent cannot see their type.
+    // Check the types here, because these fields are sent as untyped query parameters.
     for name in [
         "SourceName",
         "SourceNS",
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_required_field_is_named() {
+    fn misspelled_required_field_is_reported_with_suggestion() {
         let error = check_fields(&json!({"SorceName": "web", "DestinationName": "db"}));
         assert_eq!(
             error.unwrap_err(),
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn no_field_of_an_intention_with_a_peer_is_dropped_silently() {
+    fn unsupported_fields_of_peer_intention_are_reported() {
         let with = |name: &str, value: Value| {
             check_fields(
                 &json!({"SourceName": "web", "SourcePeer": "west", "DestinationName": "db", name: value}),

@@ -1,5 +1,7 @@
-//! `weft intention create|check|match|get|list|delete`, compatible with `consul intention`; and `audit|suggest|enforce`, for
-//! intentions that only record what they would deny.
+//! `weft intention` commands.
+//!
+//! `create|check|match|get|list|delete` are compatible with `consul intention`. `audit|suggest|enforce` support audit
+//! mode, in which intentions record denials without enforcing them.
 
 mod audit;
 mod egress;
@@ -260,7 +262,8 @@ fn intention_from_arguments(
     Ok(intention)
 }
 
-/// Warns about a misspelled service. The source may be in a peered cluster, which has a catalog of its own.
+/// Warns if the source or destination is not in the catalog. A source in a peered cluster is not checked, because the
+/// peer has a separate catalog.
 async fn warn_if_unknown(client: &AgentHttpClient, intention: &IntentionWriteRequest) {
     let source = intention.source_key();
     let destination = intention.destination_key();
@@ -291,7 +294,7 @@ async fn create_one(
     };
     let body = Bytes::from(json!(intention).to_string());
     let wait: Vec<(&str, &str)> = args.wait.query().into_iter().collect();
-    // Only intentions with an id can have metadata.
+    // Metadata is only supported by the ID-based API, so use that API if metadata is set.
     let response = match known {
         _ if !intention.has_meta() => {
             let query = [&pair[..], &wait[..]].concat();
@@ -361,7 +364,7 @@ fn already_exists(source: &str, destination: &str) -> CliFailure {
     CliFailure::new(CliExit::Negative, text)
 }
 
-/// `web`, or `web (peer east)`.
+/// Formats a source as `web` or `web (peer east)`.
 fn source_label(key: &str, peer: &str) -> String {
     if peer.is_empty() {
         key.to_owned()
@@ -370,7 +373,7 @@ fn source_label(key: &str, peer: &str) -> String {
     }
 }
 
-/// The structured output of `intention check`: the response, and two of its headers.
+/// Structured output of `intention check`: the response body, plus the reason and index headers.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct IntentionCheckOutput<'a> {
@@ -414,7 +417,7 @@ async fn matching(client: AgentHttpClient, args: &IntentionMatchArgs) -> CliResu
     let by = if args.source { "source" } else { "destination" };
     let service = client.key(&args.service);
     let client = client.without_namespace();
-    // Without a namespace, the response would omit the sources in other ones.
+    // Always qualify the name. Otherwise, the response would omit sources in other namespaces.
     let name = ServiceName::parse(&service);
     let name = format!("{}/{}", name.namespace(), name.name());
     let query = [("by", by), ("name", name.as_str())];
@@ -434,7 +437,7 @@ async fn matching(client: AgentHttpClient, args: &IntentionMatchArgs) -> CliResu
 }
 
 impl IntentionPairArgs {
-    /// Replaces the names of the services by their keys. Returns the client for them.
+    /// Replaces the service names with namespace-qualified keys. Returns a client that sends no namespace parameter.
     fn use_keys(&mut self, client: &AgentHttpClient) -> AgentHttpClient {
         if let Some(destination) = &mut self.destination {
             self.source = client.key(&self.source);
@@ -447,7 +450,7 @@ impl IntentionPairArgs {
 /// API path and query parameters.
 type IntentionPath<'a> = (String, Vec<(&'a str, &'a str)>);
 
-/// The API path of an intention, by its two services or by its id.
+/// Returns the API path of an intention, identified either by source and destination or by ID.
 fn intention_path(args: &IntentionPairArgs) -> Result<IntentionPath<'_>, CliFailure> {
     match &args.destination {
         Some(destination) => Ok((
@@ -538,14 +541,16 @@ fn rows(intentions: &[IntentionApiRecord]) -> Vec<Vec<String>> {
     rows
 }
 
-/// The existing intention that the arguments probably mean. `None` if the intentions cannot be read.
+/// Returns the existing intention that is most similar to the arguments. Returns `None` if the intentions cannot be
+/// listed.
 async fn closest_pair(client: &AgentHttpClient, args: &IntentionPairArgs) -> Option<String> {
     let destination = args.destination.as_deref()?;
     let all = client.get_in_all_namespaces(BY_ID, &[]).await.ok()?;
     closest_among(&decode::<Vec<_>>(&all).ok()?, &args.source, destination)
 }
 
-/// Finds an intention in which one of the two services has a similar name, or else one in the opposite direction.
+/// Finds an intention that differs only by a typo in the source or destination. Falls back to an intention with source
+/// and destination swapped.
 fn closest_among(all: &[IntentionApiRecord], source: &str, destination: &str) -> Option<String> {
     let pairs: Vec<(String, String)> = all
         .iter()
@@ -584,7 +589,7 @@ async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResul
         sources::change(&client, destination, &args.wait, remove).await?
     } else {
         let (path, mut query) = intention_path(pair)?;
-        // The response to a deletion does not show whether the intention existed.
+        // Read the intention first, because the delete response does not indicate whether the intention existed.
         let stored = client.send(Method::GET, &path, &query, Bytes::new()).await;
         is_absent = stored.is_ok_and(|stored| stored.status == StatusCode::NOT_FOUND);
         query.extend(args.wait.query());
@@ -620,7 +625,7 @@ async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResul
     )
 }
 
-/// An intention without an action has permissions for HTTP requests.
+/// Returns the label for an action. An empty action means that the intention uses L7 permissions.
 const fn action_label(action: &str) -> &str {
     if action.is_empty() {
         "permissions"
@@ -644,14 +649,14 @@ mod tests {
     }
 
     #[test]
-    fn each_intention_is_a_row() {
+    fn intentions_are_rendered_as_table_rows() {
         let rows = rows(&intentions());
         assert_eq!(rows[1], ["web", "orders", "allow", "9"]);
         assert_eq!(rows[2], ["api (peer east)", "shop/db", "permissions", "9"]);
     }
 
     #[test]
-    fn a_misspelt_or_reversed_pair_gets_the_existing_intention() {
+    fn misspelled_or_reversed_pair_suggests_existing_intention() {
         let closest = |source, destination| closest_among(&intentions(), source, destination);
         for (source, destination) in [("wbe", "orders"), ("web", "order"), ("orders", "web")] {
             assert_eq!(

@@ -18,7 +18,7 @@ pub(super) struct SuggestMeshCall {
     pub(super) requests: u64,
     pub(super) since_millis: Option<u64>,
     pub(super) paths: Vec<SuggestRequestPath>,
-    /// The token lacks the permission to read the paths.
+    /// True if the token lacks permission to read the paths.
     pub(super) paths_hidden: bool,
 }
 

@@ -1,10 +1,11 @@
-//! The body of a request that writes an intention, from arguments or from a file.
+//! Request body for writing an intention, built from arguments or from a file.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use weft_proto::service_name::ServiceName;
 
-/// The command interprets only the names. The other fields stay as the user wrote them, and the agent validates them.
+/// Request body for writing an intention. The CLI interprets only the names. All other fields are passed through
+/// unchanged for the agent to validate.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct IntentionWriteRequest {
@@ -54,7 +55,7 @@ impl IntentionWriteRequest {
         }
     }
 
-    /// Separates names from their namespaces. A name without a namespace is in `selected`.
+    /// Splits qualified names into name and namespace fields. Unqualified names use the namespace `selected`.
     pub(crate) fn in_namespace(mut self, selected: &str) -> Self {
         let key = |namespace: &str, name: &str| match namespace {
             "" => service_key(selected, name),
@@ -66,7 +67,7 @@ impl IntentionWriteRequest {
         let destination = ServiceName::parse(&destination);
         source.name().clone_into(&mut self.source_name);
         destination.name().clone_into(&mut self.destination_name);
-        // Older agents and Consul have no namespaces.
+        // Omit the default namespace, because Consul and older agents do not support namespaces.
         if source.is_in_default() && destination.is_in_default() {
             self.source_namespace.clear();
             self.destination_namespace.clear();
@@ -92,12 +93,12 @@ impl IntentionWriteRequest {
     }
 }
 
-/// The name with its namespace, unless that is `default`.
+/// Returns `namespace/name`, or only `name` in the `default` namespace.
 pub(super) fn service_key(namespace: &str, name: &str) -> String {
     ServiceName::parse_in(namespace, name).key().into_owned()
 }
 
-/// In HCL and YAML, a name that consists of digits may be written without quotes.
+/// Deserializes a name from a string or a number. HCL and YAML allow numeric names without quotes.
 fn name_or_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     Ok(match Value::deserialize(deserializer)? {
         Value::String(text) => text,
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_get_their_namespace_and_other_fields_are_kept() {
+    fn namespaces_are_resolved_and_other_fields_are_preserved() {
         let written =
             json!({"SourceName": 7, "DestinationName": "mail/db", "Action": "deny", "JWT": null});
         let request = IntentionWriteRequest::deserialize(&written).unwrap();
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_namespace_is_not_sent() {
+    fn default_namespace_is_omitted_from_request() {
         let request = IntentionWriteRequest::new("default/web", "db", "allow");
         let expected = json!({"SourceName": "web", "DestinationName": "db", "SourceType": "consul", "Action": "allow"});
         assert_eq!(json!(request.in_namespace("default")), expected);

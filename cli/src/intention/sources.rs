@@ -1,4 +1,5 @@
-//! Intentions as the sources of a `service-intentions` entry. Intentions with a peer can be changed only there.
+//! Reads and edits the sources of a `service-intentions` entry. This is the only way to change an intention that has a
+//! peer.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -30,7 +31,7 @@ pub(super) struct NewIntentionSource<'a> {
 }
 
 impl NewIntentionSource<'_> {
-    /// The item of `Sources` for the service `key`, in an entry in the namespace `own`.
+    /// Builds the `Sources` item for the service `key`. `own` is the namespace of the containing entry.
     pub(super) fn named(&self, own: &str, key: &str) -> Value {
         let mut source = json!(self);
         set_reference(&mut source, own, ServiceName::parse(key));
@@ -38,7 +39,7 @@ impl NewIntentionSource<'_> {
     }
 }
 
-/// The sources of an entry; empty for other kinds of entries.
+/// Returns the sources of an entry, or an empty slice for other entry kinds.
 pub(crate) fn sources(entry: &Value) -> &[Value] {
     entry["Sources"].as_array().map_or(&[], Vec::as_slice)
 }
@@ -47,7 +48,7 @@ pub(crate) fn set_sources(entry: &mut Value, sources: Vec<Value>) {
     entry["Sources"] = sources.into();
 }
 
-/// The sources of a stored entry, without the fields that only servers may write.
+/// Returns the sources of a stored entry, without the fields that only servers may write.
 pub(crate) fn writable_sources(entry: &Value) -> Vec<Value> {
     let mut sources = sources(entry).to_vec();
     for source in sources.iter_mut().filter_map(Value::as_object_mut) {
@@ -56,13 +57,14 @@ pub(crate) fn writable_sources(entry: &Value) -> Vec<Value> {
     sources
 }
 
-/// Whether `source`, from an entry in the namespace `own`, is the service `key` of `peer`.
+/// Returns `true` if `source` refers to the service `key` in `peer`. `own` is the namespace of the containing entry.
 pub(super) fn is_source(own: &str, source: &Value, key: &str, peer: &str) -> bool {
     let source_peer = IntentionSourceFields::of(source).peer.unwrap_or_default();
     referenced_key(own, source).eq_ignore_ascii_case(key) && source_peer.eq_ignore_ascii_case(peer)
 }
 
-/// Changes the sources of a destination, unless its entry changes meanwhile.
+/// Applies `edit` to the sources of a destination. Uses check-and-set, so the write fails if the entry is modified
+/// concurrently.
 pub(super) async fn change(
     client: &AgentHttpClient,
     destination: &str,

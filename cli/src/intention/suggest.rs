@@ -56,7 +56,7 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
             .iter()
             .all(|wanted| row.destination.eq_ignore_ascii_case(wanted))
     });
-    // Without the paths, the suggestion would allow all of them.
+    // Fail if the paths are hidden, because the suggested intention would then allow every path.
     if let Some(row) = rows.clone().find(|row| args.l7 && row.paths_hidden) {
         let text = format!(
             "-l7 needs the paths of requests, and so a token with service:write on {:?}",
@@ -120,7 +120,7 @@ async fn apply(client: &AgentHttpClient, entries: &[SuggestedEntry]) -> CliResul
     for suggested in entries {
         let entry = Value::Object(suggested.entry.clone());
         let wait = ProxyWaitArgs::default();
-        // With its index, the write fails if the entry has changed since it was read.
+        // Use check-and-set, so that the write fails if the entry has changed since it was read.
         config_entry::put_entry(client, &entry, Some(suggested.index), &wait).await?;
         config_entry::print_change(client, &config_entry::entry_name(&entry), "written", None)?;
     }
@@ -130,7 +130,7 @@ async fn apply(client: &AgentHttpClient, entries: &[SuggestedEntry]) -> CliResul
     Ok(())
 }
 
-/// The entries in HCL, after a comment about the calls that they are for.
+/// Renders the entries as HCL, preceded by a comment that summarizes the observed calls.
 fn text(
     seen: &SuggestCallsResponse,
     calls: &[SeenCalls],
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_suggestion_names_the_calls_behind_it() {
+    fn suggestion_starts_with_summary_of_observed_calls() {
         let row = json!({"Source": "web", "Destination": "db", "Requests": 7, "SinceMillis": 1_800_000_000_000_u64});
         let seen: SuggestCallsResponse = decode(&json!({"Calls": [row]})).unwrap();
         let calls = [SeenCalls::read(&seen.calls[0]).unwrap()];

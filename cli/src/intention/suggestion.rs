@@ -1,6 +1,7 @@
-//! Computes the intentions that allow the observed calls under the default policy `deny`.
+//! Computes the intentions needed to allow the observed calls under the default policy `deny`.
 //!
-//! Stored entries are only extended, and an intention that denies a caller by name is never overridden. Performs no I/O.
+//! Stored entries are only extended, and an intention that explicitly denies a caller is never overridden. Performs no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,49 +21,52 @@ use super::observed_calls::SuggestMeshCall;
 use super::sources::{NewIntentionSource, is_source, set_sources, sources};
 use crate::service_names::{empty_entry, referenced_key};
 
-/// Requests of a pair of services from which their paths count as complete. With fewer, all requests are allowed.
+/// Minimum number of observed requests between two services before the observed paths are considered complete. Below
+/// this threshold, the suggestion allows all paths.
 const REQUESTS_MIN: u64 = 100;
-/// Methods that an intention can name.
+/// HTTP methods that an intention can match.
 const METHODS: [&str; 9] = [
     "CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE",
 ];
 /// Fields of a source that the servers compute.
 const COMPUTED: [&str; 2] = ["Precedence", "Type"];
 
-/// The calls of one service to another.
+/// The observed calls from one service to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SeenCalls {
     pub(super) source: String,
     pub(super) destination: String,
     pub(super) requests: u64,
-    /// Method, and the first two segments of the path. Empty if the service does not use HTTP, or if there are too many.
+    /// Method and first two path segments of the observed requests. Empty if the service does not use HTTP, or if there
+    /// are too many distinct paths.
     pub(super) paths: Vec<(String, String)>,
 }
 
-/// A `service-intentions` entry that allows more than the stored one.
+/// A suggested `service-intentions` entry that extends the stored entry.
 #[derive(Debug)]
 pub(super) struct SuggestedEntry {
     pub(super) entry: Map<String, Value>,
-    /// `ModifyIndex` of the stored entry; 0: there is none.
+    /// `ModifyIndex` of the stored entry, or 0 if the entry does not exist.
     pub(super) index: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct IntentionSuggestion {
-    /// By destination.
+    /// Suggested entries, sorted by destination.
     pub(super) entries: Vec<SuggestedEntry>,
-    /// Calls that stay denied, with the reason id: `web => db GET /admin: intention.deny`.
+    /// Calls that remain denied, with the reason ID, such as `web => db GET /admin: intention.deny`.
     pub(super) denied: Vec<String>,
 }
 
-/// Method and path prefix of a request (`None`: a connection), and the reason id.
+/// Method and path prefix of a denied request (`None` for a TCP connection), and the reason ID.
 type DeniedCall = (Option<(String, String)>, &'static str);
 
-/// The stored `service-intentions` entries by name in lower case, as received and parsed.
+/// The stored `service-intentions` entries in raw and parsed form, keyed by lowercase name.
 struct StoredEntries(BTreeMap<String, (Value, ParsedConfigEntry)>);
 
 impl SeenCalls {
-    /// Reads a row of the API; `None` if a service is unknown or may not be read, or if the caller has no certificate.
+    /// Converts a row of the API response. Returns `None` if either service is unknown or hidden by ACLs, or if the
+    /// caller has no certificate.
     pub(super) fn read(row: &SuggestMeshCall) -> Option<Self> {
         let is_known = |name: &str| !["", "hidden", UNPROVEN].contains(&name);
         let paths = row.paths.iter();
@@ -75,8 +79,8 @@ impl SeenCalls {
         })
     }
 
-    /// The calls that the entries deny under the default policy `deny`, with the reason id. A call without method and path is
-    /// a connection.
+    /// Returns the calls that `entries` deny under the default policy `deny`, each with its reason ID. TCP connections
+    /// have no method or path.
     fn denied(&self, entries: intention::IntentionEntries<'_>) -> Vec<DeniedCall> {
         let caller = CallingService::from_label(&self.source);
         if self.paths.is_empty() {
@@ -105,7 +109,8 @@ impl SeenCalls {
     }
 }
 
-/// Paths with this prefix: a prefix of two segments also stands for longer paths.
+/// Returns sample paths to evaluate for `prefix`. Observed paths are truncated to two segments, so a two-segment prefix
+/// also represents longer paths.
 fn possible_paths(prefix: &str) -> Vec<String> {
     let mut paths = vec![prefix.to_owned()];
     if prefix.matches('/').count() >= 2 {
@@ -132,7 +137,7 @@ impl StoredEntries {
         calls.denied(intention::entry_names(&calls.destination).map(|name| self.parsed(&name)))
     }
 
-    /// The permissions of a rule as they were received.
+    /// Returns the raw JSON permissions of a rule.
     fn permissions(&self, rule: &IntentionRule<'_>) -> Vec<Value> {
         let entry = self.0.get(&rule.entry.name.to_ascii_lowercase());
         let mut sources = entry.into_iter().flat_map(|(entry, _)| sources(entry));
@@ -145,19 +150,19 @@ impl StoredEntries {
         permissions.flatten().unwrap_or_default()
     }
 
-    /// Allows the calls in the entry of their destination, unless an intention denies them by name.
+    /// Extends the destination's entry to allow the calls, unless an intention explicitly denies the caller.
     fn allow(&mut self, calls: &SeenCalls, by_path: bool) -> Result<(), ConfigEntryError> {
         let caller = CallingService::from_label(&calls.source);
         let entries = intention::entry_names(&calls.destination).map(|name| self.parsed(&name));
         let rule = intention::rules(entries).find(|rule| rule.matches(caller));
-        // Such a denial names no caller, and its permissions are for others.
+        // Ignore an implied denial, because it does not name this caller and its permissions apply to other callers.
         let rule = rule.filter(|rule| !rule.is_implied);
         let mut permissions = Vec::new();
         if let Some(rule) = &rule {
             let is_named = !intention::is_wildcard(&rule.source.name);
             let has_permissions = matches!(rule.action(), IntentionAction::Requests(_));
             let is_denial = matches!(rule.action(), IntentionAction::Deny);
-            // Nothing can be added to permissions if the paths are not known.
+            // L7 permissions cannot be extended if no paths were observed.
             let is_fixed = has_permissions && calls.paths.is_empty();
             if rule.token.is_some() || is_fixed || (is_named && is_denial) {
                 return Ok(());
@@ -170,7 +175,7 @@ impl StoredEntries {
             ..NewIntentionSource::default()
         };
         if !permissions.is_empty() {
-            // The first permission that matches decides, so additional ones at the end overrule none.
+            // The first matching permission wins, so appending new permissions cannot override existing permissions.
             let unmatched = self.denied(calls).into_iter();
             let unmatched = unmatched.filter(|(_, reason)| *reason == "intention.default_deny");
             let unmatched: Vec<_> = unmatched.filter_map(|(request, _)| request).collect();
@@ -232,13 +237,13 @@ enum SuggestedPathMatch<'a> {
     PathPrefix(&'a str),
 }
 
-/// One permission for each path, with its methods.
+/// Builds one permission per observed path, restricted to the observed methods.
 fn seen_permissions(paths: &[(String, String)]) -> Vec<Value> {
     let mut methods: BTreeMap<(&str, bool), BTreeSet<&str>> = BTreeMap::new();
     for (method, prefix) in paths {
-        // As a prefix, a single slash would match every path.
+        // Match `/` exactly, because as a prefix it would match every path.
         let is_prefix = prefix != "/";
-        // `*` represents any id.
+        // `*` is a placeholder for an ID, so use the part of the path before it.
         let path = prefix.split('*').next().unwrap_or_default();
         methods.entry((path, is_prefix)).or_default().insert(method);
     }
@@ -256,8 +261,8 @@ fn seen_permissions(paths: &[(String, String)]) -> Vec<Value> {
     permissions.collect()
 }
 
-/// Suggests intentions for the calls. `stored` are all `service-intentions` entries. With `by_path`, they are limited to the
-/// paths and methods that were seen.
+/// Suggests intentions that allow `calls`. `stored` must contain all `service-intentions` entries. If `by_path` is
+/// true, the intentions allow only the observed paths and methods.
 pub(super) fn suggest(
     calls: &[SeenCalls],
     stored: &[Value],
@@ -298,7 +303,7 @@ pub(super) fn suggest(
     })
 }
 
-/// The entry as a user writes it.
+/// Returns the entry without the fields that the servers compute.
 fn without_computed(entry: &Value) -> Map<String, Value> {
     let mut sources = sources(entry).to_vec();
     for source in sources.iter_mut().filter_map(Value::as_object_mut) {
@@ -316,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_without_a_certificate_gets_no_intention() {
+    fn no_intention_is_suggested_for_caller_without_certificate() {
         let call = |source: &str| {
             weft_api::decode(&serde_json::json!({"Source": source, "Destination": "db"})).unwrap()
         };
@@ -324,7 +329,7 @@ mod tests {
         assert!(SeenCalls::read(&call(UNPROVEN)).is_none());
     }
 
-    /// `paths` such as `GET /a, PUT /b`.
+    /// Builds observed calls. `paths` has the form `GET /a, PUT /b`.
     fn seen(source: &str, destination: &str, requests: u64, paths: &str) -> SeenCalls {
         let paths = paths.split(", ").filter_map(|path| path.split_once(' '));
         SeenCalls {
@@ -342,7 +347,8 @@ mod tests {
             "CreateIndex": 5, "ModifyIndex": 7, "Hash": 9})
     }
 
-    /// Suggests, and checks that the entries allow all calls but the expected ones. Returns the sources by destination.
+    /// Runs `suggest` and asserts that the result allows all calls except `denied`. Returns the suggested sources,
+    /// keyed by destination.
     #[track_caller]
     fn check(
         calls: &[SeenCalls],
@@ -378,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn seen_calls_are_allowed_by_service() {
+    fn observed_calls_produce_service_level_intentions() {
         let calls = [
             seen("web", "db", 5_000, "GET /api/orders, PUT /"),
             seen("api", "db", 3, ""),
@@ -392,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_limit_the_intention_if_enough_requests_were_seen() {
+    fn intention_is_limited_to_observed_paths_given_enough_requests() {
         let calls = [
             seen(
                 "web",
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_keep_their_order() {
+    fn new_permissions_are_appended_after_existing_permissions() {
         let admin = json!({"Action": "deny", "HTTP": {"PathPrefix": "/admin"}});
         let health = json!({"Action": "allow", "HTTP": {"PathExact": "/health"}});
         let orders =
@@ -460,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_by_name_stays() {
+    fn explicit_denial_is_not_overridden() {
         let deny_web = stored(
             "db",
             json!([{"Name": "web", "Action": "deny"}, {"Name": "*", "Action": "deny"}]),
@@ -484,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_of_other_namespaces_are_named_with_theirs() {
+    fn suggested_sources_include_their_namespace() {
         let calls = [
             seen("shop/web", "shop/db", 5, ""),
             seen("web", "shop/db", 5, ""),
@@ -497,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn services_that_may_not_be_read_are_left_out() {
+    fn services_hidden_by_acls_are_skipped() {
         let row = |source: &str| {
             let row = json!({"Source": source, "Destination": "db", "Requests": 7, "Paths": [{"Method": "GET", "Prefix": "/a"}]});
             weft_api::decode::<SuggestMeshCall>(&row).unwrap()

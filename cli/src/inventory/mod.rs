@@ -1,4 +1,5 @@
-//! The nodes and services of a datacenter with their health, for `weft status`, `weft nodes` and `weft services list`.
+//! Fetches the nodes and services of a datacenter with their health. Used by `weft status`, `weft nodes` and `weft
+//! services list`.
 
 mod nodes;
 mod services;
@@ -18,9 +19,10 @@ const PATH: &str = "/v1/internal/ui/nodes";
 
 pub(crate) struct ClusterInventory {
     pub(crate) nodes: Vec<NodeHealthEntry>,
-    /// ACLs may have removed nodes or services.
+    /// True if ACLs may have filtered out nodes or services.
     pub(crate) is_filtered: bool,
-    /// A server without a leader has answered a stale read. Only a leader updates the health in the catalog.
+    /// True if the response came from a server that has no leader. Health status may be stale, because only the leader
+    /// updates it.
     pub(crate) is_outdated: bool,
 }
 
@@ -47,7 +49,8 @@ impl ClusterInventory {
         })
     }
 
-    /// The explanation for an empty list of proxies or calls, if ACLs may hide their services from the client's token.
+    /// Returns a notice that explains an empty list of proxies or calls, if ACLs may hide services from the client's
+    /// token.
     pub(crate) async fn hidden_services_notice(client: &AgentHttpClient) -> Option<String> {
         let is_filtered = Self::read(client)
             .await
@@ -59,7 +62,8 @@ impl ClusterInventory {
         })
     }
 
-    /// Notes on standard error that a listing is incomplete or outdated. [`crate::with_client`] explains an empty listing.
+    /// Prints a note to standard error if the listing is incomplete or stale. Empty listings are explained by
+    /// [`crate::with_client`].
     pub(crate) fn note_limitations(&self) {
         if self.is_outdated {
             note!(
@@ -72,7 +76,7 @@ impl ClusterInventory {
     }
 }
 
-/// A client for the namespace that was selected, and otherwise for all namespaces.
+/// Returns a client for the selected namespace, or for all namespaces if no namespace was selected.
 pub(crate) fn in_listed_namespaces(client: &AgentHttpClient) -> AgentHttpClient {
     if client.has_explicit_namespace() {
         client.clone()
@@ -81,7 +85,8 @@ pub(crate) fn in_listed_namespaces(client: &AgentHttpClient) -> AgentHttpClient 
     }
 }
 
-/// Three nodes: a server, a healthy client with `web` and a failing `db`, and a failed client with another `web`.
+/// Returns three test nodes: a server, a healthy client with `web` and a failing `db`, and a failed client with another
+/// `web`.
 #[cfg(test)]
 pub(crate) fn sample_nodes() -> Vec<NodeHealthEntry> {
     use serde_json::json;

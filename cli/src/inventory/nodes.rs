@@ -14,7 +14,7 @@ const MAINTENANCE_CHECK: &str = "_node_maintenance";
 /// The service that every server registers.
 const SERVER_SERVICE: &str = "consul";
 
-/// The health of a node, from best to worst. The checks of its services do not count.
+/// Health of a node, ordered from best to worst. Service checks are not considered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NodeCondition {
@@ -51,9 +51,9 @@ pub(crate) struct NodeSummary {
     /// `server`, `client`, or `external` for a node without an agent.
     pub(crate) role: &'static str,
     pub(crate) status: NodeCondition,
-    /// The name and the output of the worst check, unless all checks pass.
+    /// Name and output of the worst check, or `None` if all checks pass.
     pub(crate) problem: Option<String>,
-    /// The version of weft; unknown for nodes outside the queried agent's gossip pool.
+    /// The node's weft version. `None` for nodes outside the queried agent's gossip pool.
     pub(crate) version: Option<String>,
     pub(crate) healthy_instances: usize,
     pub(crate) total_instances: usize,
@@ -61,12 +61,12 @@ pub(crate) struct NodeSummary {
     pub(crate) meta: BTreeMap<String, String>,
 }
 
-/// The nodes, sorted by name.
+/// Summarizes the nodes, sorted by name.
 pub(crate) fn summarize_nodes(
     nodes: &[NodeHealthEntry],
     members: &[GossipMemberEntry],
 ) -> Vec<NodeSummary> {
-    // By id, because a node of another datacenter can have the name of a member.
+    // Match members by node ID, because a node in another datacenter may have the same name as a local member.
     let versions: BTreeMap<&str, &str> = members
         .iter()
         .filter_map(|member| Some((member.tag("id"), member.weft_version()?)))
@@ -134,7 +134,7 @@ mod tests {
     use crate::inventory::sample_nodes;
 
     #[test]
-    fn the_status_of_a_node_ignores_the_checks_of_its_services() {
+    fn node_status_ignores_service_checks() {
         let nodes = summarize_nodes(&sample_nodes(), &[]);
         let found: Vec<_> = nodes
             .iter()
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_checks_is_not_reported_as_healthy() {
+    fn node_without_checks_is_not_reported_as_healthy() {
         let external = summarize_node(&NodeHealthEntry::default(), None);
         assert_eq!(
             (external.role, external.status),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn maintenance_is_shown_with_its_reason() {
+    fn maintenance_status_includes_reason() {
         let mut node = sample_nodes().remove(0);
         node.checks.push(HealthCheckEntry {
             check_id: MAINTENANCE_CHECK.to_owned(),

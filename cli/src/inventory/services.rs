@@ -43,9 +43,9 @@ impl ServiceCondition {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ServiceOverview {
-    /// With its namespace, unless that is `default`.
+    /// Service name, qualified with its namespace unless the namespace is `default`.
     pub(crate) name: String,
-    /// Empty for an ordinary service.
+    /// Service kind. Empty for a regular service.
     pub(crate) kind: String,
     pub(crate) status: ServiceCondition,
     pub(crate) healthy_instances: usize,
@@ -85,10 +85,10 @@ pub(crate) struct InstanceSummary {
     pub(crate) id: String,
     pub(crate) node: String,
     pub(crate) address: String,
-    /// 0 for a service that only calls other services.
+    /// Service port, or 0 for a service that only makes outbound calls.
     pub(crate) port: u16,
     pub(crate) status: ServiceCondition,
-    /// The name and the output of the worst check, unless all checks pass.
+    /// Name and output of the worst check, or `None` if all checks pass.
     pub(crate) problem: Option<String>,
     pub(crate) has_sidecar: bool,
     pub(crate) tags: Vec<String>,
@@ -97,8 +97,8 @@ pub(crate) struct InstanceSummary {
     kind: String,
 }
 
-/// The services on these nodes, sorted by name. A sidecar's checks count for its instance. With `lists_sidecars`, sidecars
-/// are also services of their own.
+/// Summarizes the services on `nodes`, sorted by name. A sidecar's checks affect the health of its instance. If
+/// `lists_sidecars` is true, sidecars are also listed as separate services.
 pub(crate) fn summarize_services(
     nodes: &[NodeHealthEntry],
     lists_sidecars: bool,
@@ -131,7 +131,7 @@ pub(crate) fn summarize_services(
                     summarize_instance(node, sidecar, None),
                 );
             }
-            // A worker without a port has only its sidecar in the catalog.
+            // For a worker without a port, only the sidecar is registered in the catalog.
             if !instances
                 .iter()
                 .any(|instance| belongs_to(sidecar, instance))
@@ -155,7 +155,8 @@ pub(crate) fn summarize_services(
         .collect()
 }
 
-/// A proxy that names no instance belongs to those of its service on the same node.
+/// Returns `true` if `sidecar` is the proxy for `instance`. A sidecar without a destination ID matches all instances of
+/// its service on the same node.
 fn belongs_to(sidecar: &ServiceInstanceEntry, instance: &ServiceInstanceEntry) -> bool {
     let destination = &sidecar.proxy;
     let is_destination = if destination.destination_service_id.is_empty() {
@@ -177,7 +178,7 @@ fn summarize_instance(
         };
         check.service_id.is_empty() || is_of(instance) || sidecar.is_some_and(is_of)
     };
-    // A sidecar's check often only mirrors that of its instance or node, so these are reported first.
+    // On a tie, prefer node and instance checks, because a sidecar's check often just mirrors them.
     let worst = node.checks.iter().filter(applies).max_by_key(|check| {
         (
             ServiceCondition::of_check(check),
@@ -207,7 +208,8 @@ fn summarize_instance(
     }
 }
 
-/// The name of a check, with the first line of its output. A maintenance check has its reason in the notes instead.
+/// Formats a check's name and the first line of its output. Falls back to the notes, where a maintenance check stores
+/// its reason.
 pub(super) fn describe_check(check: &HealthCheckEntry) -> String {
     match check.output.lines().chain(check.notes.lines()).next() {
         Some(detail) => format!("{}: {detail}", check.name),
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_of_the_instance_and_of_its_node_count() {
+    fn instance_health_includes_instance_and_node_checks() {
         assert_eq!(
             overview(&sample_nodes(), false),
             [
@@ -255,14 +257,14 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_are_listed_only_on_request() {
+    fn sidecars_are_listed_when_requested() {
         let with_sidecars = overview(&sample_nodes(), true);
         assert!(with_sidecars.contains(&"web-sidecar-proxy healthy 1/1".to_owned()));
         assert_eq!(with_sidecars.len(), 6);
     }
 
     #[test]
-    fn a_failing_sidecar_makes_its_instance_unhealthy_but_a_warning_does_not() {
+    fn sidecar_check_status_propagates_to_instance() {
         for (status, expected) in [
             ("critical", "web critical 0/1"),
             ("warning", "web warning 1/1"),
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_does_not_apply_to_the_same_id_in_another_namespace() {
+    fn check_does_not_apply_to_same_id_in_other_namespace() {
         let mut node = sample_nodes().remove(1);
         node.services.push(ServiceInstanceEntry {
             id: "db".to_owned(),

@@ -1,6 +1,6 @@
 //! Acquires, watches and releases a lock or semaphore slot.
 //!
-//! Source: Consul docs, "Semaphore" (the document with the holders, its key, and the contenders' keys).
+//! See "Semaphore" in Consul's documentation for the key layout and the format of the holder list.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,27 +18,27 @@ use weft_api::kv::KvPairEntry;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
 
-/// Flags of a lock's key, which distinguish it from other keys.
+/// KV flags value that marks a key as a lock.
 const LOCK_FLAGS: &str = "3304740253564472344";
-/// Flags of a semaphore's keys.
+/// KV flags value that marks a key as part of a semaphore.
 const SEMAPHORE_FLAGS: &str = "16210313421097356768";
 /// Maximum wait time of a blocking query.
 const WATCH_WAIT: &str = "15s";
-/// Timeout of a blocking query: its wait time, the agent's jitter, and the network.
+/// Client-side timeout for a blocking query. Covers the wait time, the agent's jitter and network latency.
 const WATCH_LIMIT: Duration = Duration::from_secs(20);
 /// Timeout for releasing the lock, and for removing its key.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a refused attempt. During the lock delay, nothing changes that a watch could wait for.
+/// Delay before retrying a failed attempt. Polling is needed because the end of a lock delay does not trigger a watch.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// One contender for a lock or semaphore.
+/// A client that contends for a lock or semaphore slot.
 pub(super) struct LockContender<'a> {
     pub(super) client: &'a AgentHttpClient,
     pub(super) prefix: &'a str,
     pub(super) session: &'a str,
-    /// 1 for a lock, more for a semaphore.
+    /// Maximum number of holders: 1 for a lock, more for a semaphore.
     pub(super) limit: u32,
-    /// Failed watches in a row after which the lock counts as lost.
+    /// Number of consecutive failed watches to retry before the lock is considered lost.
     pub(super) retries: u32,
 }
 
@@ -56,7 +56,7 @@ struct SemaphoreDocument {
     holders: Option<SemaphoreHolders>,
 }
 
-/// An invalid limit must not hide the holders.
+/// Holder limit of a semaphore. Invalid values are tolerated, so that the holders can still be parsed.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum SemaphoreLimit {
@@ -64,7 +64,8 @@ enum SemaphoreLimit {
     Invalid(IgnoredAny),
 }
 
-/// The sessions that hold a slot. Consul writes a map from session to `true`; its guide for applications uses a list.
+/// The sessions that hold a slot. Consul writes a map from session ID to `true`, whereas Consul's semaphore tutorial
+/// uses a list.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum SemaphoreHolders {
@@ -170,7 +171,7 @@ impl LockContender<'_> {
         self.store(&holders, seen.pair.as_ref()).await
     }
 
-    /// The listed holders that still have a session, except this contender.
+    /// Returns the listed holders that still have a live session, excluding this contender.
     async fn holders(&self, pair: Option<&KvPairEntry>) -> Result<Vec<String>, CliFailure> {
         let Some(document) = pair.and_then(SemaphoreDocument::parse) else {
             return Ok(Vec::new());
@@ -276,7 +277,7 @@ impl LockContender<'_> {
         String::from_utf8_lossy(&document).contains(self.session)
     }
 
-    /// Removes the lock's key if it has no holder or contender. Returns whether it is gone.
+    /// Removes the lock's key if it has no holders, with a timeout. Returns `true` if the key no longer exists.
     pub(super) async fn remove_key_in_time(&self) -> bool {
         let gone = tokio::time::timeout(RELEASE_TIMEOUT, self.remove_unused()).await;
         gone.unwrap_or(false)
@@ -310,7 +311,7 @@ impl LockContender<'_> {
         !held && deleted.await
     }
 
-    /// Releases the lock immediately. If that fails, destroying the session releases it.
+    /// Tries to release the lock, with a timeout. On failure, the lock is released later when the session is destroyed.
     pub(super) async fn release_in_time(&self) {
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, self.release()).await;
     }
@@ -348,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holders_are_a_map_or_a_list() {
+    fn holders_are_parsed_from_map_or_list() {
         let holders = |text: &str| {
             let pair = KvPairEntry {
                 value: STANDARD.encode(text),

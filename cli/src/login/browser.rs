@@ -1,6 +1,7 @@
-//! Browser logins with OpenID Connect.
+//! Browser-based login with OpenID Connect.
 //!
-//! Listens on a local address for the provider's redirect, and accepts only the redirect of this login. See RFC 8252 §7.3.
+//! Listens on a local address for the provider's redirect, and accepts only the redirect that belongs to this login
+//! attempt. See RFC 8252 §7.3.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -27,11 +28,11 @@ use super::post;
 use crate::client::{AgentHttpClient, decode};
 use crate::failure::{CliExit, CliFailure};
 
-/// Time to log in at the provider. The servers forget a login after the same time.
+/// Timeout for completing the login at the provider. Pending logins expire on the servers after the same duration.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time for a browser to send the header of a request.
+/// Timeout for reading the request headers from a browser.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of connections from browsers. They also open some that they never use.
+/// Maximum number of concurrent browser connections. Browsers may open speculative connections that they never use.
 const CONNECTIONS_MAX: usize = 16;
 const CALLBACK_PATH: &str = "/oidc/callback";
 
@@ -42,7 +43,7 @@ struct OidcAuthUrlResponse {
     auth_url: String,
 }
 
-/// Lets the user log in at the provider, and returns the new token. `listen`: address for the browser's return.
+/// Runs the browser login flow and returns the new token. `listen` is the local address for the OIDC callback.
 pub(super) async fn log_in(
     client: &AgentHttpClient,
     method: &str,
@@ -79,9 +80,9 @@ pub(super) async fn log_in(
     })
 }
 
-/// Opens the address, if this machine has a desktop. Otherwise the user opens it.
+/// Tries to open `url` in a browser. Failures are ignored, because the user can open the URL manually.
 fn open_browser(url: &str) {
-    // Other addresses could start other programs.
+    // Only open HTTP(S) URLs, because other schemes could launch arbitrary programs.
     if url.starts_with("https://") || url.starts_with("http://") {
         let mut command = std::process::Command::new(weft_base::platform::URL_OPENER);
         command.arg(url).stdin(Stdio::null());
@@ -89,13 +90,13 @@ fn open_browser(url: &str) {
     }
 }
 
-/// The part of an address after the question mark.
+/// Returns the query string of a URL.
 fn query_of(url: &str) -> &str {
     let url = url.split('#').next().unwrap_or_default();
     url.split_once('?').map_or("", |(_, query)| query)
 }
 
-/// The value of a parameter in a query.
+/// Returns the decoded value of a query parameter.
 fn parameter(query: &str, name: &str) -> Option<String> {
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(key, _)| *key == name)?;
@@ -104,24 +105,24 @@ fn parameter(query: &str, name: &str) -> Option<String> {
     Some(decoded.into_owned())
 }
 
-/// A login that waits for the browser.
+/// A login that is waiting for the OIDC callback.
 struct PendingLogin<'a> {
     client: &'a AgentHttpClient,
     method: &'a str,
-    /// Shows the servers that this program has begun the login.
+    /// Client nonce, which proves to the servers that this process started the login.
     nonce: &'a str,
-    /// Shows this program that the browser returns from this login.
+    /// OAuth `state` value, used to verify that a callback belongs to this login.
     state: String,
 }
 
-/// A request of a browser to the local address.
+/// A browser request received by the callback listener.
 #[derive(Debug, PartialEq, Eq)]
 enum BrowserRequest {
-    /// The provider has accepted the user. Contains the code for the token.
+    /// The provider authenticated the user. Contains the authorization code.
     Accepted(String),
-    /// The provider has refused the login, with this reason.
+    /// The provider rejected the login. Contains the reason.
     Refused(String),
-    /// Not the return from this login.
+    /// The request is not the callback for this login.
     Unrelated,
 }
 
@@ -143,11 +144,11 @@ impl BrowserRequest {
     }
 }
 
-/// The result of a login, once the browser has returned.
+/// The result of a login after the callback was received.
 type LoginOutcome = Result<Value, CliFailure>;
 
 impl PendingLogin<'_> {
-    /// Serves browsers until one of them returns from the login.
+    /// Serves browser connections until the callback for this login arrives.
     async fn wait(&self, listener: &TcpListener) -> LoginOutcome {
         let mut connections = FuturesUnordered::new();
         loop {
@@ -168,7 +169,7 @@ impl PendingLogin<'_> {
         }
     }
 
-    /// Answers one request. Returns the outcome of the login if the request was the browser's return.
+    /// Serves one request. Returns the login outcome if the request was the OIDC callback.
     async fn serve(&self, stream: TcpStream) -> Option<LoginOutcome> {
         let outcome = RefCell::new(None);
         let login = self;
@@ -186,7 +187,7 @@ impl PendingLogin<'_> {
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service)
             .await;
-        // A browser that closes the connection early has still returned.
+        // Ignore connection errors, because the callback is valid even if the browser disconnects early.
         drop(served);
         outcome.into_inner()
     }
@@ -212,7 +213,7 @@ impl PendingLogin<'_> {
         (page(StatusCode::OK, text), Some(outcome))
     }
 
-    /// Exchanges the provider's code for a token.
+    /// Exchanges the authorization code for an ACL token.
     async fn finish(&self, code: &str) -> LoginOutcome {
         let state = &self.state;
         let nonce = self.nonce;
@@ -235,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_return_from_this_login_counts() {
+    fn callback_requires_matching_path_and_state() {
         let url = "https://id.example/auth?client_id=weft&state=a%2Fb+c&nonce=1#top";
         let state = parameter(query_of(url), "state").unwrap();
         assert_eq!(state, "a/b c");

@@ -19,7 +19,7 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat};
 use crate::with_client;
 
-/// Mode of missing directories above the file with the new token, as in Consul.
+/// Permissions for newly created parent directories of the token sink file, as in Consul.
 const SINK_DIRECTORY: u32 = 0o755;
 
 /// Log in with an auth method, and get a token
@@ -111,7 +111,7 @@ fn read_credential(file: &Path) -> Result<String, CliFailure> {
     }
 }
 
-/// Sends a step of a login.
+/// Sends a POST request that is part of the login flow.
 async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Value, CliFailure> {
     let body = Bytes::from(body.to_string());
     let response = client.send(Method::POST, path, &[], body).await;
@@ -120,7 +120,7 @@ async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Valu
         return response.json();
     }
     let failure = response.failure_of_status().context("Error logging in");
-    // The usual hint for status 403 is to send a token, which a login does not need.
+    // Replace the default hint for a 403, which suggests sending a token. Logins do not need a token.
     Err(match response.reason_id() {
         Some(reason) if response.status == StatusCode::FORBIDDEN => {
             failure.hint(format!("`weft explain {reason}` describes the cause"))
@@ -129,7 +129,7 @@ async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Valu
     })
 }
 
-/// Writes the secret ID of the new token to the file, or else to standard output.
+/// Writes the secret ID of the new token to `sink` if set, and to standard output otherwise.
 fn deliver(format: OutputFormat, sink: Option<&Path>, mut token: Value) -> CliResult {
     let secret = decode::<AclTokenRecord>(&token)?.secret_id;
     if let Some(sink) = sink {
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_new_token_is_written_for_its_owner_alone() {
+    fn token_sink_file_is_readable_only_by_owner() {
         let folder = tempfile::tempdir().unwrap();
         let sink = folder.path().join("new/token");
         let token = json!({"AccessorID": "a1", "SecretID": "s1"});
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_credential_is_not_sent() {
+    fn empty_bearer_token_file_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("jwt");
         std::fs::write(&file, " \n").unwrap();

@@ -1,4 +1,4 @@
-//! Requests to either cluster, each with a time limit.
+//! Helpers for sending requests with a timeout to either the Consul or the weft cluster.
 
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use super::responses::{ListedKey, TokenSummary};
 use crate::client::{AgentHttpClient, AgentResponse, QueryParameters};
 use crate::failure::{CliExit, CliFailure};
 
-/// Time for a response, including the wait of a blocking query.
+/// Response timeout, including the wait time of a blocking query.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
-/// Maximum number of lines in a list for the operator.
+/// Maximum number of items listed in a message to the operator.
 const LISTED_MAX: usize = 50;
-/// Parts of the errors with which Consul answers for a feature that is disabled, or that its version lacks. Most have status 500.
+/// Substrings of the errors that Consul returns when a feature is disabled or not supported by its version. Most of
+/// these errors use status 500.
 const ABSENT_FEATURE_ERRORS: [&str; 4] = [
     "ACL support disabled",
     "Connect must be enabled",
@@ -24,7 +25,7 @@ const ABSENT_FEATURE_ERRORS: [&str; 4] = [
     "invalid config entry kind",
 ];
 
-/// Sends a request with a time limit. `body`: `null` for none.
+/// Sends a request with a timeout. If `body` is `null`, the request has no body.
 pub(super) async fn send(
     client: &AgentHttpClient,
     method: Method,
@@ -58,7 +59,8 @@ pub(super) async fn send_bytes(
     })?
 }
 
-/// Whether a request failed only because the cluster does not have the feature, so that there is nothing to migrate.
+/// Returns `true` if a request failed because the feature is disabled or unsupported, which means that there is nothing
+/// to migrate.
 pub(super) fn is_feature_absent(response: &AgentResponse) -> bool {
     !response.status.is_success() && {
         let text = response.text();
@@ -68,7 +70,8 @@ pub(super) fn is_feature_absent(response: &AgentResponse) -> bool {
     }
 }
 
-/// The content of a successful response. Consul sends `null` for some empty lists.
+/// Deserializes a successful response. `null` yields the default value, because Consul sends `null` for some empty
+/// lists.
 pub(super) fn parse<T: DeserializeOwned + Default>(
     response: &AgentResponse,
 ) -> Result<T, CliFailure> {
@@ -109,7 +112,7 @@ pub(super) async fn get_with_index<T: DeserializeOwned + Default>(
     Ok((content, index_of(&response)))
 }
 
-/// Sends a change that must succeed.
+/// Sends a write request. Returns an error for any status other than 200.
 pub(super) async fn write(
     client: &AgentHttpClient,
     method: Method,
@@ -124,7 +127,8 @@ pub(super) async fn write(
     Ok(response)
 }
 
-/// Sends a change. Returns why the cluster refuses this one; an error concerns all requests.
+/// Sends a write request. Returns `Ok(Some(reason))` if the cluster rejects this particular write, and `Err` for
+/// failures that would affect all requests.
 pub(super) async fn change(
     client: &AgentHttpClient,
     method: Method,
@@ -145,7 +149,7 @@ pub(super) async fn change(
     }
 }
 
-/// The index of a response, from which a blocking query continues.
+/// Returns the `X-Consul-Index` of a response, for use in the next blocking query.
 pub(super) fn index_of(response: &AgentResponse) -> u64 {
     let index = response.headers.get("x-consul-index");
     index
@@ -153,7 +157,8 @@ pub(super) fn index_of(response: &AgentResponse) -> u64 {
         .unwrap_or_default()
 }
 
-/// Whether the cluster has ACLs. Errors: the token is not a management token, so that lists could be incomplete.
+/// Checks the client's permissions, and returns `true` if the cluster has ACLs enabled. Fails if the token is not a
+/// management token, because listings could then be incomplete.
 pub(super) async fn has_all_rights(
     client: &AgentHttpClient,
     cluster: &str,
@@ -181,7 +186,7 @@ pub(super) async fn has_all_rights(
     }
 }
 
-/// The client's own token; `None`: the cluster has no ACLs, or no such token.
+/// Fetches the client's token. Returns `None` if ACLs are disabled or the token does not exist.
 pub(super) async fn own_token(
     client: &AgentHttpClient,
 ) -> Result<Option<TokenSummary>, CliFailure> {
@@ -192,7 +197,7 @@ pub(super) async fn own_token(
     }
 }
 
-/// The key with this name, and the JSON in its value.
+/// Fetches a KV key and parses its value as JSON.
 pub(super) async fn json_key<T: DeserializeOwned>(
     client: &AgentHttpClient,
     name: &str,
@@ -203,12 +208,12 @@ pub(super) async fn json_key<T: DeserializeOwned>(
         .transpose()
 }
 
-/// The error of a step that has stopped before its first change.
+/// Builds the error for a migration step that was aborted before making any changes.
 pub(super) fn refusal(why: impl std::fmt::Display) -> CliFailure {
     CliFailure::new(CliExit::Negative, format!("{why}; nothing was changed"))
 }
 
-/// Errors: there are `obstacles`, which the message lists below `what`.
+/// Returns an error if `obstacles` is not empty. The message lists the obstacles under the heading `what`.
 pub(super) fn require_none(
     what: &str,
     obstacles: impl IntoIterator<Item = String>,

@@ -1,10 +1,11 @@
 //! Reads a snapshot archive of Consul 1.8 or later.
 //!
-//! It is a compressed tar file. Its `state.bin` has a header and then the records, each a type byte and a MessagePack value
-//! with the fields of the Go type.
+//! The archive is a compressed tar file. Its `state.bin` contains a header followed by records. Each record is a type
+//! byte and a MessagePack value with the fields of the corresponding Go type.
 //!
-//! This module only decodes the format; `import` selects the records.
-//! Source: Consul's `snapshot/archive.go`, `agent/consul/fsm/snapshot_ce.go`, and `MessageType` in `agent/structs`.
+//! This module only decodes the format. The `import` module selects the records.
+//!
+//! See Consul's `snapshot/archive.go`, `agent/consul/fsm/snapshot_ce.go`, and `MessageType` in `agent/structs`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -39,21 +40,21 @@ pub(super) const BINDING_RULE: u8 = 25;
 pub(super) const AUTH_METHOD: u8 = 27;
 pub(super) const FEDERATION_STATE: u8 = 30;
 pub(super) const PEERING: u8 = 35;
-/// Types of no use in another cluster: tombstones, coordinates, indexes, parts of writes, versions, virtual addresses, what
-/// belongs to peerings, and the resources of an experimental API.
+/// Record types that are skipped because they are useless in another cluster: tombstones, coordinates, indexes, chunks
+/// of partial writes, versions, virtual IPs, auxiliary peering data, and the resources of an experimental API.
 const INTERNAL: [u8; 12] = [5, 6, 11, 16, 29, 31, 32, 33, 34, 38, 40, 42];
-/// Consul Enterprise numbers its own types from here.
+/// Lowest record type number used by Consul Enterprise.
 const ENTERPRISE_MIN: u8 = 64;
 
 const STATE_MAX_BYTES: u64 = 4 << 30;
 const DEPTH_MAX: usize = 128;
-/// Seconds from the year 1, where Go's times begin, to 1970.
+/// Seconds between Go's zero time (year 1) and the Unix epoch.
 const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
 
-/// The records of an archive by their type, in JSON.
+/// The records of a snapshot archive as JSON, grouped by record type.
 pub(super) struct ConsulArchive {
     records: BTreeMap<u8, Vec<Value>>,
-    /// The highest index that a client of Consul can have seen.
+    /// The highest Raft index that any Consul client may have observed.
     pub(super) last_index: u64,
 }
 
@@ -64,7 +65,8 @@ struct ConsulStateHeader {
 }
 
 impl ConsulArchive {
-    /// Errors: why this is not a complete archive of Consul's community edition.
+    /// Reads and verifies a snapshot archive. Returns an error if the archive is incomplete or was not written by
+    /// Consul's community edition.
     pub(super) fn read(source: impl Read) -> Result<Self, String> {
         let state = verified_state(source).map_err(|why| {
             format!("the file is incomplete, or is not a snapshot archive ({why})")
@@ -107,7 +109,7 @@ impl ConsulArchive {
         })
     }
 
-    /// The types that were not taken, with their numbers of records.
+    /// Returns the type and count of the records that were not consumed by `take`.
     pub(super) fn remaining(&self) -> impl Iterator<Item = (u8, usize)> {
         self.records
             .iter()
@@ -127,7 +129,7 @@ fn verified_state(source: impl Read) -> io::Result<Vec<u8>> {
             _ => 0,
         };
     }
-    // The checksum of the compression is at the very end.
+    // Read to the end of the stream, so that the gzip checksum is verified.
     io::copy(
         &mut archive.into_inner().take(STATE_MAX_BYTES),
         &mut io::sink(),
@@ -149,7 +151,8 @@ fn next_value(rest: &mut &[u8]) -> Option<Value> {
     Some(nested_record(&value).unwrap_or_else(|| to_json(&value, "")))
 }
 
-/// Some Go types encode themselves as bytes that contain the record; a config entry has its kind before it.
+/// Decodes a record that is nested in a byte string, as written by Go types with a custom encoding. For a config entry,
+/// the kind precedes the record.
 fn nested_record(value: &rmpv::Value) -> Option<Value> {
     let mut rest = value.as_slice()?;
     let mut next = || rmpv::decode::read_value_with_max_depth(&mut rest, DEPTH_MAX).ok();
@@ -170,7 +173,8 @@ fn nested_record(value: &rmpv::Value) -> Option<Value> {
     Some(entry)
 }
 
-/// `field`: the name under which the value stands. The encoding does not tell texts from bytes and times.
+/// Converts a MessagePack value to JSON. `field` is the name of the field that holds the value. It is needed because
+/// the encoding does not distinguish strings from bytes and timestamps.
 fn to_json(value: &rmpv::Value, field: &str) -> Value {
     use rmpv::Value as Packed;
     match value {
@@ -181,7 +185,8 @@ fn to_json(value: &rmpv::Value, field: &str) -> Value {
             .map(Value::from)
             .or_else(|| number.as_i64().map(Value::from))
             .unwrap_or_default(),
-        // By its shortest text: as a double, 33.33 would get more digits.
+        // Convert through the shortest decimal string, because widening to `f64` would add spurious digits to values
+        // such as 33.33.
         Packed::F32(number) => number.to_string().parse().unwrap_or_default(),
         Packed::F64(number) => (*number).into(),
         Packed::String(_) | Packed::Binary(_) => {
@@ -211,7 +216,8 @@ fn to_json(value: &rmpv::Value, field: &str) -> Value {
     }
 }
 
-/// Go's binary form: a version, seconds, nanoseconds and the zone. `None`: the time is not set.
+/// Converts Go's binary time encoding (version, seconds, nanoseconds, zone) to RFC 3339. Returns `None` if the time is
+/// unset.
 fn time(bytes: &[u8]) -> Option<String> {
     let seconds =
         i64::from_be_bytes(bytes.get(1..9)?.try_into().ok()?).checked_sub(GO_EPOCH_SECONDS)?;
@@ -257,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_later_versions_are_read_or_counted() {
+    fn archive_reader_decodes_known_records_and_counts_unknown_types() {
         let year_2030 = [
             &[1][..],
             &(GO_EPOCH_SECONDS + 1_893_456_000).to_be_bytes(),
@@ -302,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_archive_and_one_of_consul_enterprise_are_refused() {
+    fn truncated_and_enterprise_archives_are_rejected() {
         let bytes = archive(&[(KEY, map([("Key", "a".into())]))]);
         for length in (0..1_600).step_by(50) {
             let why = ConsulArchive::read(&bytes[..length]).err().unwrap();
