@@ -366,7 +366,11 @@ fn summary(canary: &CanaryStatusEntry) -> String {
         }
         "running" => {
             let steps = canary.steps.len();
-            format!("{split} (step {} of {steps}){}", canary.step, waits(canary))
+            format!(
+                "{split} (step {} of {steps}){}",
+                canary.step,
+                wait_reason(canary)
+            )
         }
         "paused" => format!(
             "{split}; paused: `{}`",
@@ -377,7 +381,7 @@ fn summary(canary: &CanaryStatusEntry) -> String {
 }
 
 /// Describes what the canary is waiting for before the next step, such as `; waits for requests: 37 of 100`.
-fn waits(canary: &CanaryStatusEntry) -> String {
+fn wait_reason(canary: &CanaryStatusEntry) -> String {
     match canary.waits_for.as_str() {
         "requests" => {
             let requests = canary.current.as_ref().map_or(0, |step| step.new.requests);
@@ -435,15 +439,15 @@ mod tests {
 
     #[test]
     fn renders_summary_for_each_canary_state() {
-        let canary = |state: &str, waits: &str| {
+        let canary = |state: &str, wait_reason: &str| {
             let response = json!({"Service": "db", "Version": "v2", "Baseline": "v1", "State": state, "Share": 25, "Step": 2,
-                "Steps": [5, 25, 100], "MinRequests": 100, "WaitsFor": waits, "Message": "v2 has no healthy instance left",
+                "Steps": [5, 25, 100], "MinRequests": 100, "WaitsFor": wait_reason, "Message": "v2 has no healthy instance left",
                 "Checks": [{"Share": 5, "New": {"Requests": 120, "Errors": 0, "P99Millis": 12.5}}],
                 "Current": {"New": {"Requests": 37, "Errors": 1, "P99Millis": 9}, "Present": {"Requests": 111}}});
             decode::<CanaryStatusEntry>(&response).unwrap()
         };
         let split = "25 % of the requests to db go to v2, the others to v1";
-        for (state, waits, expected) in [
+        for (state, wait_reason, expected) in [
             ("running", "time", format!("{split} (step 2 of 3)")),
             (
                 "running",
@@ -461,7 +465,7 @@ mod tests {
                 "failed: v2 has no healthy instance left".to_owned(),
             ),
         ] {
-            assert_eq!(summary(&canary(state, waits)), expected);
+            assert_eq!(summary(&canary(state, wait_reason)), expected);
         }
         let rows = metric_rows(&canary("running", "time"));
         assert_eq!(rows[1][..4], ["5 %", "120", "0", "12ms"]);

@@ -82,12 +82,12 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
     if client.format() == OutputFormat::Json && !args.follow {
         return output::json(
             &page
-                .newest_last(oldest)
+                .in_chronological_order(oldest)
                 .map(|(_, json)| json.clone())
                 .collect(),
         );
     }
-    note_unknown(&page.response, index);
+    note_missing_history(&page.response, index);
     if client.format() == OutputFormat::Table {
         let mut header = row(["Index", "Time", "Kind", "Name", "Node", "By"]);
         header.extend(output::is_wide().then(|| "Accessor ID".to_owned()));
@@ -95,7 +95,7 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
         output::line(fixed_columns(&header, &WIDTHS))?;
     }
     loop {
-        for (change, json) in page.newest_last(oldest) {
+        for (change, json) in page.in_chronological_order(oldest) {
             let line = match client.format() {
                 OutputFormat::Json => output::stream_item(json),
                 OutputFormat::Table => fixed_columns(&cells(change, output::is_wide()), &WIDTHS),
@@ -142,7 +142,7 @@ impl ChangesPage {
     }
 
     /// Returns the changes made at or after `oldest_millis` in chronological order, each with its original JSON.
-    fn newest_last(
+    fn in_chronological_order(
         &self,
         oldest_millis: u64,
     ) -> impl Iterator<Item = (&RecentChangeEntry, &Value)> {
@@ -155,7 +155,7 @@ impl ChangesPage {
 }
 
 /// Prints a note if the server's history does not reach back to `index`.
-fn note_unknown(page: &RecentChangesResponse, index: Option<u64>) {
+fn note_missing_history(page: &RecentChangesResponse, index: Option<u64>) {
     let known_after = page.known_after;
     let is_missing = match index {
         Some(index) => index < known_after,
@@ -210,7 +210,7 @@ mod tests {
         };
         let page = json!({"Changes": [change(9, ""), change(7, "ops"), change(3, "")]});
         let page = ChangesPage::new(page).unwrap();
-        let changes: Vec<_> = page.newest_last(1_800_000_000_007).collect();
+        let changes: Vec<_> = page.in_chronological_order(1_800_000_000_007).collect();
         assert_eq!(changes[0].1, &change(7, "ops"));
         assert_eq!(
             cells(changes[0].0, true)[5..],

@@ -61,8 +61,8 @@ impl ChildProcess {
         command.envs(job.env.iter().copied());
         // Start the child in a new process group, so that signals also reach any processes spawned by a shell. A child
         // that reads from the terminal must remain in the foreground process group.
-        let apart = !matches!(job.input, ChildInput::Inherited);
-        if apart {
+        let has_own_group = !matches!(job.input, ChildInput::Inherited);
+        if has_own_group {
             platform::in_new_process_group(command.as_std_mut());
         }
         command.stdin(match job.input {
@@ -78,11 +78,11 @@ impl ChildProcess {
             // Ignore write errors, because the child may close its standard input before reading all data.
             tokio::spawn(async move { drop(stdin.write_all(&data).await) });
         }
-        let group = pid(&process).filter(|_| apart);
+        let group = pid(&process).filter(|_| has_own_group);
         Ok(Self {
             process,
             group,
-            receives_terminal_signals: !apart && std::io::stdin().is_terminal(),
+            receives_terminal_signals: !has_own_group && std::io::stdin().is_terminal(),
         })
     }
 
@@ -182,13 +182,16 @@ impl ForwardedSignals {
         Self::listen_with(&[])
     }
 
-    /// Like [`Self::listen`], but also listens for the signals in `further`.
-    pub(crate) fn listen_with(further: &[Signal]) -> Self {
-        let listening = FORWARDED_SIGNALS.iter().chain(further).filter_map(|one| {
-            // If the handler cannot be installed, the signal keeps its default action.
-            let stream = SignalListener::new(*one).ok()?;
-            Some((*one, stream))
-        });
+    /// Like [`Self::listen`], but also listens for the signals in `extra_signals`.
+    pub(crate) fn listen_with(extra_signals: &[Signal]) -> Self {
+        let listening = FORWARDED_SIGNALS
+            .iter()
+            .chain(extra_signals)
+            .filter_map(|one| {
+                // If the handler cannot be installed, the signal keeps its default action.
+                let stream = SignalListener::new(*one).ok()?;
+                Some((*one, stream))
+            });
         Self {
             streams: listening.collect(),
             deferred: None,

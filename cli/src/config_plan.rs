@@ -35,7 +35,7 @@ pub(super) struct ConfigPlanArgs {
 enum PlannedEntry {
     Valid(Box<ConfigDryRun>),
     /// The servers would reject the entry with this message.
-    Refused(String),
+    Rejected(String),
 }
 
 pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliResult {
@@ -51,13 +51,13 @@ pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliR
         let file = &args.files[written.input];
         let name = entry_name(&written.without_implied_name());
         let planned = plan_entry(&client, &written.entry, args.delete).await?;
-        refused += usize::from(matches!(planned, PlannedEntry::Refused(_)));
+        refused += usize::from(matches!(planned, PlannedEntry::Rejected(_)));
         if client.format() == OutputFormat::Table {
             output::bytes(text(&name, &planned).as_bytes())?;
         }
         plans.push(match planned {
             PlannedEntry::Valid(plan) => json!({"Entry": name, "File": file, "Plan": plan.json}),
-            PlannedEntry::Refused(why) => json!({"Entry": name, "File": file, "Error": why}),
+            PlannedEntry::Rejected(why) => json!({"Entry": name, "File": file, "Error": why}),
         });
     }
     if client.format() == OutputFormat::Json {
@@ -112,7 +112,7 @@ async fn plan_entry(
         return Ok(PlannedEntry::Valid(Box::new(plan)));
     }
     if is_refusal(&response) {
-        Ok(PlannedEntry::Refused(response.text()))
+        Ok(PlannedEntry::Rejected(response.text()))
     } else {
         Err(response.failure_of_status())
     }
@@ -122,7 +122,7 @@ async fn plan_entry(
 fn text(name: &str, planned: &PlannedEntry) -> String {
     let plan = match planned {
         PlannedEntry::Valid(plan) => plan,
-        PlannedEntry::Refused(why) => return format!("{name} would be refused: {}\n", why.trim()),
+        PlannedEntry::Rejected(why) => return format!("{name} would be refused: {}\n", why.trim()),
     };
     match effects(&plan.response).join("\n") {
         lines if lines.is_empty() => format!("{name}: no route and no permission would change\n"),
@@ -176,7 +176,7 @@ service-splitter/shop:
         let nothing = json!({"Valid": true, "Warnings": [], "Routes": [], "Decisions": []});
         let expected = "service-splitter/shop: no route and no permission would change\n";
         assert_eq!(shown(nothing), expected);
-        let refused = PlannedEntry::Refused("no subset v2\n".to_owned());
+        let refused = PlannedEntry::Rejected("no subset v2\n".to_owned());
         assert_eq!(
             text("a/b", &refused),
             "a/b would be refused: no subset v2\n"

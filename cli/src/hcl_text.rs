@@ -9,9 +9,9 @@ use weft_base::hcl_string;
 /// Maximum line length for printing a list or object inline.
 const LINE_CHARS_MAX: usize = 100;
 /// Indentation of a nested value.
-const STEP: usize = 2;
+const INDENT_WIDTH: usize = 2;
 /// Fields that are printed first, in this order. The remaining fields are sorted alphabetically.
-const FIRST: [&str; 3] = ["Kind", "Name", "Action"];
+const LEADING_FIELDS: [&str; 3] = ["Kind", "Name", "Action"];
 
 /// Formats a config entry as HCL, starting each field on a new line.
 pub(crate) fn entry(entry: &Map<String, Value>) -> String {
@@ -35,13 +35,13 @@ fn write(value: &Value, indent: usize, text: &mut String) {
         return;
     }
     let outer = " ".repeat(indent);
-    let inner = " ".repeat(indent + STEP);
+    let inner = " ".repeat(indent + INDENT_WIDTH);
     match value {
         Value::Array(items) => {
             text.push_str("[\n");
             for item in items {
                 text.push_str(&inner);
-                write(item, indent + STEP, text);
+                write(item, indent + INDENT_WIDTH, text);
                 text.push_str(",\n");
             }
             text.push_str(&format!("{outer}]"));
@@ -50,7 +50,7 @@ fn write(value: &Value, indent: usize, text: &mut String) {
             text.push_str("{\n");
             for (name, member) in sorted(members) {
                 text.push_str(&format!("{inner}{} = ", key(name)));
-                write(member, indent + STEP, text);
+                write(member, indent + INDENT_WIDTH, text);
                 text.push('\n');
             }
             text.push_str(&format!("{outer}}}"));
@@ -80,8 +80,8 @@ fn inline(value: &Value) -> String {
 
 fn sorted(members: &Map<String, Value>) -> Vec<(&String, &Value)> {
     let mut members: Vec<_> = members.iter().collect();
-    let rank = |name: &str| FIRST.iter().position(|first| *first == name);
-    members.sort_by_key(|(name, _)| (rank(name).unwrap_or(FIRST.len()), *name));
+    let rank = |name: &str| LEADING_FIELDS.iter().position(|first| *first == name);
+    members.sort_by_key(|(name, _)| (rank(name).unwrap_or(LEADING_FIELDS.len()), *name));
     members
 }
 

@@ -76,7 +76,7 @@ pub fn run(args: InitArgs) -> CliResult {
         acl: args.acl,
         https_port: args.https_port,
         force: args.force,
-        ..InitRequest::new(&directory, server_seats(&args.server)?)
+        ..InitRequest::new(&directory, parse_planned_servers(&args.server)?)
     };
     let summary = cluster::init(&request, SystemClock::new().wall())
         .map_err(|error| CliFailure::new(CliExit::Negative, format!("weft init: {error}")))?;
@@ -116,14 +116,14 @@ fn object(summary: &InitSummary, sink: Option<&Path>) -> Value {
     })
 }
 
-fn server_seats(servers: &[String]) -> Result<Vec<PlannedServer>, CliFailure> {
+fn parse_planned_servers(servers: &[String]) -> Result<Vec<PlannedServer>, CliFailure> {
     if servers.is_empty() {
         return Ok(vec![PlannedServer {
             name: super::agent_config::local_machine().host_name,
             address: None,
         }]);
     }
-    let seat = |text: &String| match text.split_once('=') {
+    let parse_server = |text: &String| match text.split_once('=') {
         None => Ok(PlannedServer {
             name: text.clone(),
             address: None,
@@ -140,7 +140,7 @@ fn server_seats(servers: &[String]) -> Result<Vec<PlannedServer>, CliFailure> {
             })
         }
     };
-    servers.iter().map(seat).collect()
+    servers.iter().map(parse_server).collect()
 }
 
 fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Path>) -> CliResult {

@@ -179,24 +179,24 @@ fn shown_key(key: &str) -> String {
 }
 
 /// Joins prefix and key with exactly one slash. A trailing slash on the key is preserved, because it marks a folder.
-fn joined(prefix: &str, key: &str) -> String {
+fn join_key(prefix: &str, key: &str) -> String {
     match without_leading_slash(prefix).trim_end_matches('/') {
         "" => without_leading_slash(key).to_owned(),
         prefix => format!("{prefix}/{}", key.trim_start_matches('/')),
     }
 }
 
-fn refused(why: impl fmt::Display) -> CliFailure {
+fn parse_failure(why: impl fmt::Display) -> CliFailure {
     CliFailure::new(CliExit::Negative, format!("Cannot unmarshal data: {why}"))
 }
 
 impl KvFile {
     /// Parses and validates a whole file. `prefix` is added to every key.
     fn parse(data: &[u8], prefix: &str) -> Result<Self, CliFailure> {
-        let text = decoded(data)?;
-        let items: Vec<&RawValue> =
-            serde_json::from_str(&text).map_err(|error| refused(unreadable(&text, &error)))?;
-        refuse_duplicate_keys(&text).map_err(refused)?;
+        let text = decode_text(data)?;
+        let items: Vec<&RawValue> = serde_json::from_str(&text)
+            .map_err(|error| parse_failure(describe_json_error(&text, &error)))?;
+        refuse_duplicate_keys(&text).map_err(parse_failure)?;
         let mut entries: Vec<KvFileEntry> = Vec::new();
         // Track the position and line of each key, and the first line on which each unknown field appears.
         let mut keys = BTreeMap::new();
@@ -208,7 +208,7 @@ impl KvFile {
             let offset = item.get().as_ptr().addr() - text.as_ptr().addr();
             line += text[counted..offset].matches('\n').count();
             counted = offset;
-            let in_line = |why: String| refused(format!("line {line}: {why}"));
+            let in_line = |why: String| parse_failure(format!("line {line}: {why}"));
             let (entry, unknown) = entry(item.get(), position + 1, prefix).map_err(in_line)?;
             let (first, first_line) = *keys.entry(entry.key.clone()).or_insert((position, line));
             if entries.get(first).is_some_and(|first| *first != entry) {
@@ -240,12 +240,12 @@ impl KvFile {
 }
 
 /// Decodes the data according to its byte order mark, defaulting to UTF-8.
-fn decoded(data: &[u8]) -> Result<String, CliFailure> {
+fn decode_text(data: &[u8]) -> Result<String, CliFailure> {
     let wide = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks::<2>();
         let units: Vec<u16> = units.iter().map(|unit| number(*unit)).collect();
         let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.ok_or_else(|| refused("it is damaged UTF-16; save it as UTF-8"))
+        text.ok_or_else(|| parse_failure("it is damaged UTF-16; save it as UTF-8"))
     };
     match data {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
@@ -255,7 +255,7 @@ fn decoded(data: &[u8]) -> Result<String, CliFailure> {
             Err(error) => {
                 let before = &rest[..error.valid_up_to()];
                 let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                Err(refused(format!(
+                Err(parse_failure(format!(
                     "line {line} is not UTF-8; save it as UTF-8"
                 )))
             }
@@ -264,7 +264,7 @@ fn decoded(data: &[u8]) -> Result<String, CliFailure> {
 }
 
 /// Describes why the input could not be parsed as a JSON list, quoting the offending line.
-fn unreadable(text: &str, error: &serde_json::Error) -> String {
+fn describe_json_error(text: &str, error: &serde_json::Error) -> String {
     const SHOWN: usize = 60;
     if text.trim().is_empty() {
         return "it is empty".to_owned();
@@ -317,16 +317,16 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
         }
     }
     // Describes the unknown field that is most likely a misspelling of the missing field.
-    let instead_of = |missing: &str| {
+    let likely_misspelling_of = |missing: &str| {
         let closest = unknown
             .iter()
             .find(|name| closest_name(name, &FIELDS) == Some(missing));
         Some(unknown_field(closest.or(unknown.first())?, &FIELDS))
     };
     let key = match key.unwrap_or_default() {
-        Value::String(key) if !without_leading_slash(&key).is_empty() => joined(prefix, &key),
+        Value::String(key) if !without_leading_slash(&key).is_empty() => join_key(prefix, &key),
         Value::Null | Value::String(_) => {
-            let other = instead_of("key").map(|other| format!(", but the {other}"));
+            let other = likely_misspelling_of("key").map(|other| format!(", but the {other}"));
             return Err(format!(
                 "entry {number} has no key{}",
                 other.unwrap_or_default()
@@ -341,7 +341,7 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
     };
     let shown = shown_key(&key);
     check_key(&key).map_err(|why| format!("the key \"{shown}\" {why}"))?;
-    let value = match (value, instead_of("value")) {
+    let value = match (value, likely_misspelling_of("value")) {
         // The unknown field may be a misspelled `value`, so fail instead of importing an empty value.
         (None, Some(other)) => return Err(format!("{shown} has no value, but the {other}")),
         (None | Some(Value::Null), _) => Vec::new(),
@@ -530,7 +530,7 @@ mod tests {
             ("/copy//", "/d/", "copy/d/"),
             ("/", "a", "a"),
         ] {
-            assert_eq!(joined(prefix, key), wanted, "{prefix:?} and {key:?}");
+            assert_eq!(join_key(prefix, key), wanted, "{prefix:?} and {key:?}");
         }
     }
 

@@ -26,11 +26,11 @@ const CHILD_FAILED_EXIT_CODE: u8 = 2;
 /// Session TTL. The session is renewed at half this interval.
 const SESSION_TTL: Duration = Duration::from_secs(15);
 /// Timeout for a session renewal. The next attempt uses a new connection.
-const RENEWAL_LIMIT: Duration = Duration::from_secs(4);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before retrying a failed session renewal.
-const RENEWAL_RETRY: Duration = Duration::from_secs(1);
+const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for destroying the session. If the request times out, the session is left to expire.
-const DESTROY_LIMIT: Duration = Duration::from_secs(10);
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Run a command while holding a lock
 #[derive(clap::Args)]
@@ -124,10 +124,10 @@ async fn lock(client: AgentHttpClient, args: &LockArgs) -> CliResult {
 async fn destroy_session(client: &AgentHttpClient, session: &str) -> CliResult {
     let path = format!("/v1/session/destroy/{session}");
     let destroying = client.put(&path, &[], "");
-    match tokio::time::timeout(DESTROY_LIMIT, destroying).await {
+    match tokio::time::timeout(DESTROY_TIMEOUT, destroying).await {
         Ok(destroyed) => destroyed.map(|_| ()),
         Err(_) => {
-            let limit = duration::format(DESTROY_LIMIT);
+            let limit = duration::format(DESTROY_TIMEOUT);
             let message = format!("the session was not destroyed within {limit}");
             Err(CliFailure::new(CliExit::Timeout, message)
                 .hint(format!("the session {session} expires by itself")))
@@ -162,7 +162,7 @@ async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
     loop {
         tokio::time::sleep(pause).await;
         let requested_at = Instant::now();
-        let limit = deadline.min(requested_at + RENEWAL_LIMIT);
+        let limit = deadline.min(requested_at + RENEWAL_TIMEOUT);
         let failure = match tokio::time::timeout_at(limit, client.put(&path, &[], "")).await {
             Ok(Ok(_)) => {
                 // Conservatively measure the TTL from when the request was sent.
@@ -174,7 +174,7 @@ async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
             Err(_) => CliFailure::new(CliExit::Timeout, "the session was not renewed in time"),
         };
         // Retry until the TTL expires, because the session remains valid during a leader election.
-        pause = RENEWAL_RETRY;
+        pause = RENEWAL_RETRY_DELAY;
         if Instant::now() + pause >= deadline {
             return failure;
         }

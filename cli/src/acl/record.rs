@@ -197,12 +197,12 @@ impl RecordTable {
         client: &AgentHttpClient,
         name: &str,
     ) -> Result<Value, CliFailure> {
-        let place = if self.id == RecordIdField::Name {
+        let path_suffix = if self.id == RecordIdField::Name {
             name.to_owned()
         } else {
             format!("name/{name}")
         };
-        match self.read(client, &place, &[]).await {
+        match self.read(client, &path_suffix, &[]).await {
             Err(failure) if failure.has_exit(CliExit::NotFound) => {
                 Err(with_closest(failure, self.closest(client, name).await))
             }
@@ -216,16 +216,16 @@ impl RecordTable {
         closest_listed(client, self.list, name).await
     }
 
-    /// Fetches a record. `place` is the suffix of the request path, usually the record's ID.
+    /// Fetches a record. `path_suffix` is the suffix of the request path, usually the record's ID.
     pub(crate) async fn read(
         &self,
         client: &AgentHttpClient,
-        place: &str,
+        path_suffix: &str,
         query: &[(&str, &str)],
     ) -> Result<Value, CliFailure> {
-        let path = format!("{}/{place}", self.one);
+        let path = format!("{}/{path_suffix}", self.one);
         let response = client.send(Method::GET, &path, query, Bytes::new()).await?;
-        let name = place.trim_start_matches("name/");
+        let name = path_suffix.trim_start_matches("name/");
         if response.status == StatusCode::NOT_FOUND {
             let text = format!("There is no {} {name:?}", self.noun);
             return Err(CliFailure::new(CliExit::NotFound, text));

@@ -21,7 +21,7 @@ const METHOD_WIDTH: usize = 15;
 /// Default width of the label column, used for lists and for records other than tokens and auth methods.
 const WIDTH: usize = 14;
 /// Number of spaces by which the lines below a heading are indented.
-const STEP: usize = 3;
+const INDENT_WIDTH: usize = 3;
 
 /// Builds aligned `name: value` lines.
 struct RecordText {
@@ -45,7 +45,7 @@ impl RecordText {
     fn entry(name: &str) -> Self {
         let mut lines = Self::new(WIDTH);
         lines.line(format_args!("{name}:"));
-        lines.indent = STEP;
+        lines.indent = INDENT_WIDTH;
         lines
     }
 
@@ -79,11 +79,11 @@ impl RecordText {
             return;
         }
         self.line(format_args!("{heading}:"));
-        self.indent += STEP;
+        self.indent += INDENT_WIDTH;
         for line in lines {
             self.line(line);
         }
-        self.indent -= STEP;
+        self.indent -= INDENT_WIDTH;
     }
 
     /// Writes the policies, roles and identities of a token or role.

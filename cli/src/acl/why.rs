@@ -29,7 +29,7 @@ pub(super) struct WhyArgs {
 
 /// The parsed arguments.
 #[derive(Debug, PartialEq, Eq)]
-struct AccessQuestion<'a> {
+struct AclWhyQuery<'a> {
     /// Accessor ID of the token to check. If `None`, the caller's token is checked.
     accessor: Option<&'a str>,
     action: &'a str,
@@ -63,7 +63,7 @@ struct AclWhyRule {
     rule: String,
 }
 
-impl<'a> AccessQuestion<'a> {
+impl<'a> AclWhyQuery<'a> {
     /// Parses `[TOKEN] ACTION [RESOURCE]`. With two arguments, the action is identified by its access level suffix,
     /// such as `:write`.
     fn parse(words: &'a [String]) -> Result<Self, CliFailure> {
@@ -95,11 +95,11 @@ fn is_action(word: &str) -> bool {
 }
 
 pub(super) fn run(args: &WhyArgs) -> CliResult {
-    let question = AccessQuestion::parse(&args.words)?;
+    let question = AclWhyQuery::parse(&args.words)?;
     with_client(&args.client, |client| explain(client, question))
 }
 
-async fn explain(client: AgentHttpClient, question: AccessQuestion<'_>) -> CliResult {
+async fn explain(client: AgentHttpClient, question: AclWhyQuery<'_>) -> CliResult {
     let accessor = match question.accessor {
         Some(beginning) => TOKENS.id_of(&client, beginning).await?,
         None => String::new(),
@@ -170,7 +170,7 @@ mod tests {
     fn parses_optional_token_and_resource_around_action() {
         let parse = |line: &str| -> String {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            match AccessQuestion::parse(&words) {
+            match AclWhyQuery::parse(&words) {
                 Ok(found) => format!(
                     "{} {} {}",
                     found.accessor.unwrap_or("-"),

@@ -79,7 +79,10 @@ impl EntryDiff {
                 .iter()
                 .filter_map(|FieldChange { path, old, new }| {
                     Some(
-                        match (old.as_ref().map(shortened), new.as_ref().map(shortened)) {
+                        match (
+                            old.as_ref().map(truncate_value),
+                            new.as_ref().map(truncate_value),
+                        ) {
                             (Some(old), Some(new)) => format!("  ~ {path}: {old} -> {new}"),
                             (Some(old), None) => format!("  - {path}: {old}"),
                             (None, new) => format!("  + {path}: {}", new?),
@@ -135,7 +138,7 @@ fn flatten(path: String, value: &Value, values: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn shortened(value: &Value) -> String {
+fn truncate_value(value: &Value) -> String {
     let text = value
         .as_str()
         .filter(|text| !text.contains('\n'))

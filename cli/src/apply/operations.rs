@@ -22,9 +22,9 @@ pub(super) struct PlannedWrites {
     pub(super) entries: BTreeMap<EntryKey, Option<Value>>,
     pub(super) warnings: Vec<String>,
     /// Descriptions of the removed items that may belong to other files.
-    pub(super) doubtful: Vec<String>,
+    pub(super) uncertain_removals: Vec<String>,
     /// Descriptions of the removed items for which ownership was inferred only from similar content.
-    pub(super) inferred: Vec<String>,
+    pub(super) inferred_removals: Vec<String>,
     /// True if an item was removed from the files but remains in the cluster because `-prune` is not set.
     pub(super) has_leftovers: bool,
 }
@@ -117,13 +117,13 @@ impl WritePlanner<'_> {
                 && !self.owners.is_own(&mark)
                 && !self.owners.marks.contains(&mark)
             {
-                self.writes.doubtful.push(format!(
+                self.writes.uncertain_removals.push(format!(
                     "{}; {key} in the files replaces all callers",
                     removal(&item, &mark)
                 ));
             }
         }
-        self.take_over(&ItemKey::of_entry(&entry), block, OwnerMark::of_entry(old))
+        self.claim_ownership(&ItemKey::of_entry(&entry), block, OwnerMark::of_entry(old))
             .set_on_entry(&mut entry);
         self.writes.entries.insert(key, Some(entry));
     }
@@ -151,7 +151,7 @@ impl WritePlanner<'_> {
                         self.set.label()
                     ));
                 }
-                merged.push(marked(block, &self.take_over(&item, block, previous)));
+                merged.push(marked(block, &self.claim_ownership(&item, block, previous)));
             } else if !self.is_pruned(&item, old, &source) {
                 merged.push(source);
             }
@@ -168,7 +168,7 @@ impl WritePlanner<'_> {
         };
         let is_entry_pruned = self.prunes
             && OwnerMark::of_entry(old).is_some_and(|mark| {
-                self.owners.is_own(&mark) || self.owners.relation(&mark) == OwnerRelation::Doubtful
+                self.owners.is_own(&mark) || self.owners.relation(&mark) == OwnerRelation::Uncertain
             });
         if is_entry_pruned {
             remove_marks(&mut entry);
@@ -179,7 +179,7 @@ impl WritePlanner<'_> {
     }
 
     /// Returns the ownership mark to write for a declared item, and warns if the owner changes.
-    fn take_over(
+    fn claim_ownership(
         &mut self,
         item: &ItemKey,
         block: &DeclaredBlock,
@@ -221,12 +221,12 @@ impl WritePlanner<'_> {
                 format!("{item} {effect}, but the file of its owner {mark} no longer exists")
             }
             (OwnerRelation::Unrelated | OwnerRelation::Removed, _)
-            | (OwnerRelation::Namesake, false) => return false,
+            | (OwnerRelation::SameNameElsewhere, false) => return false,
             (_, false) if is_anonymous => return false,
-            (OwnerRelation::Namesake, true) => {
+            (OwnerRelation::SameNameElsewhere, true) => {
                 format!("{item} is not pruned: it belongs to other files named {mark}")
             }
-            (OwnerRelation::Doubtful, false) if !self.owners.marks.contains(&mark) => {
+            (OwnerRelation::Uncertain, false) if !self.owners.marks.contains(&mark) => {
                 format!("{item} is not in these files and {effect}; it belongs to {mark}")
             }
             (_, false) => {
@@ -238,8 +238,12 @@ impl WritePlanner<'_> {
             ),
             (relation, true) => {
                 match relation {
-                    OwnerRelation::Doubtful => self.writes.doubtful.push(removal(item, &mark)),
-                    OwnerRelation::Similar => self.writes.inferred.push(removal(item, &mark)),
+                    OwnerRelation::Uncertain => {
+                        self.writes.uncertain_removals.push(removal(item, &mark))
+                    }
+                    OwnerRelation::Similar => {
+                        self.writes.inferred_removals.push(removal(item, &mark))
+                    }
                     _ => {}
                 }
                 return true;

@@ -181,9 +181,9 @@ pub(super) enum OwnerRelation {
     /// Probably the same files, based only on the file name and content.
     Similar,
     /// The name matches, but there is no evidence that the files are the same.
-    Doubtful,
+    Uncertain,
     /// A different set of files that has the same name and another location.
-    Namesake,
+    SameNameElsewhere,
     /// A differently named file in the same directory that has since been renamed or deleted.
     Removed,
     Unrelated,
@@ -233,7 +233,7 @@ impl<'a> SetOwnership<'a> {
             let may_adopt = repository(&input.location).is_none() && !groups.contains_key(&own);
             for (mark, applied) in &groups {
                 if let Some(relation) =
-                    recognize(set.is_named, &input.location, &items, mark, applied)
+                    match_owner(set.is_named, &input.location, &items, mark, applied)
                 {
                     recognized.insert(mark.clone(), relation);
                     if may_adopt && mark.location().is_some() && !items.is_disjoint(applied) {
@@ -278,12 +278,12 @@ impl<'a> SetOwnership<'a> {
             };
         }
         match self.marks.iter().find_map(|own| self.recognized.get(own)) {
-            _ if self.marks.contains(mark) || mark.location().is_none() => OwnerRelation::Doubtful,
+            _ if self.marks.contains(mark) || mark.location().is_none() => OwnerRelation::Uncertain,
             Some(relation) if is_removed => *relation,
             _ if self.is_known_location && !is_sibling && !self.set.is_named => {
-                OwnerRelation::Namesake
+                OwnerRelation::SameNameElsewhere
             }
-            _ => OwnerRelation::Doubtful,
+            _ => OwnerRelation::Uncertain,
         }
     }
 
@@ -298,7 +298,7 @@ impl<'a> SetOwnership<'a> {
 /// Determines whether the input at `location` is a new version of the files identified by `mark`. `items` are the items
 /// that the input declares, and `applied` are the stored items with that mark. Returns `None` if the input is not
 /// recognized.
-fn recognize(
+fn match_owner(
     is_named: bool,
     location: &str,
     items: &BTreeSet<ItemKey>,

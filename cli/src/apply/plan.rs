@@ -64,14 +64,16 @@ impl ApplyPlan {
         // If the change would deny live traffic, also require confirmation for removals that are based only on similar
         // content.
         if denies_traffic {
-            writes.doubtful.append(&mut writes.inferred);
+            writes
+                .uncertain_removals
+                .append(&mut writes.inferred_removals);
         }
         let heading = if declared.blocks.is_empty() {
             "The input is empty, so -prune would delete everything that was applied under this name:"
         } else {
             "This would delete what other files may have applied, because its origin or content does not match these files:"
         };
-        let risks = Vec::from_iter(listed(heading, &writes.doubtful));
+        let risks = Vec::from_iter(format_list(heading, &writes.uncertain_removals));
         let warnings = [writes.warnings, denied].concat();
         let mut plan = Self {
             operations,
@@ -117,7 +119,7 @@ impl ApplyPlan {
                 None => self.errors.push(text),
             }
         }
-        self.risks.extend(listed(
+        self.risks.extend(format_list(
             "This would detach routes that are not in the files:",
             &detached,
         ));
@@ -134,7 +136,7 @@ impl ApplyPlan {
     }
 }
 
-fn listed(heading: &str, items: &[String]) -> Option<String> {
+fn format_list(heading: &str, items: &[String]) -> Option<String> {
     let mut lines = vec![heading.to_owned()];
     lines.extend(items.iter().take(LISTED_MAX).cloned());
     lines.extend(

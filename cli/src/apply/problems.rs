@@ -92,7 +92,7 @@ impl ProblemList {
 
 /// A field of a config entry, possibly nested.
 struct SourceField<'a> {
-    /// Path of the field as normalized by [`folded`], such as `routes[1].match.http`.
+    /// Path of the field as normalized by [`normalize_path`], such as `routes[1].match.http`.
     path: String,
     entry: &'a HclEntry,
 }
@@ -132,11 +132,11 @@ fn named_field<'a>(message: &str, fields: &[SourceField<'a>]) -> Option<&'a HclE
         .iter()
         .find_map(|phrase| message.find(phrase));
     let message = &message[..end.unwrap_or(message.len())];
-    let words = folded(message);
+    let words = normalize_path(message);
     let words: Vec<_> = words.split([' ', '"', '\'', ':', ',']).collect();
     let scored = fields.iter().rev().filter_map(|field| {
         let has_path = words.contains(&&*field.path);
-        let has_key = words.contains(&&*folded(&field.entry.key));
+        let has_key = words.contains(&&*normalize_path(&field.entry.key));
         let has_value = matches!(&field.entry.node.value, HclValue::Text(text) if message.contains(&format!("{text:?}")));
         let score = 2 * u8::from(has_path) + 2 * u8::from(has_value) + u8::from(has_key && !has_path);
         (score > 0).then_some(((score, field.path.matches('.').count()), field.entry))
@@ -177,7 +177,7 @@ pub(super) fn describe(problem: &AgentConfigProblem) -> String {
     let Some(span) = &problem.span else {
         return problem.to_string();
     };
-    let text = folded(&span.source.text);
+    let text = normalize_path(&span.source.text);
     if !text.contains("private key") && !text.contains("hmackey") {
         return problem.to_string();
     }
@@ -198,7 +198,7 @@ pub(super) fn position(span: &SourceSpan) -> String {
 fn fields<'a>(node: &'a HclNode, prefix: &str) -> Vec<SourceField<'a>> {
     let mut all = Vec::new();
     for entry in node.members() {
-        let path = folded(&format!("{prefix}{}", excerpt(&entry.key)));
+        let path = normalize_path(&format!("{prefix}{}", excerpt(&entry.key)));
         if path.len() <= PATH_BYTES_MAX {
             for (at, item) in entry.node.items().iter().enumerate() {
                 all.extend(fields(item, &format!("{path}[{at}].")));
@@ -211,7 +211,7 @@ fn fields<'a>(node: &'a HclNode, prefix: &str) -> Vec<SourceField<'a>> {
 
 /// Normalizes a field path for comparison. Removes case, underscores and `[0]`, because a single block is equivalent to
 /// a one-element list.
-fn folded(text: &str) -> String {
+fn normalize_path(text: &str) -> String {
     text.to_ascii_lowercase()
         .replace('_', "")
         .replace("[0]", "")

@@ -58,7 +58,11 @@ impl FakeCluster {
     /// Plans the changes and applies them, unless they require confirmation.
     fn apply(&mut self, set: &AppliedSet, text: &str, prunes: bool) -> PlannedWrites {
         let writes = PlannedWrites::new(&read(text).unwrap(), &self.0, set, prunes);
-        for (key, entry) in writes.entries.iter().filter(|_| writes.doubtful.is_empty()) {
+        for (key, entry) in writes
+            .entries
+            .iter()
+            .filter(|_| writes.uncertain_removals.is_empty())
+        {
             self.0.remove(key);
             self.0.extend(
                 entry
@@ -220,7 +224,7 @@ fn prune_requires_confirmation_unless_files_are_recognized() {
         let mut items = cluster.0.values().flat_map(ItemKey::all_in);
         let is_gone = !items.any(|(key, _)| key.to_string() == "intention web => api");
         assert_eq!(
-            (is_gone, writes.doubtful.is_empty()),
+            (is_gone, writes.uncertain_removals.is_empty()),
             (is_pruned, is_pruned),
             "{second}: {text}"
         );
@@ -235,7 +239,7 @@ fn explicit_name_allows_pruning_related_input_from_any_location() {
     };
     for (text, is_pruned) in [("intention web db {}", true), (BLOG, false), ("", false)] {
         let writes = FakeCluster::with("/shop/mesh.hcl", SHOP).apply(&named, text, true);
-        assert_eq!(writes.doubtful.is_empty(), is_pruned, "{text}");
+        assert_eq!(writes.uncertain_removals.is_empty(), is_pruned, "{text}");
     }
 }
 
@@ -249,12 +253,12 @@ fn prune_ignores_other_teams_file_with_same_name() {
     cluster.apply(&from("/another-checkout/mesh.hcl"), SHOP, true);
     assert_eq!(cluster.0, before);
     for rewritten in ["intention news feed {}", ""] {
-        let doubtful = cluster
+        let uncertain_removals = cluster
             .apply(&from("/blog/mesh.hcl"), rewritten, true)
-            .doubtful;
+            .uncertain_removals;
         assert!(
-            matches!(&doubtful[..], [own] if own.contains("blog => api")),
-            "{doubtful:?}"
+            matches!(&uncertain_removals[..], [own] if own.contains("blog => api")),
+            "{uncertain_removals:?}"
         );
     }
     cluster.apply(&from("/shop/mesh.hcl"), API, true);
@@ -295,7 +299,7 @@ fn replacing_or_pruning_entry_protects_callers_of_other_owners() {
     assert_eq!(
         cluster
             .apply(&from("/shop/mesh.hcl"), &whole, false)
-            .doubtful
+            .uncertain_removals
             .len(),
         1
     );

@@ -130,7 +130,7 @@ impl EntryReader<'_> {
     fn document(&mut self, node: &HclNode) {
         if node.as_object().is_none() {
             let message = format!("expected a config entry, found {}", node.type_name());
-            self.refuse(&node.span, message);
+            self.report_error(&node.span, message);
         } else if let Some(items) = resource::list_items(node) {
             items.iter().for_each(|item| self.document(item));
         } else if node.member("apiVersion").is_some() {
@@ -143,7 +143,7 @@ impl EntryReader<'_> {
                 self.entry(kind, &name, node, &header.span);
             }
         } else if let Some(header) = node.member("SourceName") {
-            self.intention_of_api(node, &header.span);
+            self.read_api_intention(node, &header.span);
         } else if let Some(name) = node.member("Name") {
             let misspelt = node
                 .members()
@@ -220,8 +220,8 @@ impl EntryReader<'_> {
             let example = kind.fixed_name().unwrap_or("NAME");
             let usage = format!("{key} needs a name: {key} \"{example}\" {{ … }}");
             for (label, body) in self.labelled(node, &usage) {
-                self.check_agrees_with_label(body, "Kind", kind.as_str());
-                self.check_agrees_with_label(body, "Name", &label.key);
+                self.check_matches_label(body, "Kind", kind.as_str());
+                self.check_matches_label(body, "Name", &label.key);
                 self.entry(kind, &label.key, body, &body.span);
             }
             return;
@@ -229,7 +229,7 @@ impl EntryReader<'_> {
         let usage = "intention needs two names: intention \"SOURCE\" \"DESTINATION\" { … }";
         for (source, destinations) in self.labelled(node, usage) {
             for (destination, body) in self.labelled(destinations, usage) {
-                self.check_agrees_with_label(body, "Name", &source.key);
+                self.check_matches_label(body, "Name", &source.key);
                 let body = self.resolve(body, source_schema());
                 let namespace = self.text(&body, "Namespace").unwrap_or_default();
                 let names = [source, destination].map(|name| with_namespace(&namespace, &name.key));
@@ -249,7 +249,7 @@ impl EntryReader<'_> {
                 .flat_map(|label| label.node.items().iter().map(move |body| (label, body)))
                 .collect();
             if blocks.is_empty() || blocks.iter().any(|(_, body)| body.as_object().is_none()) {
-                self.refuse(&group.span, usage);
+                self.report_error(&group.span, usage);
             } else {
                 all.extend(blocks);
             }
@@ -259,7 +259,7 @@ impl EntryReader<'_> {
 
     /// Reports an error if `field` in the block's body differs from `label`. The block header determines the kind and
     /// name, so a conflicting value would otherwise be silently ignored.
-    fn check_agrees_with_label(&mut self, body: &HclNode, field: &str, label: &str) {
+    fn check_matches_label(&mut self, body: &HclNode, field: &str, label: &str) {
         if let Some(entry) = body.member(field)
             && let Some(value) = self.text(body, field)
             && value != label
@@ -319,7 +319,7 @@ impl EntryReader<'_> {
     }
 
     /// Reads an intention in the format used by `/v1/connect/intentions`.
-    fn intention_of_api(&mut self, node: &HclNode, span: &SourceSpan) {
+    fn read_api_intention(&mut self, node: &HclNode, span: &SourceSpan) {
         const NAME_FIELDS: [&str; 4] =
             ["SourceNS", "SourceName", "DestinationNS", "DestinationName"];
         let body = self.resolve(node, source_schema());
@@ -329,7 +329,7 @@ impl EntryReader<'_> {
             with_namespace(&source_namespace, &source),
             with_namespace(&destination_namespace, &destination),
         ];
-        self.check_agrees_with_label(&body, "Name", &source);
+        self.check_matches_label(&body, "Name", &source);
         let mut fields = fields_except(&body, &NAME_FIELDS);
         for (written, field) in [("SourcePeer", "Peer"), ("SourceType", "Type")] {
             if let Some(entry) = body.member(written) {
@@ -385,7 +385,7 @@ impl EntryReader<'_> {
             .ok()
     }
 
-    fn refuse(&mut self, span: &SourceSpan, message: impl Into<String>) {
+    fn report_error(&mut self, span: &SourceSpan, message: impl Into<String>) {
         self.problems
             .push(AgentConfigProblem::new(ProblemCode::BadValue, message).at(span));
     }

@@ -42,13 +42,13 @@ use super::output::OutputFormat;
 pub type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// Maximum size of a buffered response body. Snapshots are streamed, so the limit does not apply to them.
-const ANSWER_MAX_BYTES: usize = 1 << 30;
+const RESPONSE_MAX_BYTES: usize = 1 << 30;
 /// Maximum number of bytes to read from the body of an error response.
-const REFUSAL_MAX_BYTES: usize = 1 << 20;
+const ERROR_BODY_MAX_BYTES: usize = 1 << 20;
 /// Timeout for connecting to an agent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Error message returned while the cluster has no leader.
-const LEADERLESS: &str = "No cluster leader";
+const NO_LEADER_MESSAGE: &str = "No cluster leader";
 /// Prefix of the error message for an endpoint that the agent or its server does not support.
 const UNKNOWN_PATH: &str = "Invalid URL path";
 /// Characters to escape in query parameters: everything except the unreserved characters of RFC 3986.
@@ -280,7 +280,7 @@ impl AgentHttpClient {
             .stream(method, path, query, complete_body(body))
             .await?;
         let (parts, body) = response.into_parts();
-        let collected = http_body_util::Limited::new(body, ANSWER_MAX_BYTES)
+        let collected = http_body_util::Limited::new(body, RESPONSE_MAX_BYTES)
             .collect()
             .await;
         let body = collected
@@ -314,7 +314,7 @@ impl AgentHttpClient {
         if parts.status.is_success() {
             return Ok(body);
         }
-        let text = http_body_util::Limited::new(body, REFUSAL_MAX_BYTES);
+        let text = http_body_util::Limited::new(body, ERROR_BODY_MAX_BYTES);
         // Ignore errors while reading the body, because the status is still worth reporting.
         let text = text.collect().await.map(|all| all.to_bytes());
         let text = String::from_utf8_lossy(&text.unwrap_or_default())
@@ -520,7 +520,7 @@ impl AgentResponse {
 /// included a token.
 fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
     let exit = match status {
-        _ if text.contains(LEADERLESS) => CliExit::Unreachable,
+        _ if text.contains(NO_LEADER_MESSAGE) => CliExit::Unreachable,
         StatusCode::NOT_FOUND => CliExit::NotFound,
         StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => CliExit::Denied,
         StatusCode::CONFLICT => CliExit::Conflict,
@@ -547,16 +547,16 @@ fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
         exit,
         format!("the agent answered {}: {shown}", status.as_u16()),
     );
-    match remedy(status, text, sent_token) {
+    match error_hint(status, text, sent_token) {
         Some(hint) => failure.hint(hint),
         None => failure,
     }
 }
 
 /// Returns a hint for known errors if the message does not already include advice.
-fn remedy(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static str> {
+fn error_hint(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static str> {
     let denied = status == StatusCode::FORBIDDEN;
-    if text.contains(LEADERLESS) {
+    if text.contains(NO_LEADER_MESSAGE) {
         Some(
             "-stale reads without a leader; weft operator raft list-peers -stale shows the servers",
         )
@@ -612,15 +612,18 @@ mod tests {
     #[test]
     fn unknown_endpoint_error_suggests_upgrade() {
         let text = "Invalid URL path: not a recognized HTTP API endpoint";
-        let hint = remedy(StatusCode::NOT_FOUND, text, true);
+        let hint = error_hint(StatusCode::NOT_FOUND, text, true);
         assert!(hint.unwrap_or_default().contains("upgrade all servers"));
-        assert_eq!(remedy(StatusCode::NOT_FOUND, "no such canary", true), None);
+        assert_eq!(
+            error_hint(StatusCode::NOT_FOUND, "no such canary", true),
+            None
+        );
     }
 
     #[test]
     fn denied_request_without_token_suggests_setting_token() {
         let denied = |text, sent_token| {
-            let hint = remedy(StatusCode::FORBIDDEN, text, sent_token);
+            let hint = error_hint(StatusCode::FORBIDDEN, text, sent_token);
             hint.unwrap_or_default()
         };
         assert!(denied("Permission denied", false).contains("export CONSUL_HTTP_TOKEN="));

@@ -124,7 +124,7 @@ impl ClientSettings {
         args: &ClientArgs,
         env: EnvironmentLookup<'_>,
     ) -> Result<Self, CliFailure> {
-        let twin = |name: &str| env_variable(env, name).map(|(_, value)| value);
+        let env_value = |name: &str| env_variable(env, name).map(|(_, value)| value);
         let (source, address) = match &args.http_addr {
             Some(address) => (
                 "the address on the command line".to_owned(),
@@ -134,8 +134,9 @@ impl ClientSettings {
                 .unwrap_or_else(|| (String::new(), "127.0.0.1:8500".to_owned())),
         };
         let ssl = env_bool(env, "HTTP_SSL")?.unwrap_or(false);
-        let path =
-            |flag: &Option<PathBuf>, name| flag.clone().or_else(|| twin(name).map(PathBuf::from));
+        let path = |flag: &Option<PathBuf>, name| {
+            flag.clone().or_else(|| env_value(name).map(PathBuf::from))
+        };
         let files = TlsFiles {
             ca_file: path(&args.ca_file, "CACERT"),
             ca_path: path(&args.ca_path, "CAPATH"),
@@ -144,18 +145,18 @@ impl ClientSettings {
             server_name: args
                 .tls_server_name
                 .clone()
-                .or_else(|| twin("TLS_SERVER_NAME")),
+                .or_else(|| env_value("TLS_SERVER_NAME")),
             verify: env_bool(env, "HTTP_SSL_VERIFY")?.unwrap_or(true),
         };
 
         Ok(Self {
             target: target(&source, &address, ssl, files)?,
-            token: token(args, &twin)?,
-            basic_auth: twin("HTTP_AUTH").map(basic_auth),
+            token: token(args, &env_value)?,
+            basic_auth: env_value("HTTP_AUTH").map(basic_auth),
             format: args.format.output,
             datacenter: args.datacenter.clone(),
-            namespace: args.namespace.clone().or_else(|| twin("NAMESPACE")),
-            partition: args.partition.clone().or_else(|| twin("PARTITION")),
+            namespace: args.namespace.clone().or_else(|| env_value("NAMESPACE")),
+            partition: args.partition.clone().or_else(|| env_value("PARTITION")),
             stale: args.stale,
         })
     }
@@ -215,7 +216,7 @@ fn basic_auth(mut credentials: String) -> String {
 /// variable, then the token environment variable.
 fn token(
     args: &ClientArgs,
-    twin: &dyn Fn(&str) -> Option<String>,
+    env_value: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<String>, CliFailure> {
     if args.without_token {
         return Ok(None);
@@ -224,11 +225,11 @@ fn token(
     let file = match (&args.token_file, &flag) {
         (Some(file), _) => Some(file.clone()),
         (None, Some(_)) => None,
-        (None, None) => twin("HTTP_TOKEN_FILE").map(PathBuf::from),
+        (None, None) => env_value("HTTP_TOKEN_FILE").map(PathBuf::from),
     };
     let token = match file {
         Some(file) => Some(read_token(&file)?),
-        None => flag.or_else(|| twin("HTTP_TOKEN")),
+        None => flag.or_else(|| env_value("HTTP_TOKEN")),
     };
     if token
         .as_ref()

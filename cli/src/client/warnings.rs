@@ -9,7 +9,7 @@ use crate::output::note;
 
 const WARNINGS_HEADER: &str = "x-weft-warnings";
 /// Maximum number of warnings stored for deduplication. Additional warnings are printed every time they occur.
-const REMEMBERED_MAX: usize = 256;
+const DEDUPLICATED_MAX: usize = 256;
 
 /// Warnings that were already printed. Prevents duplicates in commands that repeat their requests, such as `weft run`.
 static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -36,7 +36,7 @@ fn new_warnings(headers: &HeaderMap, printed: &mut BTreeSet<String>) -> Vec<Stri
         if printed.contains(&warning) {
             continue;
         }
-        if printed.len() < REMEMBERED_MAX {
+        if printed.len() < DEDUPLICATED_MAX {
             printed.insert(warning.clone());
         }
         new.push(warning);

@@ -185,7 +185,7 @@ impl ComposeProject {
                     service
                         .notes
                         .push(format!("{source} has called, and stays denied."));
-                } else if let Some(name) = self.own_name(source) {
+                } else if let Some(name) = self.label_name(source) {
                     callers.push(name.to_owned());
                 } else if source == "hidden" || !CallingService::from_label(source).peer.is_empty()
                 {
@@ -215,7 +215,7 @@ impl ComposeProject {
     }
 
     /// Returns the name to use in labels for the service `key`, or `None` if the service is not part of this project.
-    fn own_name<'k>(&self, key: &'k str) -> Option<&'k str> {
+    fn label_name<'k>(&self, key: &'k str) -> Option<&'k str> {
         let service = ServiceName::parse(key);
         let is_stopped = self
             .stopped

@@ -35,7 +35,7 @@ const DURATION_MIN: Duration = Duration::from_secs(1);
 /// Maximum value of `-duration` and `-interval`. Bundles are not intended for long-term monitoring.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Timeout for each request to the agent.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a log line. Longer lines are split.
 const LINE_MAX_BYTES: usize = 1 << 20;
 /// API path of the agent's identity and configuration.
@@ -427,7 +427,7 @@ impl DebugCapture<'_> {
         let mut samples = tokio::time::interval(self.recording.interval);
         samples.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut progress = TimedProgress::new("debug", self.recording.duration);
-        let mut moments = tokio::time::interval(DURATION_MIN);
+        let mut progress_ticks = tokio::time::interval(DURATION_MIN);
         let interrupted = loop {
             tokio::select! {
                 biased;
@@ -437,8 +437,8 @@ impl DebugCapture<'_> {
                 _ = samples.tick(), if metrics && sample.is_terminated() => {
                     sample.set(request_with_timeout(METRICS_PATH, client.get(METRICS_PATH, &[])).fuse());
                 }
-                answer = &mut sample => self.sampled(answer, clock)?,
-                _ = moments.tick() => progress.at(begun.elapsed(), || self.so_far()),
+                answer = &mut sample => self.record_sample(answer, clock)?,
+                _ = progress_ticks.tick() => progress.at(begun.elapsed(), || self.progress_summary()),
                 frame = next(&mut log), if log.is_some() => self.log(frame, &mut log)?,
             }
         };
@@ -450,12 +450,16 @@ impl DebugCapture<'_> {
         Ok(interrupted)
     }
 
-    fn so_far(&self) -> String {
+    fn progress_summary(&self) -> String {
         let size = |name| indicatif::HumanBytes(self.bundle.size(name));
         format!("{} of metrics, {} of log", size(METRICS), size(LOG))
     }
 
-    fn sampled(&mut self, answer: Result<Value, CliFailure>, clock: &SystemClock) -> CliResult {
+    fn record_sample(
+        &mut self,
+        answer: Result<Value, CliFailure>,
+        clock: &SystemClock,
+    ) -> CliResult {
         match answer {
             Ok(mut value) => {
                 self.redactor.json(&mut value);
@@ -577,12 +581,12 @@ fn split_configuration(about: &Value) -> (Value, Value) {
 /// Awaits a request with a timeout. Error messages include `path`.
 async fn request_with_timeout<T>(
     path: &str,
-    asking: impl Future<Output = Result<T, CliFailure>>,
+    pending_request: impl Future<Output = Result<T, CliFailure>>,
 ) -> Result<T, CliFailure> {
-    match tokio::time::timeout(REQUEST_LIMIT, asking).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, pending_request).await {
         Ok(answer) => answer.map_err(|failure| failure.context(path)),
         Err(_) => {
-            let limit = duration::format(REQUEST_LIMIT);
+            let limit = duration::format(REQUEST_TIMEOUT);
             let message = format!("{path}: no response within {limit}");
             Err(CliFailure::new(CliExit::Timeout, message).hint("the agent may be hanging"))
         }

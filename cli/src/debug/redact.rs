@@ -21,7 +21,7 @@ const SECRET_NAMES: [&str; 9] = [
     "authorization",
 ];
 /// Field names that are considered secret only on an exact match.
-const SECRET_WORDS: [&str; 2] = ["encrypt", "accessorkey"];
+const EXACT_SECRET_NAMES: [&str; 2] = ["encrypt", "accessorkey"];
 /// Characters that end an unquoted value in a log line.
 const DELIMITERS: [char; 10] = ['\\', ' ', '\t', '"', '\'', ',', ';', '&', '}', ']'];
 
@@ -119,7 +119,8 @@ impl SecretRedactor {
 
 fn is_secret(name: &str) -> bool {
     let plain = normalized_name(name);
-    SECRET_WORDS.contains(&plain.as_str()) || SECRET_NAMES.iter().any(|part| plain.contains(part))
+    EXACT_SECRET_NAMES.contains(&plain.as_str())
+        || SECRET_NAMES.iter().any(|part| plain.contains(part))
 }
 
 /// Converts a name to lower case and removes underscores and dashes.

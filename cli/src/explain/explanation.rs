@@ -28,12 +28,12 @@ pub(super) async fn fetch(
         return answer.json();
     }
     let reason = answer.reason_id();
-    without_servers(question, reason.unwrap_or_default(), &answer.text())
+    explain_unavailable_servers(question, reason.unwrap_or_default(), &answer.text())
         .ok_or_else(|| answer.failure_of_status())
 }
 
 /// Builds the explanation for a request that no server could handle. Returns `None` for other errors.
-fn without_servers(question: &str, reason: &str, error: &str) -> Option<Value> {
+fn explain_unavailable_servers(question: &str, reason: &str, error: &str) -> Option<Value> {
     let summary = match reason {
         "raft.no_leader" => "The servers have no leader.",
         "rpc.no_servers" => "This agent knows no server that is alive.",
@@ -201,7 +201,8 @@ Suggested fix:
     #[test]
     fn fallback_explanation_is_built_only_for_unavailable_servers() {
         let error = "No cluster leader";
-        let explanation = without_servers("web calls db", "raft.no_leader", error).unwrap();
+        let explanation =
+            explain_unavailable_servers("web calls db", "raft.no_leader", error).unwrap();
         let text = text(&decode(&explanation).unwrap());
         assert!(
             text.starts_with("web calls db\nThe servers have no leader.\n"),
@@ -212,6 +213,6 @@ Suggested fix:
             "{text}"
         );
         assert!(text.ends_with("Suggested fix:\n  weft check\n"), "{text}");
-        assert!(without_servers("x", "acl.rule", error).is_none());
+        assert!(explain_unavailable_servers("x", "acl.rule", error).is_none());
     }
 }

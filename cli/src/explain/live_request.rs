@@ -25,7 +25,7 @@ use crate::output::{self, OutputFormat, note};
 use crate::request_tap::{RequestTapReader, TapRecord};
 
 /// Header that lets proxies recognize the request. Its value is the tap ID.
-const MARK: &str = "x-weft-explain";
+const EXPLAIN_HEADER: &str = "x-weft-explain";
 /// Placeholder for a name that the token is not permitted to read.
 const HIDDEN: &str = "hidden";
 const HANDSHAKE_FAILED: &str = "the TLS handshake failed";
@@ -162,7 +162,7 @@ impl LiveRequest {
     async fn exchange(&self, mark: &str) -> std::io::Result<LiveResponse> {
         let request = self
             .head()
-            .header(MARK, mark)
+            .header(EXPLAIN_HEADER, mark)
             .body(client::complete_body(Bytes::new()))
             .map_err(std::io::Error::other)?;
         let stream = client::tcp(&self.host, self.port).await?;

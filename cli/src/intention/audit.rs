@@ -15,7 +15,7 @@ use crate::output::{self, OutputFormat, row};
 /// Reason ID for requests and connections that would be denied if audit mode were disabled.
 const AUDITED: &str = "intention.audited";
 /// Maximum number of requests listed for each pair of services.
-const NAMED_MAX: usize = 4;
+const LISTED_REQUESTS_MAX: usize = 4;
 
 #[derive(clap::Args)]
 pub(super) struct IntentionAuditArgs {
@@ -138,11 +138,11 @@ fn rows(calls: &CallsByServices) -> Vec<Vec<String>> {
     ])];
     for ((source, destination), of_pair) in calls {
         let requests: Vec<&str> = of_pair.requests.iter().map(String::as_str).collect();
-        let more = match requests.len().saturating_sub(NAMED_MAX) {
+        let more = match requests.len().saturating_sub(LISTED_REQUESTS_MAX) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let named = requests[..requests.len().min(NAMED_MAX)].join(", ");
+        let named = requests[..requests.len().min(LISTED_REQUESTS_MAX)].join(", ");
         let denied_by: Vec<&str> = of_pair.denied_by.iter().map(String::as_str).collect();
         let cells = [
             source.clone(),

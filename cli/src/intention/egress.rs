@@ -17,7 +17,7 @@ use super::suggestion::SuggestedEntry;
 use crate::hcl_text;
 
 /// Default port, which is omitted from generated service names.
-const USUAL_PORT: u64 = 443;
+const DEFAULT_PORT: u64 = 443;
 
 /// A stored `service-defaults` entry.
 #[derive(Default, Deserialize)]
@@ -74,7 +74,7 @@ impl EgressSuggestion {
             host.denied += row.denied;
         }
         let entries = hosts.into_iter().map(|((host, port), called)| {
-            let name = free_name(&host, port, &mut names);
+            let name = unused_name(&host, port, &mut names);
             let entry = json!({
                 "Kind": "service-defaults",
                 "Name": name,
@@ -139,10 +139,10 @@ fn known_hosts(stored: &[EgressServiceDefaults]) -> BTreeSet<(String, u64)> {
 }
 
 /// Generates an unused service name for a host, such as `api-example-com`.
-fn free_name(host: &str, port: u64, taken: &mut BTreeSet<String>) -> String {
+fn unused_name(host: &str, port: u64, taken: &mut BTreeSet<String>) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let mut name: String = host.chars().map(letter).collect();
-    if port != USUAL_PORT {
+    if port != DEFAULT_PORT {
         name.push_str(&format!("-{port}"));
     }
     while !taken.insert(name.clone()) {

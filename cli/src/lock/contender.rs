@@ -25,11 +25,11 @@ const SEMAPHORE_FLAGS: &str = "16210313421097356768";
 /// Maximum wait time of a blocking query.
 const WATCH_WAIT: &str = "15s";
 /// Client-side timeout for a blocking query. Covers the wait time, the agent's jitter and network latency.
-const WATCH_LIMIT: Duration = Duration::from_secs(20);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for releasing the lock, and for removing its key.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed attempt. Polling is needed because the end of a lock delay does not trigger a watch.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A client that contends for a lock or semaphore slot.
 pub(super) struct LockContender<'a> {
@@ -122,7 +122,7 @@ impl LockContender<'_> {
                     .as_ref()
                     .is_none_or(|pair| pair.session.is_empty() && self.limit == 1)
                 {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 index = seen.index;
             }
@@ -226,9 +226,9 @@ impl LockContender<'_> {
         };
         let key = self.key();
         let request = self.client.send(Method::GET, &key, query, Bytes::new());
-        let answer = tokio::time::timeout(WATCH_LIMIT, request).await;
+        let answer = tokio::time::timeout(WATCH_TIMEOUT, request).await;
         let answer = answer.unwrap_or_else(|_| {
-            let limit = WATCH_LIMIT.as_secs();
+            let limit = WATCH_TIMEOUT.as_secs();
             let message = format!("no response to a watch of the lock within {limit} s");
             Err(CliFailure::new(CliExit::Timeout, message))
         })?;
@@ -261,7 +261,7 @@ impl LockContender<'_> {
                 Ok(_) => return,
                 Err(_) if failures < self.retries => {
                     failures += 1;
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(_) => return,
             }
@@ -279,8 +279,8 @@ impl LockContender<'_> {
 
     /// Removes the lock's key if it has no holders, with a timeout. Returns `true` if the key no longer exists.
     pub(super) async fn remove_key_in_time(&self) -> bool {
-        let gone = tokio::time::timeout(RELEASE_TIMEOUT, self.remove_unused()).await;
-        gone.unwrap_or(false)
+        let removed = tokio::time::timeout(RELEASE_TIMEOUT, self.remove_unused()).await;
+        removed.unwrap_or(false)
     }
 
     async fn remove_unused(&self) -> bool {

@@ -121,7 +121,7 @@ enum BrowserRequest {
     /// The provider authenticated the user. Contains the authorization code.
     Accepted(String),
     /// The provider rejected the login. Contains the reason.
-    Refused(String),
+    Rejected(String),
     /// The request is not the callback for this login.
     Unrelated,
 }
@@ -136,7 +136,7 @@ impl BrowserRequest {
         let refusal = parameter("error_description").or_else(|| parameter("error"));
         match (refusal, parameter("code")) {
             (Some(reason), _) => {
-                Self::Refused(reason.chars().filter(|c| !c.is_control()).collect())
+                Self::Rejected(reason.chars().filter(|c| !c.is_control()).collect())
             }
             (None, Some(code)) => Self::Accepted(code),
             (None, None) => Self::Unrelated,
@@ -200,7 +200,7 @@ impl PendingLogin<'_> {
         let query = uri.query().unwrap_or_default();
         let outcome = match BrowserRequest::parse(uri.path(), query, &self.state) {
             BrowserRequest::Unrelated => return (page(StatusCode::NOT_FOUND, "Not found."), None),
-            BrowserRequest::Refused(reason) => Err(CliFailure::new(
+            BrowserRequest::Rejected(reason) => Err(CliFailure::new(
                 CliExit::Denied,
                 format!("the provider refused the login: {reason}"),
             )),
@@ -249,7 +249,7 @@ mod tests {
         let refused = "error=access_denied&error_description=not%20you%0A&state=a%2Fb%20c";
         assert_eq!(
             request(CALLBACK_PATH, refused),
-            BrowserRequest::Refused("not you".to_owned())
+            BrowserRequest::Rejected("not you".to_owned())
         );
         for (path, query) in [
             ("/favicon.ico", ""),

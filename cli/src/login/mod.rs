@@ -20,7 +20,7 @@ use crate::output::{self, OutputFormat};
 use crate::with_client;
 
 /// Permissions for newly created parent directories of the token sink file, as in Consul.
-const SINK_DIRECTORY: u32 = 0o755;
+const SINK_DIRECTORY_MODE: u32 = 0o755;
 
 /// Log in with an auth method, and get a token
 ///
@@ -88,7 +88,7 @@ async fn log_in(client: AgentHttpClient, args: &LoginArgs) -> CliResult {
             ));
         }
     };
-    deliver(client.format(), args.token_sink_file.as_deref(), token)
+    output_token(client.format(), args.token_sink_file.as_deref(), token)
 }
 
 fn parse_meta(pairs: &[String]) -> Result<Value, CliFailure> {
@@ -130,7 +130,7 @@ async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Valu
 }
 
 /// Writes the secret ID of the new token to `sink` if set, and to standard output otherwise.
-fn deliver(format: OutputFormat, sink: Option<&Path>, mut token: Value) -> CliResult {
+fn output_token(format: OutputFormat, sink: Option<&Path>, mut token: Value) -> CliResult {
     let secret = decode::<AclTokenRecord>(&token)?.secret_id;
     if let Some(sink) = sink {
         write_secret(sink, &secret)?;
@@ -148,7 +148,7 @@ fn write_secret(sink: &Path, secret: &str) -> CliResult {
     let written = if directory.as_os_str().is_empty() {
         Ok(())
     } else {
-        files::create_directory(directory, SINK_DIRECTORY)
+        files::create_directory(directory, SINK_DIRECTORY_MODE)
     };
     written
         .and_then(|()| files::write(sink, secret.as_bytes(), PRIVATE_FILE))
@@ -184,7 +184,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let sink = folder.path().join("new/token");
         let token = json!({"AccessorID": "a1", "SecretID": "s1"});
-        deliver(OutputFormat::Table, Some(&sink), token).unwrap();
+        output_token(OutputFormat::Table, Some(&sink), token).unwrap();
         assert_eq!(std::fs::read_to_string(&sink).unwrap(), "s1");
         let mode = std::fs::metadata(&sink).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
