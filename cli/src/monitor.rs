@@ -58,7 +58,7 @@ async fn monitor(client: AgentHttpClient, args: &MonitorArgs) -> CliResult {
             return Ok(());
         }
     }
-    // Printed on standard error, because a program may read the log lines.
+    // Print to standard error, because another program may be parsing the log lines on standard output.
     note!("The agent has stopped");
     Ok(())
 }

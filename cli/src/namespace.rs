@@ -1,6 +1,6 @@
 //! `weft namespace create|read|list|update|write|delete`.
 //!
-//! Source: Consul docs, "Commands: Namespace".
+//! See Consul docs, "Commands: Namespace".
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -16,7 +16,7 @@ use super::output::{self, OutputFormat, field_in_any_case};
 use super::stored_record::decode_with_nulls;
 
 const NAMESPACES: &str = "/v1/namespaces";
-/// The keys of a file for `namespace write`, including those that `namespace read` prints.
+/// Keys allowed in a `namespace write` input file. Includes all keys that `namespace read` prints.
 const FILE_KEYS: [&str; 8] = [
     "Name",
     "Description",
@@ -174,7 +174,7 @@ pub fn run(args: NamespaceArgs) -> CliResult {
 }
 
 impl NamespaceDefinitionArgs {
-    /// Sets the fields that have a flag, and keeps the other fields.
+    /// Applies the fields given as flags to `namespace`, leaving the other fields unchanged.
     fn change(&self, namespace: &mut NamespaceDefinitionRecord, merges: bool) -> CliResult {
         if let Some(description) = &self.description {
             namespace.description.clone_from(description);
@@ -192,7 +192,7 @@ impl NamespaceDefinitionArgs {
     }
 }
 
-/// Prints the namespace, or the list of them, that `request` returns.
+/// Runs `request` and prints the namespace or list of namespaces that it returns.
 fn show(
     args: &ClientArgs,
     with_indexes: bool,
@@ -228,7 +228,7 @@ async fn read(client: &AgentHttpClient, name: &str) -> Result<Value, CliFailure>
     }
 }
 
-/// Fails if the namespace of `-namespace` does not exist.
+/// Fails if the namespace selected with `-namespace` does not exist.
 pub(crate) async fn require_selected(client: &AgentHttpClient) -> CliResult {
     if ![DEFAULT_NAMESPACE, WILDCARD].contains(&client.namespace()) {
         read(client, client.namespace()).await?;
@@ -243,7 +243,7 @@ async fn write(client: &AgentHttpClient, namespace: &Value) -> Result<Value, Cli
 
 async fn delete(client: AgentHttpClient, args: &NamespaceDeleteArgs) -> CliResult {
     let query: &[(&str, &str)] = if args.force { &[("force", "")] } else { &[] };
-    // The API, as Consul's, accepts a name that does not exist.
+    // Check that the namespace exists first. Like Consul, the API reports success when deleting an unknown namespace.
     read(&client, &args.name).await?;
     let path = path(&args.name)?;
     let response = client
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_keeps_what_it_does_not_name() {
+    fn update_preserves_unspecified_fields() {
         let changed = |meta: &[&str], merges| {
             let args = NamespaceDefinitionArgs {
                 name: "shop".to_owned(),

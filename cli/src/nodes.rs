@@ -7,7 +7,7 @@ use super::failure::CliResult;
 use super::inventory::{ClusterInventory, NodeSummary, summarize_nodes};
 use super::output::{self, OutputFormat, abbreviated_list, cell, key_value_list, row};
 
-/// Services that are named for each node, except with `-o wide`.
+/// Maximum number of services listed per node. `-o wide` lists all services.
 const SERVICES_SHOWN: usize = 3;
 
 /// List the nodes of the cluster with their role, health and services
@@ -28,7 +28,7 @@ pub fn run(args: NodeListArgs) -> CliResult {
 async fn list(client: AgentHttpClient) -> CliResult {
     crate::namespace::require_selected(&client).await?;
     let inventory = ClusterInventory::read(&client).await?;
-    // Only the versions come from the members, and are shown as unknown without them.
+    // Ignore errors: the member list is needed only for versions, which are then shown as unknown.
     let members: Vec<GossipMemberEntry> = client
         .without_namespace()
         .get_as("/v1/agent/members", &[])
@@ -82,7 +82,7 @@ mod tests {
     use crate::inventory::sample_nodes;
 
     #[test]
-    fn the_version_comes_from_the_member_with_the_same_id() {
+    fn node_version_is_read_from_member_with_matching_id() {
         let member = |name: &str, id: &str| json!({"Name": name, "Tags": {"id": id, "build": "1.22.0:weft-0.3.0"}});
         let members: Vec<GossipMemberEntry> =
             weft_api::decode(&json!([member("s1", "1"), member("vm1", "9")])).unwrap();

@@ -1,4 +1,4 @@
-//! Reads the files that commands take as input, in HCL, JSON or YAML and in the encodings that editors use.
+//! Reads command input files in HCL, JSON or YAML, in any of the text encodings that editors commonly produce.
 //!
 //! This module does not interpret the fields of a file.
 
@@ -17,15 +17,17 @@ use super::failure::{CliExit, CliFailure};
 use super::input::closest_name;
 use super::yaml;
 
-/// Maximum file size; servers refuse larger entries.
+/// Maximum file size. Servers reject larger entries.
 const FILE_BYTES_MAX: usize = 512 << 10;
-/// The top-level booleans of all files that are not config entries. YAML leaves it to the field whether `true` is text.
+/// Top-level boolean fields of input files other than config entries. In YAML, the field determines whether an unquoted
+/// `true` is a boolean or a string.
 const BOOLEAN_FIELDS: [&str; 1] = ["ForceWithoutCrossSigning"];
 
 /// The content of a file.
 #[derive(Default)]
 pub(super) struct ParsedFile {
-    /// The whole file, its YAML documents, or the items of its top-level list.
+    /// The file's top-level objects: a single root object, one object per YAML document, or the items of a top-level
+    /// list.
     pub(super) documents: Vec<HclNode>,
     pub(super) duplicates: Vec<DuplicateKey>,
 }
@@ -35,7 +37,7 @@ pub(super) fn read(file: &str, exit: CliExit) -> Result<Value, CliFailure> {
     Ok(read_tree(file, exit)?.to_json())
 }
 
-/// Like [`read`], but refuses top-level keys other than `known`.
+/// Like [`read`], but rejects top-level keys that are not in `known`.
 pub(super) fn read_with_keys(
     file: &str,
     known: &[&str],
@@ -50,7 +52,7 @@ pub(super) fn read_with_keys(
 
 fn read_tree(file: &str, exit: CliExit) -> Result<HclNode, CliFailure> {
     let source = source(file, exit)?;
-    // The line is not quoted, because these files may contain private keys.
+    // Do not include the source line in the error, because these files may contain private keys.
     single_object(&source).map_err(|error| {
         let (line, column) = error.span.line_column();
         let message = short_message(&error.message);
@@ -90,7 +92,7 @@ fn single_object(source: &Arc<SourceText>) -> Result<HclNode, SyntaxError> {
     }))
 }
 
-/// The text of a file, or of standard input for `-`.
+/// Reads a file, or standard input if `file` is `-`.
 pub(super) fn source(file: &str, exit: CliExit) -> Result<Arc<SourceText>, CliFailure> {
     let shown = if file == "-" { "standard input" } else { file };
     let text = match file {
@@ -102,14 +104,14 @@ pub(super) fn source(file: &str, exit: CliExit) -> Result<Arc<SourceText>, CliFa
     Ok(SourceText::text(shown.to_owned(), text))
 }
 
-/// The error message for a text that is too large to be sent to the servers.
+/// Returns an error message if `source` is too large to send to the servers.
 pub(super) fn size_refusal(source: &SourceText) -> Option<String> {
     let name = &source.name;
     (source.text.len() > FILE_BYTES_MAX)
         .then(|| format!("{name} is larger than {FILE_BYTES_MAX} bytes, the limit for one request"))
 }
 
-/// Selects the format by the file's extension, or else by its content.
+/// Parses a file, detecting the format from the file extension or, failing that, from the content.
 pub(super) fn parse(source: &Arc<SourceText>) -> Result<ParsedFile, SyntaxError> {
     if !is_yaml(&source.name) {
         let parsed = hcl::read_with_duplicates(source, notation(&source.text));
@@ -137,14 +139,16 @@ fn notation(text: &str) -> ConfigFormat {
     }
 }
 
-/// For JSON that is not valid YAML, such as escaped surrogate pairs. The lines keep their numbers.
+/// Parses a JSON list that is not valid YAML, for example because it contains escaped surrogate pairs. Line numbers are
+/// preserved.
 fn json_list(source: &SourceText) -> Option<Vec<HclNode>> {
     let wrapped = SourceText::text(&source.name, format!("{{\"\":{}}}", source.text));
     let object = hcl::read(&wrapped, ConfigFormat::Json).ok()?;
     Some(object.members().map(|entry| entry.node.clone()).collect())
 }
 
-/// A JSON list counts as YAML, because the JSON parser reads only objects.
+/// Returns `true` if `text` looks like YAML. A JSON list is treated as YAML, because the JSON parser accepts only
+/// objects.
 fn starts_like_yaml(text: &str) -> bool {
     let lines = text
         .lines()
@@ -168,7 +172,7 @@ pub(super) fn has_extension(file: &str, known: [&str; 2]) -> bool {
         .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
-/// The text of a member; empty if the member is missing.
+/// Returns the value of the field `name` as a string, or an empty string if the field is missing.
 pub(super) fn member_text(node: &HclNode, name: &str) -> Result<String, AgentConfigProblem> {
     let Some(HclEntry {
         key, span, node, ..
@@ -187,7 +191,7 @@ pub(super) fn member_text(node: &HclNode, name: &str) -> Result<String, AgentCon
     }
 }
 
-/// The error for the first key of an object that is not in `known`.
+/// Returns an error for the first key of `object` that is not in `known`.
 pub(super) fn unknown_key(object: &HclNode, known: &[&str]) -> Option<AgentConfigProblem> {
     let is_unknown = |entry: &&HclEntry| !known.iter().any(|name| same_name(&entry.key, name));
     let HclEntry { key, span, .. } = object.members().find(is_unknown)?;
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn single_object_may_be_in_any_format() {
+    fn single_object_parses_from_hcl_json_and_yaml() {
         for text in [
             "Provider = \"true\"\nForceWithoutCrossSigning = true",
             r#"{"Provider": "true", "ForceWithoutCrossSigning": true}"#,
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_keys_and_several_documents_are_refused() {
+    fn duplicate_keys_and_multiple_documents_are_rejected() {
         for (text, expected) in [
             ("Name = \"a\"\nName = \"b\"", "in lines 1 and 2"),
             ("Name = \"a\"\nname = \"b\"", "in lines 1 and 2"),
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_key_gets_the_closest_name() {
+    fn unknown_key_error_suggests_closest_name() {
         let hint = |text| unknown_key(&object(text).unwrap(), &["Name", "Meta"])?.hint;
         assert_eq!(hint("name = \"a\""), None);
         assert_eq!(hint("metadata {}").unwrap(), "did you mean \"Meta\"?");

@@ -1,6 +1,6 @@
-//! Reads what the agents observe: traffic, calls and failed requests.
+//! Reads the telemetry that agents collect: traffic, calls and failed requests.
 //!
-//! Agents begin to report when the first request arrives, so a read is repeated until all of them have reported.
+//! Agents start reporting only when the first query arrives, so the query is retried until all agents have reported.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use super::client::{AgentHttpClient, QueryParameters};
 use super::failure::CliFailure;
 use super::output::{abbreviated_list, note};
 
-/// Maximum number of reads until all agents have reported: three seconds.
+/// Maximum number of polls while waiting for all agents to report (three seconds in total).
 pub(crate) const READS_MAX: usize = 12;
 /// Time between two reads.
 pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of names in a note.
 const NAMES_MAX: usize = 8;
 
-/// Reads observations. Repeats the request for three seconds at most, until all agents have reported.
+/// Fetches telemetry from `path`, polling for up to three seconds until all agents have reported.
 pub(crate) async fn read(
     client: &AgentHttpClient,
     path: &str,
@@ -35,7 +35,7 @@ pub(crate) async fn read(
     Ok(answer)
 }
 
-/// Whether all expected nodes have reported.
+/// Returns `true` if all expected nodes have reported.
 pub(crate) fn is_complete(response: &Value) -> bool {
     coverage(response).is_ok_and(|coverage| coverage.nodes.missing.is_empty())
 }
@@ -44,14 +44,14 @@ fn coverage(response: &Value) -> Result<ObservationCoverage, weft_api::ResponseD
     weft_api::decode(response)
 }
 
-/// Prints what is missing in the observations, on standard error.
+/// Prints a note to standard error about nodes and servers that have not reported.
 pub(crate) fn note_missing(answer: &Value) {
     for note in missing(answer) {
         note!("note: {note}");
     }
 }
 
-/// What is missing, in one sentence each.
+/// Returns messages describing the nodes that have not reported and the servers that are unreachable.
 pub(crate) fn missing(response: &Value) -> Vec<String> {
     let coverage = match coverage(response) {
         Ok(coverage) => coverage,
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_nodes_and_servers_are_named() {
+    fn notes_list_missing_nodes_and_unreachable_servers() {
         let complete =
             json!({"Nodes": {"Expected": 2, "Reported": 2, "Missing": []}, "Unreachable": []});
         assert!(is_complete(&complete) && missing(&complete).is_empty());

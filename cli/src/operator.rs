@@ -392,7 +392,7 @@ async fn get_config(client: AgentHttpClient) -> CliResult {
     output::lines(settings_lines(&decode(&answer)?))
 }
 
-/// The settings in Consul's format, in which durations have no quotes.
+/// Formats the autopilot settings as Consul does, with unquoted durations.
 fn settings_lines(settings: &AutopilotSettingsResponse) -> [String; 8] {
     [
         format!("CleanupDeadServers = {}", settings.cleanup_dead_servers),
@@ -412,7 +412,7 @@ fn settings_lines(settings: &AutopilotSettingsResponse) -> [String; 8] {
     ]
 }
 
-/// Refuses settings of Consul Enterprise, unless they have their default value.
+/// Rejects Consul Enterprise settings that are set to a non-default value.
 fn refuse_enterprise(args: &SetConfigArgs) -> CliResult {
     let text = |given: &Option<String>| given.as_ref().is_some_and(|text| !text.is_empty());
     let refused = [
@@ -463,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raft_peers_are_rows() {
+    fn raft_peers_render_as_table_rows() {
         let response = json!({"Servers": [
             {"ID": "3c1b", "Node": "s1", "Address": "10.0.0.1:8300", "Leader": true, "ProtocolVersion": "3", "Voter": true, "LastIndex": 42},
             {"ID": "4d2c", "Node": "", "Address": "10.0.0.2:8300", "Leader": false, "ProtocolVersion": "", "Voter": false},
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn autopilot_state_and_usage_are_rows() {
+    fn autopilot_state_and_usage_render_as_table_rows() {
         let state = json!({"Servers": {"3c1b": {"ID": "3c1b", "Name": "s1", "Address": "10.0.0.1:8300", "NodeStatus": "alive",
             "Version": "1.22.0", "LastContact": "0s", "LastTerm": 2, "LastIndex": 42, "Healthy": true, "StableSince": "T1", "Status": "leader"}}});
         let rows = state_rows(&decode(&state).unwrap(), true);
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_all_other_settings() {
+    fn autopilot_update_preserves_unspecified_settings() {
         let mut config = json!({"CleanupDeadServers": true, "LastContactThreshold": "200ms", "MaxTrailingLogs": 250,
             "MinQuorum": 0, "ServerStabilizationTime": "10s", "RedundancyZoneTag": "", "Newer": null});
         let change = AutopilotSettingsChange {

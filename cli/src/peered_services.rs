@@ -2,7 +2,7 @@
 //!
 //! `export` edits the `exported-services` config entry, from which the servers derive the exports.
 //!
-//! Source: Consul docs, "Commands: Services".
+//! See Consul docs, "Commands: Services".
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -22,7 +22,7 @@ use super::peering::peer_spelling_hint;
 use super::proxy_wait::ProxyWaitArgs;
 use super::service_names::set_name;
 
-/// The entry with all exports.
+/// API path of the config entry that lists all exported services.
 const ENTRY: &str = "/v1/config/exported-services/default";
 
 #[derive(clap::Args)]
@@ -100,7 +100,7 @@ fn print(
     }
 }
 
-/// Reads a list and applies the filter, which the API does not have.
+/// Fetches a list and applies `-filter` on the client side, because the endpoint does not support filtering.
 async fn filtered<Row: Selectable + TryFrom<Value, Error = CliFailure>>(
     client: &AgentHttpClient,
     args: &PeeredServicesArgs,
@@ -258,7 +258,7 @@ async fn add_export(client: AgentHttpClient, args: &ExportArgs) -> CliResult {
     )
 }
 
-/// Adds peers to a service of the entry. Returns whether the entry has changed.
+/// Adds `peers` as consumers of `service` in the config entry. Returns `true` if the entry changed.
 fn add_consumers(entry: &mut Value, service: &str, peers: &[String]) -> Result<bool, CliFailure> {
     let exports = decode::<PeeredExportsEntry>(entry)?.services;
     let position = exports.iter().position(|item| {
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_adds_only_what_is_missing() {
+    fn export_adds_only_missing_consumers() {
         let peers = ["west", "north"].map(str::to_owned);
         let mut entry = json!({"Services": [{"Name": "Web", "Consumers": [{"Peer": "west"}]}]});
         assert!(add_consumers(&mut entry, "web", &peers).unwrap());
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_select_by_consuls_names() {
+    fn filter_selectors_use_consul_field_names() {
         let web = json!({"Service": "web", "Consumers": {"Peers": ["west"]}});
         let web = ExportedServiceRow::try_from(web).unwrap();
         for (expression, expected) in [

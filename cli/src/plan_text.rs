@@ -1,13 +1,13 @@
-//! Describes the effects of a change of config entries, as the servers have planned them.
+//! Formats the server-computed plan that describes the effects of a config entry change.
 
 use weft_api::config_entries::{ConfigChangeResponse, PlannedDecisionChange, PlannedRouteChange};
 use weft_api::discovery_chain::{ChainRouteSummary, ChainShareSummary};
 use weft_base::terminal::printable_line;
 
-/// Maximum number of instances of a target that are named.
+/// Maximum number of instances to list by name for a route target. Above this limit, only the count is shown.
 const INSTANCES_MAX: usize = 3;
 
-/// The calls with traffic that a plan denies, as sentences.
+/// Returns a description of each call that currently has traffic and that the plan would deny.
 pub(super) fn denied_calls(plan: &ConfigChangeResponse) -> Vec<String> {
     plan.decisions
         .iter()
@@ -16,7 +16,7 @@ pub(super) fn denied_calls(plan: &ConfigChangeResponse) -> Vec<String> {
         .collect()
 }
 
-/// The warnings, routes and decisions of a plan, indented.
+/// Formats a plan's warnings, route changes and authorization changes as indented lines.
 pub(super) fn effects(plan: &ConfigChangeResponse) -> Vec<String> {
     let mut lines = Vec::new();
     for warning in &plan.warnings {
@@ -37,7 +37,7 @@ pub(super) fn effects(plan: &ConfigChangeResponse) -> Vec<String> {
     lines.iter().map(|line| printable_line(line)).collect()
 }
 
-/// A service and its callers: `db, called by web, api`.
+/// Formats a service and its callers, for example `db, called by web, api`.
 fn called_by(change: &PlannedRouteChange) -> String {
     let service = &change.service;
     if change.callers.is_empty() {
@@ -52,7 +52,7 @@ pub(super) fn routes(routes: &[ChainRouteSummary]) -> Vec<String> {
     lines.map(|line| printable_line(&line)).collect()
 }
 
-/// A route in one line: `path /api*: 80 % db v1 (n1/db-1), 20 % db v2 (n1/db-2); timeout 5s`.
+/// Formats a route as one line, for example `path /api*: 80 % db v1 (n1/db-1), 20 % db v2 (n1/db-2); timeout 5s`.
 fn route(route: &ChainRouteSummary) -> String {
     let shares: Vec<String> = route.shares.iter().map(share).collect();
     let timeout = match route.timeout_millis {
@@ -91,7 +91,7 @@ fn share(share: &ChainShareSummary) -> String {
     format!("{percent}{}{subset} ({instances}){failover}", share.service)
 }
 
-/// A call with a changed decision: `web => db would be denied (31 requests a minute)`.
+/// Formats a changed authorization decision, for example `web => db would be denied (31 requests a minute)`.
 fn decided(decision: &PlannedDecisionChange) -> String {
     let rate = match decision.requests_per_minute {
         rate if rate <= 0.0 => "no requests lately".to_owned(),

@@ -1,6 +1,7 @@
-//! Progress of long operations.
+//! Progress reporting for long-running operations.
 //!
-//! Owns: a progress bar on a terminal, otherwise one line every five seconds. Both go to standard error.
+//! Shows a progress bar on a terminal, and otherwise prints one line every five seconds. All output is written to
+//! standard error.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use crate::output::note;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use weft_proto::clock::{Clock, SystemClock};
 
-/// Interval of the lines without a terminal.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
 /// Progress of a transfer in bytes.
@@ -23,7 +24,7 @@ pub struct TransferProgress {
 }
 
 impl TransferProgress {
-    /// `total` is the number of bytes, if known.
+    /// Creates a progress reporter. `total` is the expected number of bytes, if known.
     pub fn new(what: &'static str, total: Option<u64>) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| bar(what, total));
         Self {
@@ -106,7 +107,7 @@ impl TimedProgress {
         }
     }
 
-    /// Updates the elapsed time. `done` describes the current result.
+    /// Updates the elapsed time. `done` returns the status text to display.
     pub(crate) fn at(&mut self, elapsed: Duration, done: impl FnOnce() -> String) {
         if let Some(bar) = &self.bar {
             bar.set_prefix(done());

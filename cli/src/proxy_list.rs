@@ -1,4 +1,4 @@
-//! The tables of `weft proxy status`: the proxies of one agent, or of all agents.
+//! Table output for `weft proxy status`, covering the proxies of one agent or of the whole cluster.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ fn rejected_caller_rows(proxies: &[AgentProxyEntry]) -> Vec<Vec<String>> {
     rows
 }
 
-/// Where the proxy runs: in a separate process, in another program, or in the agent.
+/// Describes where the proxy runs: in a separate process, in another program such as Envoy, or in the agent.
 fn location(proxy: &AgentProxyEntry) -> String {
     match &proxy.process {
         Some(process) => {
@@ -134,7 +134,7 @@ fn location(proxy: &AgentProxyEntry) -> String {
     }
 }
 
-/// The index of the applied configuration, and of the newest configuration if the proxy lags behind.
+/// Formats the applied configuration index. If the proxy is behind, also shows the latest index.
 fn index_cell(applied: u64, newest: u64) -> String {
     if applied == newest {
         applied.to_string()
@@ -143,7 +143,7 @@ fn index_cell(applied: u64, newest: u64) -> String {
     }
 }
 
-/// Each upstream with its number of endpoints.
+/// Formats the upstreams as `name=endpoint_count` pairs.
 fn upstreams_cell(upstreams: &[ProxyUpstreamEntry]) -> String {
     let counts = upstreams
         .iter()
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_of_the_agent_is_shown_with_where_it_runs() {
+    fn agent_proxy_rows_show_where_each_proxy_runs() {
         let proxies = json!([
             {"ID": "web-sidecar-proxy", "Service": "web", "Listen": "10.0.0.1:21000", "Index": 31,
              "AppliedIndex": 30, "Process": {"PID": 71, "Version": "0.1.0", "UptimeSeconds": 3661},
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_shown_with_its_node_and_its_lag() {
+    fn cluster_proxy_rows_show_node_and_config_lag() {
         let proxies = json!([{"Node": "vm1", "ID": "web-sidecar-proxy", "Service": "web", "Version": "0.3.0", "Listen": "",
             "WantedIndex": 31, "AppliedIndex": 30, "Upstreams": [{"Name": "db", "Endpoints": ["10.0.0.2:21000"]}],
             "Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]}]);

@@ -1,6 +1,7 @@
-//! The flag `-wait` of commands that change config entries and intentions.
+//! The `-wait` flag of commands that change config entries and intentions.
 //!
-//! The servers wait for the proxies. This module reports the result, with exit code 7 if a proxy is not up to date.
+//! The servers wait for the proxies to apply the change. This module reports the result, and exits with code 7 if any
+//! proxy is not up to date.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -10,10 +11,10 @@ use super::client::{AgentResponse, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat};
 
-/// Maximum number of proxies that are listed.
+/// Maximum number of proxies to list in the output.
 const LISTED_MAX: usize = 20;
 
-/// The flag `-wait`.
+/// The `-wait` flag.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ProxyWaitArgs {
     /// Wait until all affected proxies use the change, at most this long (up to 5m); exit code 7 on timeout
@@ -24,13 +25,13 @@ pub(crate) struct ProxyWaitArgs {
 /// The response to a write.
 #[derive(Debug)]
 pub(crate) struct WriteOutcome {
-    /// The usual body of the response.
+    /// The response body that the write would return without `-wait`.
     pub(crate) result: String,
-    /// `None` without `-wait`.
+    /// Rollout status of the proxies, or `None` if `-wait` was not given.
     pub(crate) proxies: Option<ProxyRollout>,
 }
 
-/// How many of the affected proxies use a change.
+/// Rollout status of a change across the affected proxies.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ProxyRollout {
@@ -51,16 +52,16 @@ struct ProxyRolloutDetail {
     #[serde(rename = "ID")]
     id: String,
     why: String,
-    /// Structured output includes all fields of the response.
+    /// Remaining response fields, preserved for JSON and YAML output.
     #[serde(flatten)]
     other_fields: Map<String, Value>,
 }
 
-/// The response to a write with `wait-for-proxies`.
+/// The response to a write request that has the `wait-for-proxies` parameter.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct ProxyWaitResponse {
-    /// The body that the write returns without waiting.
+    /// The response body that the write would return without `wait-for-proxies`.
     result: Value,
     after_millis: f64,
     proxies: Option<ProxyRollout>,
@@ -71,13 +72,13 @@ impl ProxyWaitArgs {
         Self { wait }
     }
 
-    /// The query parameter for the write.
+    /// Returns the `wait-for-proxies` query parameter if `-wait` was given.
     pub(crate) fn query(&self) -> Option<(&'static str, &str)> {
         let wait = self.wait.as_deref()?;
         Some(("wait-for-proxies", wait))
     }
 
-    /// Separates the usual body of a successful response from the state of the proxies.
+    /// Splits a successful response into the write result and the proxy rollout status.
     pub(crate) fn outcome(&self, response: &AgentResponse) -> Result<WriteOutcome, CliFailure> {
         if self.wait.is_none() {
             return Ok(WriteOutcome {
@@ -93,7 +94,7 @@ impl WriteOutcome {
     fn read(body: &Value) -> Result<Self, CliFailure> {
         let response = match body {
             Value::Object(_) => decode(body)?,
-            // A write that lost a race has changed nothing that proxies could use.
+            // A write that lost a compare-and-set race changed nothing, so there is no rollout status.
             Value::Bool(false) => ProxyWaitResponse {
                 result: body.clone(),
                 ..ProxyWaitResponse::default()
@@ -114,8 +115,8 @@ impl WriteOutcome {
     }
 }
 
-/// Prints the result of a change: a sentence for users, or a JSON object. With `-wait`, also how many proxies
-/// use it.
+/// Prints the result of a change as human-readable text or a JSON object. With `-wait`, also prints how many proxies
+/// have applied the change.
 pub(crate) fn print_change(
     format: OutputFormat,
     text: String,
@@ -131,7 +132,7 @@ pub(crate) fn print_change(
 }
 
 impl ProxyRollout {
-    /// `6 of 6 proxies are up to date (0.4 s)`, and the proxies that do not use it yet.
+    /// Formats a summary such as `6 of 6 proxies are up to date (0.4 s)`, followed by the proxies that are behind.
     fn text(&self) -> String {
         let seconds = self.after_millis / 1_000.0;
         let mut lines = vec![match self.concerned {
@@ -159,7 +160,7 @@ impl ProxyRollout {
             .collect()
     }
 
-    /// Whether a gateway reports a problem with this certificate entry. `name` is in lower case.
+    /// Returns `true` if a gateway reports a problem with the given certificate config entry. `name` must be lowercase.
     pub(crate) fn has_problem_with(&self, kind: &str, name: &str) -> bool {
         let subject = format!("{kind} {name}:");
         self.problems
@@ -187,7 +188,8 @@ impl ProxyRollout {
     }
 }
 
-/// The servers omit the names that the token cannot read.
+/// Formats a proxy's status as one line. The node name and proxy ID may be redacted if the token lacks permission to
+/// read them.
 fn describe(proxy: &ProxyRolloutDetail) -> String {
     let place = if proxy.node == "hidden" {
         String::new()
@@ -216,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_all_proxies_use_is_one_sentence() {
+    fn complete_rollout_prints_single_summary_line() {
         let rollout = rollout(&json!([]));
         assert_eq!(rollout.text(), "6 of 6 proxies are up to date (0.4 s)");
         assert!(rollout.conclude().is_ok());
     }
 
     #[test]
-    fn proxies_that_are_behind_are_listed_and_end_in_exit_code_7() {
+    fn incomplete_rollout_lists_lagging_proxies_and_exits_with_code_7() {
         let behind = json!([{"Node": "n3", "ID": "db-sidecar-proxy", "Service": "db", "Why": "does not report"}]);
         let rollout = rollout(&behind);
         let expected =
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_of_an_older_version_only_write() {
+    fn wait_fails_when_server_does_not_report_rollout() {
         assert!(WriteOutcome::read(&json!(true)).is_err());
         assert!(WriteOutcome::read(&json!({})).is_err());
         for lost in [json!(false), json!({"Result": false})] {

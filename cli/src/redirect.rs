@@ -1,9 +1,10 @@
-//! `weft connect redirect-traffic`: packet filter rules that redirect an application's connections to its proxy, so
-//! that the application needs no changes.
+//! `weft connect redirect-traffic`: installs packet filter rules that transparently redirect an application's
+//! connections to its proxy.
 //!
-//! Each proxy has one nftables table, which is replaced and removed as a whole. Without `-egress`, the rules affect only calls
-//! to virtual addresses and to the service's own port.
-//! Source: Consul docs, "Commands: Connect Redirect Traffic"; nft(8).
+//! Each proxy has one nftables table, which is replaced or removed atomically. Without `-egress`, the rules affect only
+//! connections to virtual addresses and to the service's own port.
+//!
+//! See Consul docs, "Commands: Connect Redirect Traffic", and nft(8).
 
 mod egress;
 
@@ -23,7 +24,7 @@ use super::output;
 use egress::{EgressMode, OutsideTargets};
 use weft_base::platform::PlatformFeature;
 
-/// Network of the virtual service addresses.
+/// CIDR range of the virtual service addresses.
 const VIRTUAL_NETWORK: &str = "240.0.0.0/4";
 
 /// Redirect a service's connections to its transparent proxy
@@ -88,7 +89,7 @@ pub struct RedirectArgs {
     client: ClientArgs,
 }
 
-/// Checks that the text is a network such as `10.0.0.0/8`, or a single address.
+/// Validates that `text` is a CIDR range such as `10.0.0.0/8`, or a single IP address.
 fn cidr(text: &str) -> Result<String, String> {
     let (address, bits) = text.split_once('/').unwrap_or((text, ""));
     let address: IpAddr = address
@@ -119,7 +120,7 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
     let id = client.key(&args.proxy_id);
     let client = client.without_namespace();
     if args.cleanup {
-        // The agent may not be running any more, so try both possible ids.
+        // The agent may no longer be running to resolve the ID, so remove the tables for both possible proxy IDs.
         let ids = [id.clone(), format!("{id}-sidecar-proxy")];
         let all: String = ids
             .iter()
@@ -140,7 +141,8 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
     if args.print {
         return output::bytes(rules.as_bytes());
     }
-    // Before the rules exist: a signal that ended the process would leave them behind.
+    // Install the signal handlers before applying the rules, so that a signal cannot terminate the process and leave
+    // the rules behind.
     let signals = args.foreground.then(ForwardedSignals::listen);
     apply_rules(args.netns.as_deref(), &rules)?;
     output::line(format!(
@@ -165,11 +167,11 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
     Ok(())
 }
 
-/// Ports of a proxy, and the service ports whose connections it takes over.
+/// A proxy's listener ports, and the service ports that are redirected to the proxy.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RedirectPorts {
     outbound: u16,
-    /// Receives calls to hosts outside the mesh that always pass.
+    /// Port that receives egress connections in observe mode, where they are recorded but never denied.
     observed: u16,
     inbound: u16,
     services: BTreeSet<u16>,
@@ -185,10 +187,10 @@ struct RedirectProxyResponse {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RedirectProxyPlan {
-    /// The listener for outgoing calls; absent unless the proxy is transparent.
+    /// Address of the outbound listener. Set only for transparent proxies.
     captured: Option<String>,
     observed: Option<String>,
-    /// The network namespace of a container.
+    /// Network namespace of the proxy. Set only if the proxy serves a container.
     namespace: Option<IgnoredAny>,
     inbound: RedirectInboundPlan,
 }
@@ -218,7 +220,7 @@ async fn read_proxy_ids(client: &AgentHttpClient) -> Result<Vec<String>, CliFail
     Ok(proxies.into_iter().map(|proxy| proxy.id).collect())
 }
 
-/// Adds the most similar id of a proxy, or of its service, to the error about an unknown proxy.
+/// Adds a "did you mean" hint with the most similar proxy or service ID to a proxy-not-found error.
 async fn with_nearest_id(client: &AgentHttpClient, id: &str, failure: CliFailure) -> CliFailure {
     if !failure.has_exit(CliExit::NotFound) {
         return failure;
@@ -234,7 +236,7 @@ async fn with_nearest_id(client: &AgentHttpClient, id: &str, failure: CliFailure
     }
 }
 
-/// Reads the proxy's ports from the agent. Returns them with the proxy's id.
+/// Fetches the proxy's ports from the agent. Returns the resolved proxy ID and the ports.
 async fn read_redirect_ports(
     client: &AgentHttpClient,
     id: String,
@@ -274,17 +276,18 @@ async fn read_redirect_ports(
     Ok((id, ports))
 }
 
-/// Checks that no other proxy uses the port: calls would get that proxy's identity.
+/// Checks that no other proxy uses the same outbound port. Redirected connections would otherwise use that proxy's
+/// identity.
 async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> CliResult {
     let ids = read_proxy_ids(client).await?;
     for other in ids.iter().filter(|other| *other != id) {
         let path = format!("/v1/agent/connect/proxies/config/{other}");
-        // Proxies that run in another process have no configuration here.
+        // Skip proxies that run in an external process, because the agent has no configuration for them.
         let Ok(response) = client.get(&path, &[]).await else {
             continue;
         };
         let plan = decode::<RedirectProxyResponse>(&response)?.config;
-        // A container has ports of its own.
+        // A proxy in a container's network namespace cannot conflict with ports on the host.
         let taken = plan.captured.filter(|_| plan.namespace.is_none());
         if taken.is_some_and(|taken| taken.ends_with(&format!(":{port}"))) {
             let what =
@@ -296,7 +299,7 @@ async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> 
     Ok(())
 }
 
-/// Name of the proxy's nftables table: letters, digits and `_`.
+/// Returns the name of the proxy's nftables table. The name contains only letters, digits and `_`.
 fn table_name(id: &str) -> String {
     let mut name = String::from("weft_");
     for byte in id.bytes() {
@@ -310,7 +313,7 @@ fn table_name(id: &str) -> String {
     name
 }
 
-/// Rules that remove a table, whether it exists or not.
+/// Returns nftables commands that delete a table and succeed even if the table does not exist.
 fn delete_table_rule(table: &str) -> String {
     format!("table inet {table}\ndelete table inet {table}\n")
 }
@@ -319,17 +322,17 @@ fn port(address: &str) -> Option<u16> {
     Some(address.parse::<SocketAddr>().ok()?.port())
 }
 
-/// All ports of the application behind a proxy.
+/// Returns all TCP ports of the application behind a proxy.
 fn application_ports(inbound: &RedirectInboundPlan) -> BTreeSet<u16> {
     let addresses = inbound.ports.values().chain([&inbound.application]);
     addresses.filter_map(|address| port(address)).collect()
 }
 
-/// A machine that did not track connections before these rules sees the next packet of an open one as its first. To
-/// redirect that would reset the connection.
+/// Exempts established connections from redirection. If connection tracking was not active before, the next packet of
+/// such a connection looks like a new connection, and redirecting it would cause a reset.
 const OPEN_CONNECTIONS_RULE: &str = "tcp flags & (syn | ack) != syn return";
 
-/// All rules, which atomically replace the previous ones.
+/// Builds the complete nftables script, which atomically replaces the proxy's previous rules.
 fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &OutsideTargets) -> String {
     let table = table_name(id);
     let mut calls = vec![OPEN_CONNECTIONS_RULE.to_owned()];
@@ -364,7 +367,8 @@ fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &Outside
     let mut callers = vec![OPEN_CONNECTIONS_RULE.to_owned()];
     if ports.inbound != 0 && !ports.services.is_empty() {
         callers.push(format!(
-            // Only connections to this machine, not those it routes, for example to containers.
+            // Match only connections addressed to this machine. Forwarded traffic, for example to containers, is not
+            // redirected.
             "fib daddr type local tcp dport {{ {} }} redirect to :{}",
             comma_separated(&ports.services),
             ports.inbound
@@ -393,20 +397,21 @@ fn comma_separated<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.collect::<Vec<_>>().join(", ")
 }
 
-/// The command that runs `nft`, and the name of its program.
+/// Builds the command that runs `nft`, through `nsenter` if `netns` is set. Also returns the program name for error
+/// messages.
 fn nft_command(netns: Option<&str>) -> (&'static str, Command) {
     let program = if netns.is_some() { "nsenter" } else { "nft" };
     let mut command = Command::new(program);
     if let Some(path) = netns {
         command.arg(format!("--net={path}")).arg("nft");
     }
-    // `nft` is in a directory that many users' PATH lacks.
+    // `nft` is installed in an `sbin` directory, which is often missing from `PATH`.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     command.env("PATH", path);
     (program, command)
 }
 
-/// The output of `nft list tables`, or `None` if the command fails.
+/// Returns the output of `nft list tables`, or `None` if the command fails.
 fn list_tables(netns: Option<&str>) -> Option<String> {
     let (_, mut command) = nft_command(netns);
     let listed = command.args(["list", "tables"]).output().ok()?;
@@ -468,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn all_ports_of_the_application_are_captured() {
+    fn application_ports_include_default_and_named_ports() {
         let inbound = serde_json::json!({"Application": "127.0.0.1:8080", "Ports": {"admin": "127.0.0.1:9090"}});
         assert_eq!(
             application_ports(&decode(&inbound).unwrap()),
@@ -477,14 +482,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_recognized_by_its_whole_name() {
+    fn table_lookup_requires_exact_name_match() {
         let listed = "table ip nat\ntable inet weft_web_sidecar_proxy\n";
         assert!(has_table(listed, "web-sidecar-proxy"));
         assert!(!has_table(listed, "web"));
     }
 
     #[test]
-    fn only_what_is_the_meshs_is_touched() {
+    fn rules_redirect_only_mesh_traffic_by_default() {
         let ports = RedirectPorts {
             outbound: 15_001,
             observed: 15_257,
@@ -540,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_outside_reach_the_proxy_unless_they_are_exempt() {
+    fn egress_traffic_is_redirected_unless_exempt() {
         let ports = RedirectPorts {
             outbound: 15_001,
             observed: 15_257,
@@ -602,7 +607,8 @@ mod tests {
             ],
         );
         assert!(!rules(&["--egress", "observe"]).contains("reject"));
-        // Nobody could tell the application's connections from the proxy's.
+        // When the application runs as the proxy's user, their connections are indistinguishable, so the destination is
+        // not redirected.
         assert!(!rules(&["--only-uid", "9"]).contains("192.0.2.10"));
     }
 

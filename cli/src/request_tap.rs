@@ -1,6 +1,6 @@
-//! Reads requests that the proxies of the mesh record for a tap.
+//! Fetches the requests that mesh proxies record while a tap is active.
 //!
-//! Each read renews the tap. Without a renewal, the proxies stop recording after 20 seconds.
+//! Each fetch renews the tap. Proxies stop recording 20 seconds after the last renewal.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use super::failure::CliFailure;
 use super::observation;
 
 const TAP: &str = "/v1/internal/ui/tap";
-/// Time for proxies to receive a tap from an agent that reports already.
+/// Time allowed for a tap to propagate from an agent that is already reporting to its proxies.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// A request that a proxy has recorded.
 pub(crate) struct TapRecord {
     pub(crate) request: TappedRequestEntry,
-    /// The record with all of its fields, for structured output.
+    /// The raw JSON record, used for JSON and YAML output.
     pub(crate) json: Value,
 }
 
 impl TapRecord {
-    /// The records in a response of [`RequestTapReader`].
+    /// Parses the records in a response returned by [`RequestTapReader`].
     pub(crate) fn all_in(page: &Value) -> Result<Vec<Self>, CliFailure> {
         let requests = decode::<TapPageResponse>(page)?.requests;
         let originals = page["Requests"].as_array().into_iter().flatten().cloned();
@@ -35,13 +35,13 @@ impl TapRecord {
     }
 }
 
-/// A tap: the requests that proxies are to record.
+/// Client for a tap, which instructs proxies to record the requests that match a filter.
 pub(crate) struct RequestTapReader<'a> {
     client: &'a AgentHttpClient,
     id: String,
     /// Query parameters that select requests.
     filter: Vec<(&'static str, String)>,
-    /// Time of the previous response by the server's clock; `None` before the first one.
+    /// Server timestamp of the previous response, or `None` before the first response.
     read_until: Option<String>,
 }
 
@@ -55,13 +55,13 @@ impl<'a> RequestTapReader<'a> {
         }
     }
 
-    /// The id, which is also the value of the header that marks a request.
+    /// Returns the tap ID. The ID is also used as the value of the header that marks a request for this tap.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
-    /// Starts the tap and waits until the proxies have it, at most some seconds. Returns all requests
-    /// until then, and the nodes that have not reported.
+    /// Starts the tap and waits up to a few seconds for it to reach the proxies. Returns the requests recorded so far
+    /// and the nodes that have not reported.
     pub(crate) async fn start(&mut self) -> Result<Value, CliFailure> {
         let mut page = self.read().await?;
         let begin = self.read_until.clone();
@@ -70,7 +70,7 @@ impl<'a> RequestTapReader<'a> {
                 break;
             }
             tokio::time::sleep(observation::READ_INTERVAL).await;
-            // The last response has to contain the requests of the earlier ones too.
+            // Reset the cursor, so that the final response also includes the requests from earlier responses.
             self.read_until.clone_from(&begin);
             page = self.read().await?;
         }
@@ -78,7 +78,7 @@ impl<'a> RequestTapReader<'a> {
         Ok(page)
     }
 
-    /// Renews the tap and returns the requests since the previous response.
+    /// Renews the tap and returns the requests recorded since the previous response.
     pub(crate) async fn read(&mut self) -> Result<Value, CliFailure> {
         let filter = self.filter.iter();
         let mut query: Vec<(&str, &str)> = vec![("id", self.id.as_str())];

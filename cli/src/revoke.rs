@@ -126,8 +126,8 @@ async fn revoke(client: AgentHttpClient, node: &str, names_datacenter: bool) -> 
     Ok(())
 }
 
-/// A datacenter other than `own` that knows the machine. Those that do not respond are skipped: the output has already
-/// stated that only `own` has revoked the name.
+/// Returns a datacenter other than `own` in which the node is known. Unreachable datacenters are skipped, because the
+/// output already states that the revocation applies only to `own`.
 async fn other_datacenter_with(client: &AgentHttpClient, node: &str, own: &str) -> Option<String> {
     let names: Vec<String> = client.get_as("/v1/catalog/datacenters", &[]).await.ok()?;
     let node = super::require_path_segment(node).ok()?;
@@ -135,7 +135,8 @@ async fn other_datacenter_with(client: &AgentHttpClient, node: &str, own: &str) 
         if datacenter == own {
             continue;
         }
-        // A machine that has left is not in the catalog, but still has its token for some minutes.
+        // Check both endpoints. A machine that has left is no longer in the catalog, but its token remains valid for a
+        // few minutes.
         for path in ["/v1/catalog/node", "/v1/operator/machine-services"] {
             let found = client
                 .get(&format!("{path}/{node}"), &[("dc", &datacenter)])
@@ -193,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revocation_lists_its_effects_and_the_remaining_steps() {
+    fn revocation_output_lists_effects_and_remaining_steps() {
         let response = json!({"Node": "vm-7", "Datacenter": "dc1", "Known": true, "DeletedTokens": ["4e1f"],
             "CutOffServices": ["web"], "CutOffRemoteServices": [{"Datacenter": "dc2", "Service": "db"}], "Remaining": ["Replace the key."]});
         let expected = [
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn revoked_machines_are_rows() {
+    fn revoked_nodes_render_as_table_rows() {
         let response = json!([{"Node": "vm-7", "RevokedAt": "T1", "HasSuccessor": true}]);
         assert_eq!(
             rows(&decode::<Vec<_>>(&response).unwrap())[1],

@@ -77,7 +77,7 @@ fn find(known: &[(String, Coordinate)], node: &str) -> Result<Coordinate, CliFai
     {
         return Ok(*coordinate);
     }
-    // A new node has no coordinate yet, and its name often resembles the names of other nodes.
+    // Always mention the delay. A new node has no coordinate yet, and its name may merely resemble another node's name.
     let delay = "a node gets a coordinate about ten seconds after its agent has joined";
     let hint = match similar_name(node, known.iter().map(|(name, _)| name.as_str())) {
         Some(name) => format!("did you mean {name}? Otherwise, {delay}"),
@@ -113,7 +113,8 @@ async fn in_datacenters(
         .collect())
 }
 
-/// Node names with `suffix`, and their coordinates. Omits coordinates with another number of dimensions.
+/// Returns each node's name, with `suffix` appended, and its coordinate. Skips coordinates with an unexpected number of
+/// dimensions.
 fn named(nodes: &[NodeCoordinateEntry], suffix: &str) -> Vec<(String, Coordinate)> {
     let convert = |entry: &NodeCoordinateEntry| {
         let coordinate = Coordinate {
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_found_by_name_if_their_coordinate_is_valid() {
+    fn coordinate_lookup_ignores_case_and_skips_invalid_coordinates() {
         let response = serde_json::json!([
             {"Node": "web-1", "Coord": {"Vec": [0.5, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Adjustment": -0.25, "Height": 1e-5}},
             {"Node": "db-1", "Coord": {"Vec": [0.5]}},

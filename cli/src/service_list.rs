@@ -13,7 +13,7 @@ use super::output::{self, OutputFormat, abbreviated_list, cell, key_value_list, 
 use super::service_names::locate;
 use super::traffic_rates::{ClusterTraffic, TrafficRates};
 
-/// Nodes that are named for each service with `-o wide`.
+/// Maximum number of nodes listed per service with `-o wide`.
 const NODES_SHOWN: usize = 5;
 
 #[derive(clap::Args)]
@@ -27,13 +27,13 @@ pub(crate) struct ServiceListArgs {
     client: ClientArgs,
 }
 
-/// A service with the requests that it has received in the last minute.
+/// A service and its request rates over the last minute.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ServiceWithTraffic {
     #[serde(flatten)]
     pub(crate) summary: ServiceOverview,
-    /// `None` if the traffic is unknown, or if no proxy measures it.
+    /// Request rates, or `None` if they are unknown or the service has no proxy to measure them.
     pub(crate) traffic: Option<TrafficRates>,
 }
 
@@ -81,7 +81,8 @@ async fn list_services(client: &AgentHttpClient, lists_sidecars: bool) -> CliRes
     }
 }
 
-/// The health of the services is useful without their traffic, so a failure is only noted.
+/// Fetches the traffic rates. On failure, prints a note and returns `None`, because the service list is still useful
+/// without rates.
 async fn read_traffic(client: &AgentHttpClient) -> Option<ClusterTraffic> {
     match ClusterTraffic::read(client).await {
         Ok(traffic) => {
@@ -140,7 +141,7 @@ pub(crate) fn service_rows(services: &[ServiceWithTraffic], is_wide: bool) -> Ve
 
 async fn list_instances(client: &AgentHttpClient, argument: &str) -> CliResult {
     let (_, key) = locate(client, argument).await;
-    // The other namespaces provide suggestions.
+    // Read all namespaces, so that an error can suggest a service from another namespace.
     let inventory = ClusterInventory::read(&client.without_namespace()).await?;
     let services = summarize_services(&inventory.nodes, true);
     let Some(service) = services
@@ -156,7 +157,7 @@ async fn list_instances(client: &AgentHttpClient, argument: &str) -> CliResult {
     }
 }
 
-/// The closest name, or else the same name in another namespace.
+/// Returns the most similar service name, falling back to a service with the same name in another namespace.
 pub(crate) fn closest_service<'a>(key: &str, services: &'a [ServiceOverview]) -> Option<&'a str> {
     let mut names = services.iter().map(|service| service.name.as_str());
     let without_namespace = ServiceName::parse(key).name();
@@ -209,7 +210,7 @@ mod tests {
     use crate::inventory::sample_nodes;
 
     #[test]
-    fn a_service_without_a_proxy_has_no_rate_instead_of_zero() {
+    fn service_without_proxy_shows_dash_instead_of_zero_rate() {
         let traffic = ClusterTraffic::default();
         let services: Vec<_> = summarize_services(&sample_nodes(), false)
             .into_iter()
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_is_shown_with_its_failing_check() {
+    fn instance_row_shows_failing_check() {
         let services = summarize_services(&sample_nodes(), false);
         assert_eq!(
             instance_rows(&services[2], false)[1].join(" "),

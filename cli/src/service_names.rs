@@ -1,6 +1,7 @@
-//! Names of services with their namespace: `shop/db` in commands, and a name beside a `Namespace` in Consul's JSON.
+//! Converts between namespaced service names on the command line (`shop/db`) and separate `Name` and `Namespace` fields
+//! in Consul's JSON.
 //!
-//! Owns: the conversion between both, and whether `team/api` is in a namespace or is a name with a slash in `default`.
+//! Also decides whether `team/api` refers to the namespace `team` or to a name that contains a slash in `default`.
 
 use bytes::Bytes;
 use http::Method;
@@ -11,14 +12,15 @@ use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
 use super::client::AgentHttpClient;
 use super::output::{field_in_any_case, note};
 
-/// The key of the name or id in `field` of a record or an entry.
+/// Returns the namespace-qualified key for the name or ID stored in `field` of `record`.
 #[must_use]
 pub fn key_of(record: &Value, field: &str) -> String {
     let [namespace, name] = ["Namespace", field].map(|field| field_in_any_case(record, field));
     ServiceName::new(&namespace, &name).key().into_owned()
 }
 
-/// The key of the service that an item of an entry names, such as a source of intentions. `own`: the entry's namespace.
+/// Returns the namespace-qualified key of the service that `item` refers to, such as an intention source. `own` is the
+/// namespace of the enclosing config entry.
 pub(crate) fn referenced_key(own: &str, item: &Value) -> String {
     let name = field_in_any_case(item, "Name");
     let namespace = match field_in_any_case(item, "Namespace") {
@@ -28,7 +30,7 @@ pub(crate) fn referenced_key(own: &str, item: &Value) -> String {
     ServiceName::parse_in(&namespace, &name).key().into_owned()
 }
 
-/// Lets `item` name a service. `own`: the namespace of its entry.
+/// Sets the name and namespace of `item` to refer to `service`. `own` is the namespace of the enclosing config entry.
 pub(crate) fn set_reference(item: &mut Value, own: &str, service: ServiceName<'_>) {
     set_name(item, service);
     if !is_default(own) {
@@ -36,7 +38,7 @@ pub(crate) fn set_reference(item: &mut Value, own: &str, service: ServiceName<'_
     }
 }
 
-/// Sets `Name` and, unless it is `default`, `Namespace`.
+/// Sets the `Name` field. Also sets `Namespace`, unless the namespace is `default`.
 pub(crate) fn set_name(record: &mut Value, name: ServiceName<'_>) {
     record["Name"] = name.name().into();
     if !name.is_in_default() {
@@ -44,14 +46,15 @@ pub(crate) fn set_name(record: &mut Value, name: ServiceName<'_>) {
     }
 }
 
-/// A config entry with only its kind and name.
+/// Builds a config entry that contains only a kind and a name.
 pub(crate) fn empty_entry(kind: &str, name: ServiceName<'_>) -> Value {
     let mut entry = serde_json::json!({"Kind": kind});
     set_name(&mut entry, name);
     entry
 }
 
-/// The key of the name or id in an argument, and a client for its namespace, for a path that ends in that key.
+/// Resolves a service name or ID given on the command line. Returns a client scoped to its namespace, and the key to
+/// append to a request path.
 pub async fn locate(client: &AgentHttpClient, text: &str) -> (AgentHttpClient, String) {
     let name = ServiceName::parse_in(client.namespace(), text);
     let is_certain = !is_default(client.namespace()) || !text.contains('/');
@@ -63,7 +66,8 @@ pub async fn locate(client: &AgentHttpClient, text: &str) -> (AgentHttpClient, S
     (client.in_namespace(namespace), client.key(text))
 }
 
-/// Notes on standard error that a command covers only `default`, if the cluster has other namespaces and none was selected.
+/// Prints a note that the command covers only the `default` namespace. The note is printed only if other namespaces
+/// exist and the user did not select a namespace.
 pub(crate) async fn note_other_namespaces(client: &AgentHttpClient) {
     if client.has_explicit_namespace() {
         return;
@@ -76,7 +80,7 @@ pub(crate) async fn note_other_namespaces(client: &AgentHttpClient) {
     }
 }
 
-/// The namespaces that the token may see, to read the names of new records.
+/// The namespaces visible to the token. Used to interpret slashes in the names of new records.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNamespaces {
     names: Vec<String>,
@@ -91,7 +95,8 @@ struct NamespaceName {
 }
 
 impl KnownNamespaces {
-    /// There are none if the agent is of an older version.
+    /// Fetches the namespaces. Returns an empty, incomplete list on failure, for example if the agent is too old to
+    /// support namespaces.
     pub(crate) async fn read(client: &AgentHttpClient) -> Self {
         let client = client.without_namespace();
         let response = client.call(Method::GET, "/v1/namespaces", &[], Bytes::new());
@@ -110,7 +115,7 @@ impl KnownNamespaces {
         }
     }
 
-    /// A cluster with exactly these namespaces.
+    /// Creates a complete list from the given namespace names.
     pub(crate) fn of(names: &[&str]) -> Self {
         Self {
             names: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -118,19 +123,20 @@ impl KnownNamespaces {
         }
     }
 
-    /// Whether the cluster certainly has no namespace but `default`.
+    /// Returns `true` if `default` is known to be the only namespace in the cluster.
     pub(crate) fn has_only_default(&self) -> bool {
         self.is_complete && self.names.iter().all(|name| is_default(name))
     }
 
-    /// Whether the namespace of `name` exists.
+    /// Returns `true` if the namespace of `name` exists or is the wildcard.
     pub(crate) fn has(&self, name: ServiceName<'_>) -> bool {
         name.is_in_default()
             || name.namespace() == WILDCARD
             || self.names.iter().any(|known| name.is_in(known))
     }
 
-    /// Reads a name that was written in the namespace `own`. In `default`, a slash is a part of it unless it follows a namespace.
+    /// Parses a service name relative to the namespace `own`. In `default`, a slash is treated as a separator only if
+    /// the prefix is an existing namespace.
     pub(crate) fn parse_in<'a>(&self, own: &'a str, text: &'a str) -> ServiceName<'a> {
         let name = ServiceName::parse_in(own, text);
         if self.has(name) || !is_default(own) {
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reference_without_a_namespace_is_in_that_of_its_entry() {
+    fn reference_without_namespace_inherits_entry_namespace() {
         let entry = json!({"Name": "db", "namespace": "shop"});
         assert_eq!(key_of(&entry, "Name"), "shop/db");
         for key in ["web", "shop/web", "mail/*", "*/*"] {
@@ -166,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slash_separates_only_an_existing_namespace() {
+    fn slash_is_separator_only_when_prefix_is_known_namespace() {
         let known = KnownNamespaces::of(&["shop"]);
         for (own, text, qualified) in [
             ("", "Shop/db", "Shop/db"),

@@ -1,4 +1,5 @@
-//! `weft services register|deregister`. `list` is in `service_list`, and the commands about peers are in `peered_services`.
+//! `weft services register|deregister`. See `service_list` for `list`, and `peered_services` for the peering
+//! subcommands.
 
 use std::path::PathBuf;
 
@@ -94,7 +95,7 @@ struct ServiceRegisterArgs {
 }
 
 impl ServiceRegisterArgs {
-    /// Whether any flag describes the service.
+    /// Returns `true` if any flag that defines a service was given.
     fn describes_service(&self) -> bool {
         let texts = [&self.address, &self.id, &self.kind, &self.name];
         let lists = [&self.meta, &self.tag, &self.tagged_address];
@@ -165,8 +166,11 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
     print_service_ids(&client, &done, "registered")
 }
 
-/// The service with the keys of its name and id, and a client for its namespace: that of its definition, of a name such as
-/// `shop/db`, or of `-namespace`. An older agent refuses the client's parameter, instead of registering in `default`.
+/// Resolves a service's namespace from its definition, from a prefix such as `shop/db`, or from `-namespace`. Returns
+/// the service with a qualified name and ID, and a client scoped to that namespace.
+///
+/// The client sends the namespace as a query parameter, so an older agent rejects the request instead of registering
+/// the service in `default`.
 async fn placed(
     client: &AgentHttpClient,
     mut service: FileService,
@@ -199,7 +203,7 @@ async fn placed(
     (service, client.in_namespace(name.namespace()))
 }
 
-/// Adds the services that were registered before the agent refused one.
+/// Adds a hint to `failure` that lists the services that were successfully registered before the error.
 fn with_registered_services(failure: CliFailure, done: &[String]) -> CliFailure {
     if done.is_empty() {
         return failure;
@@ -251,7 +255,7 @@ async fn deregister(client: AgentHttpClient, args: &ServiceDeregisterArgs) -> Cl
     print_service_ids(&client, &ids, "deregistered")
 }
 
-/// Prints all ids as JSON at the end. Text output was printed for each service.
+/// Prints all service IDs in JSON mode. Does nothing in text mode, where a line was already printed per service.
 fn print_service_ids(client: &AgentHttpClient, ids: &[String], done: &str) -> CliResult {
     match client.format() {
         OutputFormat::Json => output::json(&json!({"services": ids, "done": done})),
@@ -303,7 +307,8 @@ fn from_flags(name: &str, args: &ServiceRegisterArgs) -> Result<FileService, Cli
     })
 }
 
-/// Reads the services from all files, with the agent's parser. Errors: all problems in all files; nothing was sent.
+/// Parses the service definitions in all files with the agent's parser. On failure, the error lists every problem in
+/// every file, and no request has been sent.
 fn from_files(client: &AgentHttpClient, files: &[PathBuf]) -> Result<Vec<FileService>, CliFailure> {
     let found = weft_config::service_files(files)
         .map_err(|problems| CliFailure::new(CliExit::Negative, problems.to_string()))?;

@@ -165,7 +165,7 @@ async fn create(client: AgentHttpClient, args: &SessionCreateArgs) -> CliResult 
 
 async fn destroy(client: AgentHttpClient, args: &SessionIdArgs) -> CliResult {
     let id = super::require_path_segment(&args.id)?;
-    // A stale read could miss a session that was just created.
+    // Skip the existence check with `-stale`, because a stale read could miss a session that was just created.
     let is_missing = !args.client.stale && is_session_missing(&client, id).await;
     let response = client
         .put(&format!("/v1/session/destroy/{id}"), &[], "")
@@ -316,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_table_adds_the_checks() {
+    fn wide_table_includes_check_columns() {
         let line = |is_wide| rows(&[session()], is_wide)[1].join(" ");
         assert_eq!(line(false), "7a1c - n1 30s release 15s");
         assert_eq!(line(true), "7a1c - n1 30s release 15s serfHealth web");
     }
 
     #[test]
-    fn details_show_the_checks_as_json() {
+    fn session_details_format_checks_as_json() {
         let expected = [
             "ID               7a1c",
             "Name             -",

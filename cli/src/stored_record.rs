@@ -1,4 +1,4 @@
-//! Reads responses that a command modifies and writes back. See [`weft_api::round_trip`].
+//! Decodes responses for read-modify-write commands. See [`weft_api::round_trip`].
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -10,6 +10,6 @@ use crate::failure::CliFailure;
 pub(crate) fn decode_with_nulls<T: DeserializeOwned + Default>(
     response: &Value,
 ) -> Result<T, CliFailure> {
-    // The fallback accepts `null` in known fields, and otherwise names the invalid field.
+    // Fall back to `decode`, which accepts `null` in known fields and reports the name of any invalid field.
     T::deserialize(response).or_else(|_| decode(response))
 }

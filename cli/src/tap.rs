@@ -1,7 +1,7 @@
-//! `weft tap`: requests to a service while they happen.
+//! `weft tap`: streams the requests to a service in real time.
 //!
-//! Prints one line per request, although two proxies record each request. The proxies do not record bodies, headers or
-//! query strings.
+//! Each request is recorded by two proxies but printed only once. The proxies do not record bodies, headers or query
+//! strings.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use super::{catalog_names, observation};
 
 /// Time between two reads.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of request ids that are compared with new records.
+/// Maximum number of recent request IDs kept for deduplication.
 const SHOWN_IDS_MAX: usize = 4_096;
-/// Widths of the columns, including those of `-o wide`. The last column is not padded.
+/// Column widths, including the extra columns of `-o wide`. The last column is not padded.
 const WIDTHS: [usize; 8] = [12, 12, 6, 24, 6, 6, 24, 12];
 
 /// Show the requests to a service as they happen
@@ -62,7 +62,7 @@ pub fn run(args: TapArgs) -> CliResult {
 }
 
 impl TapArgs {
-    /// The query parameters that select requests.
+    /// Converts the filter flags to query parameters.
     fn filter(&self, client: &AgentHttpClient) -> Vec<(&'static str, String)> {
         let mut filter = vec![("destination", client.key(&self.service))];
         filter.extend(
@@ -111,7 +111,7 @@ async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
                     fixed_columns(&cells(&record.request, output::is_wide()), &WIDTHS)
                 }
             };
-            // The reader of a closed pipe has seen enough.
+            // Exit successfully if the reader has closed the pipe.
             if !output::bytes_while_read(format!("{line}\n").as_bytes())? {
                 return Ok(());
             }
@@ -138,18 +138,18 @@ async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
     Ok(())
 }
 
-/// Requests that were recorded since the start.
+/// Deduplicates tap records and counts skipped requests.
 #[derive(Default)]
 struct TappedRequests {
-    /// Ids of the latest requests, oldest first.
+    /// IDs of the most recently printed requests, oldest first.
     shown: VecDeque<String>,
-    /// Requests that were selected but not recorded.
+    /// Number of requests that matched the filter but were not recorded.
     skipped: u64,
 }
 
 impl TappedRequests {
-    /// The new requests of a response, oldest first. Of the two records of a request, it returns the one of the called side if
-    /// both are there, and otherwise the first one.
+    /// Returns the requests that have not been seen before, oldest first. If `records` contains both the outbound and
+    /// the inbound record of a request, the inbound record is returned.
     fn add(&mut self, mut records: Vec<TapRecord>) -> Vec<TapRecord> {
         self.skipped += records
             .iter()
@@ -183,7 +183,7 @@ fn cells(request: &TappedRequestEntry, is_wide: bool) -> Vec<String> {
         status => status.to_string(),
     };
     let mut cells = row([
-        // Only the time of day, without the `Z`.
+        // Show only the time of day, without the trailing `Z`.
         at.get(11..23).unwrap_or_default(),
         &request.source,
         &request.method,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_shown_once() {
+    fn records_are_deduplicated_by_request_id() {
         let mut log = TappedRequests::default();
         let mut add = |records: Value| -> Vec<(String, bool)> {
             let records = TapRecord::all_in(&json!({"Requests": records})).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_one_line() {
+    fn request_renders_as_fixed_width_row() {
         let line = |status| {
             let request = record("a", false, 1_800_000_000_123, status);
             fixed_columns(&cells(&weft_api::decode(&request).unwrap(), false), &WIDTHS)
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_select_requests() {
+    fn filter_flags_map_to_query_parameters() {
         let args = TapArgs {
             service: "db".to_owned(),
             from: Some("web".to_owned()),

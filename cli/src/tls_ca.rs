@@ -1,4 +1,5 @@
-//! `weft tls ca status`, `signer`, `replace` and `retire`: the CA of a running cluster. A weft extension.
+//! `weft tls ca status`, `signer`, `replace` and `retire`: manage the CA of a running cluster. These commands are a
+//! weft extension.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::output::{self, OutputFormat, note, row};
 
 const PATH: &str = "/v1/operator/tls/ca";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of machines in a line.
+/// Maximum number of machine names to list in a message.
 const NAMED_MAX: usize = 10;
 
 #[derive(clap::Subcommand)]
@@ -184,7 +185,8 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
     let mut shown = String::new();
     let mut deadline = args.timeout;
     let query = Vec::from_iter(args.ignore_consul.then_some(IGNORE_CONSUL));
-    // Not at the end: the agents get their new certificates also if the command fails later.
+    // Print the reminder right after the first request, because the agents receive new certificates even if the command
+    // fails later.
     let mut reminder = Some(reminder(&args.files));
     loop {
         let status = client
@@ -229,7 +231,8 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
     }
 }
 
-/// Names the clients that verify the agents' certificates, and that weft cannot give the new CA.
+/// Returns a reminder to install the new CA in external clients that verify agent certificates, which weft cannot
+/// update.
 fn reminder(files: &CaFileArgs) -> String {
     format!(
         "The agents' HTTPS and gRPC ports get certificates of the new CA. Give {} to their clients:
@@ -269,7 +272,7 @@ fn signer_request(files: &CaFileArgs) -> Result<ClusterSignerBody, CliFailure> {
     })?;
     let signer = cluster_ca::create_server_signer(&ca, named, SystemClock::new().wall())
         .map_err(negative)?;
-    // The file may have the CA's key, too.
+    // Extract only the certificates, because the file may also contain the CA's private key.
     let root = pki::certificates_pem(&cluster_ca::certificates([&ca.certificate]));
     Ok(ClusterSignerBody {
         root_cert: root,
@@ -310,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_names_the_nodes_that_delay_a_replacement() {
+    fn ca_status_lists_nodes_blocking_replacement() {
         let response = json!({
             "Roots": [{"ID": "b2", "Name": "New", "NotAfter": "T2"}, {"ID": "a1", "Name": "Old", "NotAfter": "T1"}],
             "HasSigner": true, "NotTrusting": ["n3"], "NotRenewed": ["n1", "n2"], "Obstacles": {"n2": "failed"},

@@ -12,14 +12,14 @@ use super::observation;
 
 pub(crate) const TRAFFIC_PATH: &str = "/v1/internal/ui/traffic";
 
-/// The sum of several calls. Connections count as requests for services without HTTP.
+/// Aggregated request counts and rates. For non-HTTP services, each connection counts as one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TrafficRates {
     pub(crate) requests: u64,
     pub(crate) requests_per_second: f64,
     pub(crate) failures: u64,
-    /// Requests that an intention has denied.
+    /// Number of requests denied by an intention.
     pub(crate) denied: u64,
 }
 
@@ -33,7 +33,7 @@ impl TrafficRates {
         self.denied += call.refusals;
     }
 
-    /// The cells below [`Self::HEADERS`].
+    /// Returns the table cells that correspond to [`Self::HEADERS`].
     pub(crate) fn cells(self) -> [String; 3] {
         if self.requests == 0 {
             return ["0", "-", "-"].map(str::to_owned);
@@ -50,7 +50,8 @@ pub(crate) fn percentage(part: u64, total: u64) -> String {
     format!("{}%", rounded(100.0 * part as f64 / total.max(1) as f64))
 }
 
-/// A number with one decimal. A few failures among many requests must not be shown as none.
+/// Formats a number with one decimal place. Small nonzero values are shown as `<0.1`, so that rare failures do not
+/// appear as zero.
 fn rounded(number: f64) -> String {
     if number > 0.0 && number < 0.05 {
         "<0.1".to_owned()
@@ -59,12 +60,12 @@ fn rounded(number: f64) -> String {
     }
 }
 
-/// The traffic of the last minute.
+/// Cluster-wide traffic over the last minute.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterTraffic {
     pub(crate) total: TrafficRates,
     received_by_service: BTreeMap<String, TrafficRates>,
-    /// A sentence for each group of agents that has not reported.
+    /// One message for each group of agents that has not reported.
     pub(crate) gaps: Vec<String>,
 }
 
@@ -77,7 +78,7 @@ impl ClusterTraffic {
         })
     }
 
-    /// The requests that a service or a gateway has received.
+    /// Returns the inbound traffic rates of a service or gateway.
     pub(crate) fn received_by(&self, service: &str) -> TrafficRates {
         self.received_by_service
             .get(service)
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_through_a_gateway_counts_once_in_the_total() {
+    fn gateway_request_is_counted_once_in_total() {
         let call = |source: &str, destination: &str, failures: u64| json!({"Source": source, "Destination": destination, "Requests": 60, "PerSecond": 1, "Failures": failures, "Refusals": 3});
         let response = json!({"Calls": [call("edge", "web", 6), call("job", "web", 0)], "Clients": [call("(clients)", "edge", 6)]});
         let traffic = ClusterTraffic::from(&weft_api::decode(&response).unwrap());

@@ -23,7 +23,7 @@ pub(crate) enum UpgradeSubcommand {
     Finalize(ClientArgs),
 }
 
-/// The response of `/v1/operator/upgrade`, and of its `finalize`.
+/// The response of `/v1/operator/upgrade` and `/v1/operator/upgrade/finalize`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct UpgradeStatusResponse {
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_shows_when_the_next_version_begins() {
+    fn upgrade_summary_shows_when_next_version_is_enabled() {
         let pending =
             |name: &str, value| json!({"ClusterVersion": 2, "TargetVersion": 3, name: value});
         for (response, expected) in [
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_shows_role_status_and_versions() {
+    fn member_row_shows_role_status_and_versions() {
         let member = json!({"Node": "s1", "Server": true, "Alive": true, "Build": "weft-0.2.0", "Version": 2, "IgnoresProtections": true});
         assert_eq!(
             member_row(&decode(&member).unwrap()),

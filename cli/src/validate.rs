@@ -31,7 +31,8 @@ pub struct ValidateArgs {
     paths: Vec<PathBuf>,
 }
 
-/// Gives the verdict of `check_start`, which an agent calls at its start, too. `gets_keys`: whether the agent has or gets its keys by a join token.
+/// Runs `weft validate`. `check_start` is the same validation that an agent performs at startup. `gets_keys` returns
+/// `true` if the agent has obtained, or will obtain, its keys through a join token.
 pub fn run(
     args: ValidateArgs,
     gets_keys: fn(&RuntimeConfig) -> bool,
@@ -44,7 +45,7 @@ pub fn run(
         .collect();
     let has_stdin = paths.iter().any(|path| path == "-");
     let mut entry_file = None;
-    // Other pipes can be read only once, so they are left to the agent's loader.
+    // Leave pipes other than standard input to the agent's config loader, because a pipe can be read only once.
     if has_stdin
         || args
             .paths
@@ -102,7 +103,7 @@ pub fn run(
     }
 }
 
-/// Also refuses the duplicate keys that an agent tolerates at its start.
+/// Loads the agent configuration and rejects duplicate keys, which an agent would tolerate at startup.
 fn load_strictly(request: &ConfigSources) -> Result<RuntimeConfig, AgentConfigProblems> {
     let problems = match load_agent_config(request) {
         Ok(config) if config.duplicate_keys().next().is_none() => return Ok(config),

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_is_a_line() {
+    fn cached_views_render_as_table_rows() {
         let views = serde_json::json!([
             {"Kind": "service", "Of": "", "Name": "web", "State": "current", "Age": "1.2s", "Index": 7, "Bytes": 5000, "Unused": "3s", "Refused": ""},
             {"Kind": "config_entry", "Of": "proxy-defaults", "Name": "global", "State": "unknown", "Age": "", "Index": 0, "Bytes": 4096, "Refused": "no"},

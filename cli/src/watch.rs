@@ -1,8 +1,8 @@
-//! `weft watch`: prints the current data, or runs a command for each change.
+//! `weft watch`: prints the current data, or runs a command on every change.
 //!
-//! `weft_config::watch` decides what counts as a change, as it does for the agent's own watches.
+//! Change detection is implemented in `weft_config::watch`, and is shared with the agent's watches.
 //!
-//! Source: Consul docs, "Commands: Watch".
+//! See Consul docs, "Commands: Watch".
 
 use http::Method;
 use serde_json::Value;
@@ -93,7 +93,7 @@ impl WatchArgs {
         }
     }
 
-    /// The command, without an optional `--` before it.
+    /// Returns the handler command, stripping a leading `--` if present.
     fn handler(&self) -> &[String] {
         match self.command.split_first() {
             Some((first, rest)) if first == "--" => rest,
@@ -122,7 +122,8 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
                     return Ok(());
                 }
             }
-            // If the very first request fails permanently, the command line is probably wrong: do not retry.
+            // Do not retry a permanent error before the first successful response, because the command line is probably
+            // wrong.
             Err((failure, passing)) if !answered && !passing => return Err(failure),
             Err((failure, _)) => {
                 follower.failed();
@@ -138,7 +139,7 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
     }
 }
 
-/// Makes one request. The error is accompanied by whether a retry may succeed.
+/// Sends one blocking query. On error, also returns `true` if the error is retryable.
 async fn poll_watch(
     client: &AgentHttpClient,
     follower: &mut ChangeDetector,
@@ -205,7 +206,7 @@ async fn handle_change(
     }
 }
 
-/// Prints YAML if it was selected, and otherwise JSON that is indented with four spaces, like Consul.
+/// Prints the data as YAML with `-o yaml`. Otherwise, prints JSON indented with four spaces, as Consul does.
 fn print_data(json: &str) -> CliResult {
     let bug = |error: serde_json::Error| CliFailure::new(CliExit::Internal, error.to_string());
     let value: Value = serde_json::from_str(json).map_err(bug)?;

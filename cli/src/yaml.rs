@@ -1,4 +1,4 @@
-//! Reads YAML into the tree that HCL and JSON are read into, so that errors have a line in all three formats.
+//! Parses YAML into the same syntax tree as HCL and JSON, so that errors include line numbers in all three formats.
 
 use std::collections::HashMap;
 use std::str::Chars;
@@ -12,18 +12,20 @@ use weft_config::hcl::{DEPTH_MAX, DuplicateKey, SyntaxError};
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::{Marker, Scanner, TScalarStyle, TokenType};
 
-/// Limit on the memory that anchors and aliases copy. A small file could otherwise expand to gigabytes.
+/// Maximum number of bytes that anchors and aliases may copy. Without a limit, a small file could expand to gigabytes.
 const COPIED_BYTES_MAX: usize = 32 << 20;
-/// Fields with free-form content. Only there does `true` become a boolean: a field of type string would store it as "1",
-/// and the readers of boolean fields convert the text.
+/// Fields with free-form content, the only place where an unquoted `true` or `false` is parsed as a boolean.
+///
+/// Elsewhere the value remains a string, because a string field would store a boolean as "1". Boolean fields convert
+/// the string themselves.
 const UNTYPED_FIELDS: [&str; 3] = ["config", "arguments", "insertoptions"];
-/// Prefix of top-level keys that only hold anchors, as in Compose files.
+/// Prefix of top-level keys that exist only to define anchors, as in Docker Compose files.
 const EXTENSION_PREFIX: &str = "x-";
 
 /// Maximum number of duplicate keys that are recorded.
 const DUPLICATES_MAX: usize = 50;
 
-/// The documents of a text, without the empty ones, and its duplicate keys.
+/// Parses YAML. Returns the non-empty documents and any duplicate keys.
 pub(super) fn read(
     source: &Arc<SourceText>,
 ) -> Result<(Vec<HclNode>, Vec<DuplicateKey>), SyntaxError> {
@@ -54,7 +56,8 @@ pub(super) fn read(
     Ok((documents, reader.duplicates))
 }
 
-/// YAML 1.2 allows a tab between a colon and its value, but the parser refuses it. Tabs in strings are kept.
+/// Replaces a tab after a mapping colon with a space. YAML 1.2 allows the tab, but the parser rejects it. Tabs inside
+/// strings are preserved.
 fn without_tabs_after_colons(text: &str, offsets: &MarkerOffsets) -> String {
     if !text.contains(":\t") {
         return text.to_owned();
@@ -71,7 +74,8 @@ fn without_tabs_after_colons(text: &str, offsets: &MarkerOffsets) -> String {
     result
 }
 
-/// Runs after aliases are expanded, because the type of a value depends on where it is used.
+/// Converts unquoted `true` and `false` to booleans inside free-form fields. Must run after alias expansion, because
+/// the type of a value depends on where it is used.
 fn with_untyped_booleans(node: &HclNode, is_untyped: bool) -> HclNode {
     if let HclValue::List(items) = &node.value {
         let items = items
@@ -93,7 +97,7 @@ fn with_untyped_booleans(node: &HclNode, is_untyped: bool) -> HclNode {
     }
 }
 
-/// Converts the parser's positions, which count characters, to byte offsets.
+/// Converts the parser's character-based positions to byte offsets.
 struct MarkerOffsets {
     line_starts: Vec<usize>,
     byte_offsets: Vec<usize>,
@@ -113,7 +117,7 @@ impl MarkerOffsets {
         }
     }
 
-    /// `None` at the end of the text.
+    /// Returns the byte offset of `marker`, or `None` if the marker is at the end of the input.
     fn of(&self, marker: &Marker) -> Option<usize> {
         let line = self.line_starts.get(marker.line().saturating_sub(1))?;
         self.byte_offsets.get(line + marker.col()).copied()
@@ -130,7 +134,7 @@ struct YamlReader<'s> {
 }
 
 impl YamlReader<'_> {
-    /// `None` at the end of a list, a map or the text.
+    /// Parses the next node. Returns `None` at the end of a sequence, a mapping or the input.
     fn next_node(&mut self, depth: usize) -> Result<Option<HclNode>, SyntaxError> {
         let (event, mut span) = loop {
             match self.parser.next_token() {
@@ -255,7 +259,8 @@ impl YamlReader<'_> {
     }
 }
 
-/// A number stays text if converting it would change its spelling, as for the version `1.10`. Numeric fields accept text.
+/// Parses an unquoted scalar. A number that would not round-trip, such as the version `1.10`, is kept as a string.
+/// Numeric fields also accept strings.
 fn plain_scalar(text: String) -> HclValue {
     match (text.as_str(), text.parse::<i64>(), text.parse::<f64>()) {
         ("" | "~" | "null" | "Null" | "NULL", ..) => HclValue::Null,
@@ -267,7 +272,8 @@ fn plain_scalar(text: String) -> HclValue {
     }
 }
 
-/// Adds advice for the two mistakes that the parser describes only in its own terms.
+/// Builds a syntax error, adding a hint for two common mistakes with obscure parser messages: an unquoted `*` and tab
+/// indentation.
 fn explained_error(span: &SourceSpan, message: &str) -> SyntaxError {
     let advice = if span.source.text[span.start..].starts_with('*')
         && message.contains("expected alphabetic")
@@ -295,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_keep_their_spelling_and_anchors_are_merged() {
+    fn scalars_keep_original_spelling_and_merge_keys_are_expanded() {
         let text =
             "---\n---\na: &x {v: 1.10, n: 007, on: true}\nb: {n: 8, <<: *x}\nConfig: {on: true}\n";
         let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
@@ -309,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn tab_may_follow_a_colon_and_is_kept_in_strings() {
+    fn tab_after_colon_is_accepted_and_preserved_in_strings() {
         let text = "ä:\tb\nc:\t\t{d:\te}\nf: \"g:\th\"\ni: |\n  j:\tk\n";
         let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
         let expected = json!({"ä": "b", "c": {"d": "e"}, "f": "g:\th", "i": "j:\tk\n"});
@@ -317,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn aliased_value_gets_the_type_of_the_field_that_uses_it() {
+    fn alias_value_type_depends_on_enclosing_field() {
         let text = "x-a: &a {b: true}\nConfig: *a\nMeta: *a\n";
         let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
         let expected = json!({"Config": {"b": true}, "Meta": {"b": "true"}});
@@ -325,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_and_unbounded_input_is_refused() {
+    fn oversized_recursive_and_custom_tagged_yaml_is_rejected() {
         let doubled = Vec::from_iter((1..40).map(|n| format!("- &a{n} [*a{0}, *a{0}]", n - 1)));
         for (text, expected) in [
             (format!("- &a0 x\n{}", doubled.join("\n")), "too much data"),

@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the inputs found by the fuzz targets in `fuzz/`.
 
 #[path = "../../fuzz/checks/cli.rs"]
 pub mod checks;
@@ -8,6 +8,6 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn command_lines() {
+fn replay_command_line_fuzz_corpus() {
     replay("command_line", checks::command_line);
 }

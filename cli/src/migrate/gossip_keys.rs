@@ -1,4 +1,5 @@
-//! Gives weft the present gossip keys of Consul. After a rotation, the copied configuration has a key that was removed.
+//! Copies Consul's current gossip keys to weft. This is needed because, after a key rotation, the configuration copied
+//! from Consul contains a key that is no longer in use.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::failure::{CliFailure, CliResult};
 
 const PATH: &str = "/v1/operator/keyring";
 
-/// The keys of a pool, each with the number of members that have it.
+/// The keys of a gossip pool, with the number of members that have each key installed.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct PoolKeys {
@@ -24,7 +25,7 @@ struct PoolKeys {
     is_wan: bool,
     #[serde(deserialize_with = "or_default")]
     keys: BTreeMap<String, u64>,
-    /// Consul 1.8 does not name them.
+    /// Primary keys of the pool. Consul 1.8 does not report this field.
     #[serde(deserialize_with = "or_default")]
     primary_keys: BTreeMap<String, u64>,
 }
@@ -38,7 +39,8 @@ impl PoolKeys {
             .unwrap_or_default())
     }
 
-    /// The requests that give this pool the keys of `wanted`: install, use, remove.
+    /// Returns the keyring requests that make this pool match `wanted`: install the keys, set the primary key, then
+    /// remove obsolete keys.
     fn changes_to<'k>(&'k self, wanted: &'k Self) -> Vec<(Method, &'k String)> {
         let by_spread = |key: &&String| (wanted.keys.get(*key), wanted.primary_keys.get(*key));
         let Some(primary) = wanted
@@ -62,9 +64,11 @@ impl PoolKeys {
     }
 }
 
-/// Replaces weft's keys by Consul's. A cluster with client agents or other datacenters keeps its own.
+/// Replaces weft's gossip keys with Consul's. Does nothing if weft already has client agents or spans multiple
+/// datacenters.
 pub(super) async fn copy(consul: &AgentHttpClient, weft: &AgentHttpClient) -> CliResult {
-    // Clusters without encryption answer with an error. `weft migrate host` compares the keys before it changes anything.
+    // A cluster without gossip encryption returns an error. Skipping the copy is safe, because `weft migrate host`
+    // compares the keys before making changes.
     let (Ok(theirs), Ok(ours)) = (PoolKeys::read(consul).await, PoolKeys::read(weft).await) else {
         return Ok(());
     };
@@ -86,13 +90,13 @@ pub(super) async fn copy(consul: &AgentHttpClient, weft: &AgentHttpClient) -> Cl
     Ok(())
 }
 
-/// The [`fingerprint`] of each key; `None`: they are not known.
+/// Returns the [`fingerprint`] of each gossip key, or `None` if the keyring cannot be read.
 pub(super) async fn fingerprints(weft: &AgentHttpClient) -> Option<Vec<String>> {
     let pool = PoolKeys::read(weft).await.ok()?;
     Some(pool.keys.keys().map(|key| fingerprint(key)).collect())
 }
 
-/// Identifies a key without revealing it.
+/// Returns a short hash that identifies a gossip key without revealing it.
 pub(super) fn fingerprint(key: &str) -> String {
     hex::encode(&Sha256::digest(key)[..8])
 }
@@ -102,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_key_gives_way_to_one_that_all_hosts_have() {
+    fn keyring_sync_replaces_old_key_with_most_widely_installed_key() {
         let pool = |keys| serde_json::from_value::<PoolKeys>(json!({"Keys": keys})).unwrap();
         for (theirs, expected) in [
             (json!({"old": 9}), ""),

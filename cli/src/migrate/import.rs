@@ -1,8 +1,8 @@
-//! `weft migrate import`: copies the data of a Consul cluster from its snapshot, and compares the result.
+//! `weft migrate import`: copies the data of a Consul cluster from a snapshot, and verifies the result.
 //!
-//! A running cluster is read through its snapshot, too: nothing else has the private key of the mesh's CA.
+//! A running cluster is also read through a snapshot, because only snapshots contain the private key of the mesh CA.
 //!
-//! The import reports the records that it omits. It does not change Consul, and deletes nothing in weft.
+//! The import reports the records that it omits. It does not modify Consul or delete anything in weft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ use super::{ConsulSourceArgs, gossip_keys};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
 
-/// Beginning of the ids of policies and tokens that every cluster has.
+/// ID prefix of the built-in policies and tokens.
 const BUILT_IN_IDS: &str = "00000000-0000-0000-0000-";
 
 /// Import the data of a Consul cluster: keys, ACLs, config entries, intentions, queries, external services and the mesh CA
@@ -57,7 +57,7 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
         let mut archive = read_archive(args).await?;
         let mut report = ImportReport::default();
-        // All records are read before the first change, so that an unreadable record leaves weft as it is.
+        // Parse all records before the first write, so that an unreadable record leaves weft unchanged.
         let registrations = archive.take(archive::REGISTRATION)?;
         let records = take_records(&mut archive, &mut report)?;
         let ca = ArchivedCa::take(&mut archive)?;
@@ -69,11 +69,13 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
         )
         .await?;
         take_step(&weft, Step::BeginImport(Unit {})).await?;
-        // First, because services in the catalog could count as users of weft's own trust domain.
+        // Import the CA first, because services in the catalog could make weft's original trust domain appear to be in
+        // use.
         if let Some(ca) = ca {
             ca.import(&weft, &mut report).await?;
         }
-        // Without ACLs in Consul, weft may have none either, and would refuse to list them.
+        // Skip ACL records if Consul does not use ACLs. ACLs may then be disabled in weft too, and listing them would
+        // fail.
         let has_acls = !records[&RecordKind::Token].is_empty();
         for (kind, wanted) in records
             .iter()
@@ -155,7 +157,7 @@ fn take_records(
             let expiration = row.summary.expiration_time.as_deref();
             expiration.and_then(from_rfc3339).is_none_or(|at| at > now)
         });
-        // Consul keeps links to deleted policies and roles, and hides them in its responses.
+        // Drop links to deleted policies and roles. Consul stores these links but hides them in API responses.
         for row in &mut rows {
             row.summary.policies.retain(|link| ids.contains(&link.id));
             row.summary.roles.retain(|link| ids.contains(&link.id));
@@ -190,7 +192,7 @@ struct OmittedRecord {
     why: &'static str,
 }
 
-/// The fields that identify such records.
+/// The fields that identify an omitted record in the report.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct OmittedRecordNames {
@@ -224,7 +226,7 @@ fn take_omitted(archive: &mut ConsulArchive) -> Result<Vec<OmittedRecord>, CliFa
             "they belong to Consul's servers; see `weft operator autopilot`",
         ),
     ] {
-        // Only a name is needed, so a record in an unexpected encoding must not stop the import.
+        // Tolerate records in an unexpected encoding, because only their names are needed for the report.
         for record in archive.take::<Value>(number)? {
             let names: OmittedRecordNames = weft_api::decode(&record).unwrap_or_default();
             let name = match number {
@@ -278,7 +280,7 @@ async fn check_target(
                 .into(),
         );
     }
-    // The bridge of an earlier version has left only its key.
+    // Also check for the bridge key, because older bridge versions wrote only that key and did not set the phase.
     if phase.is_owned_by_consul()
         || !get::<Vec<ListedKey>>(weft, &format!("/v1/kv/{BRIDGE_KEY}"), &[])
             .await?
@@ -293,7 +295,8 @@ async fn check_target(
     Ok(())
 }
 
-/// Accessor ids of the operator's token, and of weft's tokens whose secret Consul has under another accessor id.
+/// Returns the accessor IDs of the operator's token and of any weft token that shares its secret with a Consul token
+/// under a different accessor ID.
 async fn tokens_in_use(
     weft: &AgentHttpClient,
     weft_args: &ClientArgs,
@@ -307,7 +310,8 @@ async fn tokens_in_use(
     let mut ids = BTreeSet::new();
     ids.extend(api::own_token(weft).await?.map(|token| token.accessor_id));
     for secret in secrets {
-        // The secret travels in the header. As a query parameter, which Consul has deprecated, it would end up in access logs.
+        // Send the secret in a header. The query parameter is deprecated by Consul and would leak the secret into
+        // access logs.
         let holder = AgentHttpClient::new(&ClientArgs {
             token: Some(secret.to_owned()),
             token_file: None,
@@ -345,7 +349,7 @@ impl ImportReport {
             if kind.is_listed_in_part() && kind != RecordKind::Token {
                 stored = kind.read(weft, id).await?;
             }
-            // weft does not show these secrets.
+            // Exclude secret fields from the comparison, because weft does not return them.
             let mut visible = record.json.clone();
             visible.as_object_mut().into_iter().for_each(|members| {
                 members.retain(|name, _| name != "Token" && name != "PrivateKey")

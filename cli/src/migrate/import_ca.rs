@@ -14,7 +14,7 @@ use crate::failure::{CliFailure, CliResult};
 
 /// The name of the CA in the report.
 const KIND: &str = "mesh CA";
-/// The settings of the provider that have the same meaning in weft.
+/// CA provider settings that have the same meaning in weft as in Consul.
 const COPIED_SETTINGS: [&str; 5] = [
     "LeafCertTTL",
     "IntermediateCertTTL",
@@ -26,9 +26,9 @@ const COPIED_SETTINGS: [&str; 5] = [
 pub(super) struct ArchivedCa {
     configuration: ArchivedCaConfiguration,
     active_root: ArchivedCaRoot,
-    /// The certificates of the other roots.
+    /// Certificates of the inactive roots.
     older_roots: Vec<String>,
-    /// The key of the active root, if the snapshot has that key.
+    /// Private key of the active root, if the snapshot contains it.
     private_key: Option<String>,
 }
 
@@ -38,7 +38,7 @@ struct ArchivedCaConfiguration {
     #[serde(rename = "ClusterID")]
     cluster_id: String,
     provider: String,
-    /// The settings of the provider, as the user wrote them.
+    /// Provider settings exactly as the user wrote them.
     config: Value,
 }
 
@@ -56,7 +56,7 @@ struct ArchivedCaRoot {
 struct ArchivedCaProvider {
     #[serde(deserialize_with = "or_default")]
     root_cert: String,
-    /// Only a secondary datacenter has an intermediate certificate.
+    /// Intermediate certificate. Set only in secondary datacenters.
     #[serde(deserialize_with = "or_default")]
     intermediate_cert: String,
     #[serde(deserialize_with = "or_default")]

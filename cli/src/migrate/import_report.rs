@@ -1,4 +1,4 @@
-//! The comparison of both clusters with which an import ends.
+//! The report printed at the end of an import, which compares the two clusters.
 
 use serde::Serialize;
 use serde_json::json;
@@ -10,11 +10,12 @@ use crate::output::{self, OutputFormat, row};
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ImportReport {
     compared: Vec<ComparedKind>,
-    /// What weft should have, but lacks.
+    /// Records that should have been imported but are missing in weft.
     missing: Vec<ImportRemark>,
-    /// What an import cannot copy.
+    /// Records that the import cannot copy and intentionally omits.
     left_out: Vec<ImportRemark>,
-    /// Made in weft, or deleted in Consul after an earlier import: these records stay.
+    /// Records that were created in weft, or deleted in Consul after an earlier import. The import does not delete
+    /// them.
     only_in_weft: Vec<ImportRemark>,
 }
 
@@ -23,7 +24,7 @@ pub(super) struct ImportReport {
 struct ComparedKind {
     kind: &'static str,
     in_consul: usize,
-    /// How many of these are the same in weft.
+    /// Number of Consul records that are identical in weft.
     in_weft: usize,
 }
 
@@ -66,7 +67,7 @@ impl ImportReport {
         self.only_in_weft.push(ImportRemark::new(kind, name, why));
     }
 
-    /// Errors: something is missing.
+    /// Prints the report. Returns an error if any record is missing in weft.
     pub(super) fn print(&self, format: OutputFormat) -> CliResult {
         if format == OutputFormat::Json {
             output::json(&json!(self))?;

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
 
-/// The parameter that permits a change after which hosts that still run Consul may be unable to move.
+/// Query parameter that allows a change even if it may prevent the remaining Consul hosts from migrating.
 pub(crate) const IGNORE_CONSUL: (&str, &str) = ("ignore-consul", "true");
 
 /// Migrate from Consul

@@ -1,7 +1,7 @@
-//! The named ports of services (`Ports`) in copies for the other cluster.
+//! Converts a service's named ports (`Ports`) when the service is copied to the other cluster.
 //!
-//! Both clusters may list a service with `Ports` and with its default port in `Port`, but Consul documents the two fields as
-//! mutually exclusive in a registration.
+//! Both clusters may list a service with `Ports` and with its default port in `Port`, but Consul documents the two
+//! fields as mutually exclusive in a registration.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -32,19 +32,20 @@ struct CopiedNamedPort {
     other_fields: Map<String, Value>,
 }
 
-/// The services for which a cluster accepts named ports.
+/// The kinds of services for which a cluster accepts named ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NamedPortSupport {
-    /// weft.
+    /// Named ports are accepted for all services. Applies to weft.
     AllServices,
-    /// Consul from 1.22 on, whose community edition has no named ports in the mesh.
+    /// Named ports are accepted only for services outside the mesh. Applies to Consul community edition 1.22 and later.
     OutsideMesh,
-    /// Earlier versions of Consul.
+    /// Named ports are not supported. Applies to Consul before 1.22.
     NoServices,
 }
 
 impl NamedPortSupport {
-    /// The oldest member decides: an old server refuses `Ports`, and an old client agent would see port 0.
+    /// Returns the support level of the oldest Consul member. An old server would reject `Ports`, and an old client
+    /// agent would see port 0.
     pub(super) fn of_consul(members: &[ListedMember]) -> Self {
         let present = members.iter().filter(|member| !member.has_left());
         match present.map(ListedMember::consul_version).min().flatten() {
@@ -53,7 +54,8 @@ impl NamedPortSupport {
         }
     }
 
-    /// Replaces the named ports of a [normalized](normalize) service by its default port, unless the cluster accepts them.
+    /// Replaces the named ports of a [normalized](normalize) service with its default port if the target cluster does
+    /// not accept named ports.
     pub(super) fn adapt(self, service: &mut CopiedPorts, is_in_mesh: bool) {
         let is_accepted = match self {
             Self::AllServices => true,
@@ -63,7 +65,8 @@ impl NamedPortSupport {
         let Some(default) = default_port(service) else {
             return;
         };
-        // `Port` is left only if it is not the default port. Callers use it, so it has priority.
+        // After normalization, `Port` is set only if it differs from the default port. In that case it takes
+        // precedence, because callers connect to it.
         if !is_accepted || service.port.is_some() {
             service.ports = None;
             service.port.get_or_insert(default);
@@ -71,8 +74,9 @@ impl NamedPortSupport {
     }
 }
 
-/// Gives a listed service the form in which both clusters accept it: one of its `Ports` is the default, and `Port` does not
-/// repeat that port. A copy then compares equal to its original, however its cluster lists it.
+/// Normalizes a service's ports to the form that both clusters accept: one entry of `Ports` is marked as the default,
+/// and `Port` is cleared if it equals that default. A copy then compares equal to its original, regardless of which
+/// cluster listed it.
 pub(super) fn normalize(service: &mut CopiedPorts) {
     let Some(ports) = &mut service.ports else {
         return;
@@ -105,7 +109,7 @@ mod tests {
     use crate::migrate::node_records::{CopiedService, DumpedService};
 
     #[test]
-    fn a_copy_has_either_named_ports_or_the_default_port() {
+    fn copied_service_has_either_named_ports_or_default_port() {
         let ports =
             json!([{"Name": "admin", "Port": 81}, {"Name": "http", "Port": 80, "Default": true}]);
         let native = json!({"Native": true});
@@ -153,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn consul_gets_named_ports_if_all_its_members_support_them() {
+    fn named_ports_require_support_from_all_consul_members() {
         let member = |build: &str, status: u8| {
             serde_json::from_value(json!({"Status": status, "Tags": {"build": build}})).unwrap()
         };

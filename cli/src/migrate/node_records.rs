@@ -1,7 +1,8 @@
-//! Nodes, services and checks as the clusters list them, and as the migration registers them.
+//! Types for the nodes, services and checks that the migration reads from one cluster and registers in the other.
 //!
-//! The `Copied` types have the fields that a copy keeps. They are read from [pruned](pruned) JSON, so an empty field is
-//! absent in both directions. Nested settings that the migration does not interpret stay JSON, with all their fields.
+//! The `Copied*` types contain the fields that are preserved in a copy. They are deserialized from [pruned](pruned)
+//! JSON, so empty fields are omitted both when reading and when writing. Nested settings that the migration does not
+//! interpret are kept as raw JSON.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +14,10 @@ use super::named_ports::{self, CopiedPorts, NamedPortSupport};
 use super::portable::{pruned, selected};
 use super::responses::or_default;
 
-/// Each cluster sets the metadata and tagged addresses with this prefix itself, and refuses them in requests.
+/// Prefix of reserved metadata keys and tagged addresses. Each cluster sets these entries itself and rejects them in
+/// requests.
 const RESERVED_PREFIX: &str = "consul-";
-/// The proxy settings that callers need.
+/// Proxy fields that callers of a service need. Other proxy fields are not mirrored.
 const PROXY_FIELDS: [&str; 4] = [
     "DestinationServiceName",
     "DestinationServiceID",
@@ -79,7 +81,7 @@ impl ArchivedRegistration {
     }
 }
 
-/// The node's own fields in a registration.
+/// The node-level fields of a registration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct CopiedNode {
@@ -90,7 +92,7 @@ pub(super) struct CopiedNode {
     address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tagged_addresses: Option<BTreeMap<String, String>>,
-    /// Lists of nodes name this field `Meta`.
+    /// Node metadata. Node list responses call this field `Meta`.
     #[serde(alias = "Meta")]
     pub(super) node_meta: BTreeMap<String, String>,
 }
@@ -102,11 +104,11 @@ impl CopiedNode {
     }
 }
 
-/// A service as a cluster lists it.
+/// A service as returned by a cluster's node list.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct DumpedService {
-    /// Not pruned, because the user chooses the keys.
+    /// Tagged addresses are not pruned, because their keys are user-defined.
     #[serde(default, deserialize_with = "or_default")]
     tagged_addresses: Map<String, Value>,
     #[serde(flatten, deserialize_with = "from_pruned")]
@@ -163,7 +165,8 @@ impl From<DumpedService> for CopiedService {
 }
 
 impl CopiedService {
-    /// Only the fields that callers need. Consul 1.8 refuses the fields of later versions.
+    /// Returns a copy with only the fields that callers of the service need. Consul 1.8 rejects fields that were added
+    /// in later versions.
     pub(super) fn for_callers(&self, support: NamedPortSupport) -> Self {
         let mut ports = self.ports.clone();
         support.adapt(&mut ports, self.kind.is_some() || self.connect.native);
@@ -185,11 +188,12 @@ impl CopiedService {
     }
 }
 
-/// A check as a cluster lists it.
+/// A check as returned by a cluster's node list.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct DumpedCheck {
-    /// Pruning would remove this field, because the `Status` of other records is computed.
+    /// Deserialized separately, because pruning removes every `Status` field. In other record types, `Status` is
+    /// computed by the cluster.
     #[serde(default, deserialize_with = "or_default")]
     status: String,
     #[serde(flatten, deserialize_with = "from_pruned")]
@@ -209,7 +213,7 @@ pub(super) struct CopiedCheck {
     pub(super) output: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) notes: Option<String>,
-    /// Empty for a check of the node.
+    /// Empty for a node-level check.
     #[serde(rename = "ServiceID", skip_serializing_if = "String::is_empty")]
     pub(super) service_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,8 +1,9 @@
-//! Nodes with their services and checks, and their copies in the other cluster.
+//! Catalog nodes with their services and checks, and their copies in the other cluster.
 //!
-//! A *mirror* stands for a node of the other cluster, with its health. It has no agent, and a mark in its metadata.
+//! A *mirror* represents a node of the other cluster, including its health. A mirror has no agent and is identified by
+//! a metadata key.
 //!
-//! This module computes the requests that make a node equal to its original. The callers select the nodes.
+//! This module computes the requests that sync a copy with its original. Callers decide which nodes to sync.
 
 use std::collections::BTreeMap;
 
@@ -19,29 +20,31 @@ use super::responses::ListedMember;
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 
-/// The list of all nodes with their services and checks.
+/// Endpoint that lists all nodes with their services and checks.
 pub(super) const NODES_PATH: &str = "/v1/internal/ui/nodes";
-/// Key in the metadata of a mirror; its value is `server` or `host`.
+/// Metadata key that marks a node as a mirror. The value is `server` or `host`.
 const MIRROR_MARK: &str = "weft-migrate-mirror";
 const DEAD_AGENT_OUTPUT: &str = "Agent not live or unreachable";
 
-/// Nodes by their names in lower case.
+/// Nodes keyed by lowercase name.
 pub(super) type NodesByName = BTreeMap<String, CatalogNode>;
 
-/// A change of one node in a cluster.
+/// A request that modifies one node in a cluster.
 #[derive(Debug)]
 pub(super) enum NodeRequest {
     Register(Value),
     Deregister(Value),
-    /// Removes the mirror of this name, unless an agent has taken its place meanwhile.
+    /// Removes the named mirror node, unless an agent has since registered under that name.
     RemoveMirror(String),
-    /// Removes the member of this name from the gossip pool, and with it its node.
+    /// Removes the named member from the gossip pool, which also removes its catalog node.
     Prune(String),
 }
 
 impl NodeRequest {
-    /// Gives a live member of Consul its `serfHealth`. If it joins within minutes after it was pruned, Consul's leader adds the
-    /// check only at its next reconciliation, up to a minute later.
+    /// Builds a request that registers a passing `serfHealth` check for a live Consul member.
+    ///
+    /// If a member rejoins within minutes of being pruned, Consul's leader does not add this check until its next
+    /// reconciliation, up to a minute later.
     pub(super) fn mark_alive(member: &ListedMember) -> Self {
         let check = json!({"CheckID": AGENT_CHECK, "Name": "Serf Health Status", "Status": "passing", "Output": "Agent alive and reachable"});
         Self::Register(
@@ -52,9 +55,9 @@ impl NodeRequest {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CatalogNode {
-    /// The node's own fields, as a registration has them.
+    /// The node-level fields, in registration format.
     record: CopiedNode,
-    /// By their ids.
+    /// Services keyed by ID.
     pub(super) services: BTreeMap<String, CopiedService>,
     pub(super) checks: BTreeMap<String, CopiedCheck>,
     pub(super) is_server: bool,
@@ -75,7 +78,7 @@ impl CatalogNode {
         Ok(Self::all_of(get(cluster, NODES_PATH, &[]).await?))
     }
 
-    /// The nodes in a response of [`NODES_PATH`], without those that are imported from peers.
+    /// Converts a [`NODES_PATH`] response into a map of nodes, skipping nodes imported from peers.
     pub(super) fn all_of(dump: Vec<DumpedNode>) -> NodesByName {
         dump.into_iter()
             .filter(|node| node.peer_name.is_empty())
@@ -114,7 +117,7 @@ impl CatalogNode {
         self.record.node.clone()
     }
 
-    /// Whether both are the same machine.
+    /// Returns `true` if both nodes have the same node ID, and are therefore the same machine.
     pub(super) fn has_id_of(&self, other: &Self) -> bool {
         self.record.id.is_some() && self.record.id == other.record.id
     }
@@ -130,15 +133,16 @@ impl CatalogNode {
             .is_some_and(|check| check.status == "passing")
     }
 
-    /// An agent that takes over a mirror may not have replaced its metadata yet.
+    /// Returns `true` if the node is marked as a mirror and has no agent. The mark alone is not enough, because an
+    /// agent that replaces a mirror may not have updated the metadata yet.
     pub(super) fn is_mirror(&self) -> bool {
         self.record.node_meta.contains_key(MIRROR_MARK) && !self.has_agent()
     }
 
-    /// The mirror of this node for a cluster with this support for named ports.
+    /// Builds the mirror of this node, adapting named ports to what the target cluster supports.
     pub(super) fn mirror(&self, support: NamedPortSupport) -> Self {
         let mut record = self.record.clone();
-        // Without the id, an agent can take over the name.
+        // Clear the node ID, so that an agent can later register under the same name.
         record.id = None;
         let role = if self.is_server { "server" } else { "host" };
         record.node_meta.insert(MIRROR_MARK.into(), role.into());
@@ -157,7 +161,8 @@ impl CatalogNode {
                 if check.id == AGENT_CHECK {
                     check.id = MIRRORED_AGENT_CHECK.into();
                 }
-                // Some clients, such as Fabio, look at no check of a node but `serfHealth`, which a mirror cannot have.
+                // Mark the service checks of a dead host as critical. Some clients, such as Fabio, ignore all node
+                // checks except `serfHealth`, which a mirror cannot have.
                 if is_dead && !check.service_id.is_empty() {
                     check.status = "critical".into();
                     check.output = Some(DEAD_AGENT_OUTPUT.into());
@@ -172,8 +177,10 @@ impl CatalogNode {
         }
     }
 
-    /// The requests that turn `known` into this node. A service comes with its checks, and after those of the
-    /// node, so that it is never healthy for lack of them.
+    /// Returns the requests that update `known` to match this node.
+    ///
+    /// Node checks are registered first, and each service is registered together with its checks, so that a service
+    /// never appears healthy because its checks are missing.
     pub(super) fn requests(&self, known: Option<&Self>) -> Vec<NodeRequest> {
         let nothing = Self::default();
         let known = known.unwrap_or(&nothing);
@@ -222,7 +229,7 @@ impl CatalogNode {
         requests
     }
 
-    /// Whether this node has everything of `wanted`.
+    /// Returns `true` if this node contains all fields, services and checks of `wanted`.
     pub(super) fn contains(&self, wanted: &Self) -> bool {
         has_fields_of(&self.record, &wanted.record)
             && has_all(&self.services, &wanted.services)
@@ -256,7 +263,8 @@ fn differs<T: Serialize + PartialEq>(known: Option<&T>, wanted: &T) -> bool {
     known.is_none_or(|known| !has_fields_of(known, wanted) || !has_fields_of(wanted, known))
 }
 
-/// Sends the requests for one node, and returns the first refusal. A refused service does not keep the others from being copied.
+/// Sends the requests for one node, and returns the first rejection message. The remaining requests are still sent
+/// after a rejection.
 pub(super) async fn send_all(
     client: &AgentHttpClient,
     requests: &[NodeRequest],
@@ -280,7 +288,7 @@ pub(super) async fn send_all(
                     &Value::Null,
                 )
                 .await?
-                // weft refuses if it has forgotten the member already.
+                // Ignore the error that weft returns if the member was already removed.
                 .filter(|why| !why.contains("no member is named"))
             }
         };
@@ -289,7 +297,7 @@ pub(super) async fn send_all(
     Ok(first)
 }
 
-/// `/v1/catalog/node/NAME`.
+/// Response of `/v1/catalog/node/NAME`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct NodeLookup {
@@ -304,7 +312,8 @@ struct NodeVersion {
     modify_index: u64,
 }
 
-/// By compare-and-set: this happens just when the host's next agent registers, which gives the node an id.
+/// Deletes a mirror node using compare-and-set. The deletion can race with the host's new agent, which registers the
+/// same node with an ID.
 async fn remove_mirror(client: &AgentHttpClient, name: &str) -> Result<Option<String>, CliFailure> {
     let found: Option<NodeLookup> = get(client, &format!("/v1/catalog/node/{name}"), &[]).await?;
     let Some(NodeLookup { node }) = found.filter(|found| found.node.id.is_empty()) else {
@@ -332,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_nested_settings_and_a_mirror_only_what_callers_need() {
+    fn copy_preserves_nested_settings_but_mirror_strips_them() {
         let config = json!({"unset": null, "ratio": 1.0, "limit": u64::MAX, "empty": ""});
         let node = node_of(&json!({
             "ID": "n1", "Node": "db", "Address": "10.0.0.1", "TaggedAddresses": null, "Meta": {"consul-version": "1", "rack": ""},
@@ -378,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn the_instances_of_a_dead_host_are_critical_on_its_mirror() {
+    fn mirror_of_dead_host_marks_service_checks_critical() {
         for status in ["passing", "critical"] {
             let checks = json!([{"CheckID": AGENT_CHECK, "Status": status}, {"CheckID": "http", "ServiceID": "web", "Status": "passing"}]);
             let mirror = node_of(&json!({"Node": "a", "Checks": checks}))
@@ -390,13 +399,13 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_has_the_named_ports_and_is_written_once() {
+    fn unchanged_mirror_with_named_ports_is_not_registered_again() {
         let ports =
             json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "admin", "Port": 81}]);
         let original = json!({"Node": "a", "Services": [{"ID": "web", "Ports": ports}]});
         let mirror = node_of(&original).mirror(NamedPortSupport::AllServices);
         assert_eq!(json!(mirror.services["web"])["Ports"], ports);
-        // The other cluster lists the default port, too.
+        // The target cluster also reports the default port in `Port`.
         let listed = json!({"Node": "a", "Meta": {MIRROR_MARK: "host"}, "Services": [{"ID": "web", "Port": 80, "Ports": ports}]});
         let requests = mirror.requests(Some(&node_of(&listed)));
         assert!(requests.is_empty(), "{requests:?}");

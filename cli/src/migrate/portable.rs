@@ -1,5 +1,5 @@
-//! Records without what differs between Consul's snapshots, its API and weft's: indexes, empty fields, and the notation of
-//! durations and times.
+//! Normalizes and compares records across Consul's snapshots, Consul's API and weft's API. Indexes, empty fields, and
+//! the formatting of durations and timestamps are ignored.
 
 use serde_json::{Map, Value};
 use weft_proto::clock::from_rfc3339;
@@ -15,7 +15,7 @@ const COMPUTED: [&str; 7] = [
     "Precedence",
     "EnterpriseMeta",
 ];
-/// Maps whose content is the user's: an empty value there is a value.
+/// Fields that contain user-defined maps. Empty values in these maps are significant and are not pruned.
 const OPAQUE: [&str; 9] = [
     "Meta",
     "LegacyMeta",
@@ -27,17 +27,18 @@ const OPAQUE: [&str; 9] = [
     "Set",
     "Header",
 ];
-/// Fields for which 0 is not the default.
+/// Fields where 0 differs from the default, and so must not be pruned.
 const ZERO_COUNTS: [&str; 2] = ["EnforcingConsecutive5xx", "MaxEjectionPercent"];
 
-/// The value without computed and empty fields.
+/// Returns a copy of `value` with computed and empty fields removed.
 pub(super) fn pruned(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(pruned).collect(),
         Value::Object(members) => {
             let is_kept = |name: &str, value: &Value| match value {
                 Value::Object(_) => true,
-                // The community edition fills it in, and has no other.
+                // Drop the default namespace. Consul's community edition fills it in automatically and supports no
+                // other namespace.
                 Value::String(text) if text == "default" && name == "Namespace" => false,
                 _ => !is_empty(value) || (value.is_number() && ZERO_COUNTS.contains(&name)),
             };
@@ -60,7 +61,7 @@ pub(super) fn pruned(value: &Value) -> Value {
     }
 }
 
-/// These members of an object, pruned.
+/// Returns a pruned copy of `record` that contains only the fields in `names`.
 pub(super) fn selected(record: &Value, names: &[&str]) -> Value {
     let members = names
         .iter()
@@ -79,7 +80,8 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Whether `stored` has everything of `wanted`. It may have more, such as defaults, and may hide secrets.
+/// Returns `true` if `stored` contains all fields of `wanted`. `stored` may have extra fields, such as defaults, and
+/// its secrets may be redacted.
 pub(super) fn contains(stored: &Value, wanted: &Value) -> bool {
     match (stored, wanted) {
         _ if stored == wanted
@@ -100,7 +102,7 @@ pub(super) fn contains(stored: &Value, wanted: &Value) -> bool {
                 wanted,
             )
         }),
-        // Each cluster sorts some lists in its own way.
+        // Compare lists regardless of order, because the clusters sort some lists differently.
         (Value::Array(stored), Value::Array(wanted)) => {
             stored.len() == wanted.len()
                 && wanted
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_fields_are_removed_unless_they_mean_something() {
+    fn pruning_removes_empty_fields_unless_significant() {
         let entry = json!({
             "Name": "web", "Protocol": "", "ModifyIndex": 7, "Routes": null, "Subsets": {"all": {"Filter": ""}}, "Meta": {"a": ""},
             "PassiveHealthCheck": {"MaxFailures": 0, "EnforcingConsecutive5xx": 0},
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn notations_do_not_count_as_differences() {
+    fn comparison_ignores_formatting_differences() {
         for (stored, wanted, expected) in [
             (
                 json!({"Timeout": "1m30s", "More": 1}),

@@ -1,6 +1,6 @@
-//! The kinds of records that are copied from Consul, besides nodes: how each is listed, written and deleted.
+//! Lists, writes and deletes each kind of record that is copied from Consul, except nodes.
 //!
-//! The import and the bridge select the records to write.
+//! The import and the bridge decide which records to write.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use crate::acl::record::is_built_in;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 
-/// Limits of a transaction that writes keys.
+/// Size limits for a transaction that writes keys.
 const BATCH_KEYS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
-/// In an order in which records refer only to earlier kinds.
+/// Record kinds in dependency order: a record refers only to kinds that are listed earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RecordKind {
     Policy,
@@ -35,7 +35,7 @@ pub(super) enum RecordKind {
     Key,
 }
 
-/// A record of any kind. The JSON is copied, so that fields unknown to this program survive.
+/// A record of any kind. The raw JSON is kept, so that unknown fields are preserved.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct MigratedRecord {
@@ -43,7 +43,7 @@ pub(super) struct MigratedRecord {
     pub(super) json: Value,
 }
 
-/// The fields that the migration evaluates. Each kind of record has only some of them.
+/// The record fields that the migration inspects. Each kind of record uses only some of these fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct RecordSummary {
@@ -71,7 +71,7 @@ pub(super) struct RecordSummary {
     pub(super) roles: Vec<MigratedLink>,
     create_index: Option<u64>,
     modify_index: Option<u64>,
-    /// Prepared queries have their indexes here.
+    /// Prepared queries nest their create and modify indexes in this field.
     #[serde(deserialize_with = "or_default")]
     raft_index: QueryRecordIndexes,
 }
@@ -94,7 +94,8 @@ impl TryFrom<Value> for MigratedRecord {
     type Error = serde_json::Error;
 
     fn try_from(json: Value) -> Result<Self, Self::Error> {
-        // A snapshot may have a record in an unknown encoding. weft refuses that record, and the others are still copied.
+        // Do not fail on a snapshot record in an unknown encoding. weft rejects that record later, and the remaining
+        // records are still copied.
         let summary = if json.is_object() {
             RecordSummary::deserialize(&json)?
         } else {
@@ -132,9 +133,9 @@ impl MigratedRecord {
     }
 }
 
-/// Records by their ids.
+/// Records keyed by ID.
 pub(super) type RecordsById = BTreeMap<String, MigratedRecord>;
-/// Why records were refused, by their ids.
+/// Rejection messages keyed by record ID.
 pub(super) type RecordRefusals = BTreeMap<String, String>;
 
 impl RecordKind {
@@ -149,7 +150,7 @@ impl RecordKind {
         Self::Key,
     ];
 
-    /// The name in plural, the path of the list, and the path of a record without its id.
+    /// Returns the plural name, the list endpoint, and the path prefix for a single record.
     const fn names(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Policy => ("policies", "/v1/acl/policies", "/v1/acl/policy/"),
@@ -179,7 +180,7 @@ impl RecordKind {
         self <= Self::Token
     }
 
-    /// The paths whose lists together have all records.
+    /// Returns the endpoints that must be read to list all records of this kind.
     pub(super) fn list_paths(self) -> Vec<String> {
         match self {
             Self::ConfigEntry => CONSUL_ENTRY_KINDS
@@ -196,7 +197,7 @@ impl RecordKind {
         }
     }
 
-    /// The records that can be copied, by their ids.
+    /// Indexes `rows` by ID, skipping built-in and internal records that must not be copied.
     pub(super) fn by_id<'r>(
         self,
         rows: impl IntoIterator<Item = &'r MigratedRecord>,
@@ -206,7 +207,7 @@ impl RecordKind {
             let id = match self {
                 Self::AuthMethod => summary.name.clone().unwrap_or_default(),
                 Self::Token => summary.accessor_id.clone(),
-                // The entry `mesh` has no name.
+                // The `mesh` config entry has no name.
                 Self::ConfigEntry => format!(
                     "{}/{}",
                     summary.kind,
@@ -225,7 +226,7 @@ impl RecordKind {
         with_id.filter(|(id, _)| !is_own(id)).collect()
     }
 
-    /// The record as weft accepts it.
+    /// Converts a Consul record to the form that weft accepts.
     pub(super) fn portable(self, record: &MigratedRecord) -> MigratedRecord {
         MigratedRecord {
             summary: record.summary.clone(),
@@ -249,7 +250,7 @@ impl RecordKind {
             ),
             _ => pruned(record),
         };
-        // A snapshot also has this field, which Consul derives from `Config` and hides in its API.
+        // Drop `Protocol`. Consul derives it from `Config` and stores it in snapshots, but hides it in API responses.
         if summary.kind == "proxy-defaults"
             && let Some(members) = record.as_object_mut()
         {
@@ -272,12 +273,12 @@ impl RecordKind {
         record
     }
 
-    /// Whether a list has only a part of each record.
+    /// Returns `true` if the list endpoint returns only partial records of this kind.
     pub(super) const fn is_listed_in_part(self) -> bool {
         matches!(self, Self::Policy | Self::AuthMethod | Self::Token)
     }
 
-    /// `None`: the record was deleted meanwhile.
+    /// Reads one record. Returns `None` if the record no longer exists.
     pub(super) async fn read(
         self,
         client: &AgentHttpClient,
@@ -300,7 +301,7 @@ impl RecordKind {
         }
     }
 
-    /// All records of weft, as its lists have them.
+    /// Lists all records of this kind in weft, normalized and keyed by ID.
     pub(super) async fn list(self, weft: &AgentHttpClient) -> Result<RecordsById, CliFailure> {
         let rows = self.rows(weft).await?;
         Ok(self
@@ -310,7 +311,7 @@ impl RecordKind {
             .collect())
     }
 
-    /// As [`Self::list`], with their indexes.
+    /// Like [`Self::list`], but returns the raw records, including their indexes.
     pub(super) async fn rows(
         self,
         weft: &AgentHttpClient,
@@ -322,7 +323,8 @@ impl RecordKind {
         Ok(rows)
     }
 
-    /// Writes records to weft. `known`: what weft has; only needed for tokens, auth methods and queries.
+    /// Writes records to weft. `known` contains weft's existing records, and is required only for tokens, auth methods
+    /// and prepared queries.
     pub(super) async fn write_all(
         self,
         weft: &AgentHttpClient,
@@ -352,7 +354,7 @@ impl RecordKind {
                 );
             }
             pending.retain(|(id, _)| refusals.contains_key(*id));
-            // A config entry may be valid only once another one is there.
+            // Retry rejected config entries as long as there is progress, because an entry may depend on another entry.
             if pending.len() == count || self != Self::ConfigEntry {
                 return Ok(refusals);
             }
@@ -376,7 +378,8 @@ impl RecordKind {
             Self::Query if record.has_session() => Ok(Some(SESSION_QUERY.into())),
             Self::Token if !exists => {
                 let refusal = change(weft, Method::PUT, "/v1/acl/token", &import, body).await?;
-                // The management token in the configuration of both clusters has an accessor id of its own in each.
+                // Ignore a duplicate secret. A management token that is configured in both clusters has a different
+                // accessor ID in each cluster.
                 Ok(refusal.filter(|why| !why.contains("SecretID is already in use")))
             }
             Self::AuthMethod if !exists => {
@@ -394,7 +397,7 @@ impl RecordKind {
         }
     }
 
-    /// Returns why weft refuses.
+    /// Deletes a record from weft. Returns the error message if weft rejects the deletion.
     pub(super) async fn delete(
         self,
         weft: &AgentHttpClient,
@@ -420,7 +423,7 @@ impl RecordKind {
 #[serde(rename_all = "PascalCase")]
 struct MigratedKeyContent<'r> {
     flags: Option<u64>,
-    /// In base64.
+    /// The base64-encoded value.
     value: Option<&'r str>,
 }
 
@@ -433,7 +436,8 @@ impl<'r> MigratedKeyContent<'r> {
     }
 }
 
-/// Returns the keys that have to be written one by one: large ones, and those of a refused batch.
+/// Writes keys in batched transactions. Returns the keys of rejected batches, such as batches with an oversized value,
+/// which must be written individually.
 async fn write_keys_in_batches<'r>(
     weft: &AgentHttpClient,
     keys: Vec<(&'r String, &'r MigratedRecord)>,
@@ -485,7 +489,7 @@ async fn write_key(
     Ok((!response.status.is_success()).then(|| response.text()))
 }
 
-/// An intention of Consul before 1.9.
+/// An intention in the format used before Consul 1.9.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct ConsulLegacyIntention {
@@ -501,7 +505,7 @@ pub(super) struct ConsulLegacyIntention {
     modify_index: u64,
 }
 
-/// The intentions of Consul before 1.9, as the config entries that they are in weft.
+/// Converts pre-1.9 Consul intentions to `service-intentions` config entries.
 pub(super) fn intention_entries(intentions: &[ConsulLegacyIntention]) -> Vec<MigratedRecord> {
     let mut by_destination = BTreeMap::<&str, Vec<_>>::new();
     for intention in intentions {
@@ -519,7 +523,7 @@ pub(super) fn intention_entries(intentions: &[ConsulLegacyIntention]) -> Vec<Mig
     };
     let entries = by_destination.into_iter().map(|(name, intentions)| {
         let sources: Vec<_> = intentions.iter().map(source).collect();
-        // The version changes when any of the intentions is changed or deleted.
+        // Derive a version that changes whenever any of the intentions is modified or deleted.
         let version = intentions.iter().fold(0_u64, |sum, intention| {
             sum.wrapping_mul(1_000_003)
                 .wrapping_add(intention.modify_index)
@@ -547,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_keeps_unknown_fields_and_links_by_id() {
+    fn portable_record_preserves_unknown_fields_and_link_ids() {
         let config = json!({"unset": null, "ratio": 1.0});
         let token = json!({
             "AccessorID": "a", "Policies": [{"ID": "p", "Name": "old"}], "Roles": null, "Rules": "", "ExpirationTime": null,
@@ -560,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn the_indexes_of_queries_and_of_other_records_are_read() {
+    fn indexes_are_read_from_top_level_or_raft_index_field() {
         let indexes = json!({"CreateIndex": 3, "ModifyIndex": 5});
         for row in [json!({"RaftIndex": indexes}), indexes] {
             let record = MigratedRecord::try_from(row).unwrap();
@@ -569,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn old_intentions_become_one_entry_for_each_destination() {
+    fn legacy_intentions_convert_to_one_entry_per_destination() {
         let time = "2030-01-01T00:00:00Z";
         let listed = json!([
             {"ID": "i1", "SourceName": "web", "DestinationName": "db", "Action": "allow", "Description": "d", "Meta": {"a": ""},
@@ -591,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hidden_fields_of_a_snapshot_are_left_out() {
+    fn snapshot_only_fields_are_omitted_from_portable_record() {
         let saved = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}, "Protocol": "http", "Hash": 7});
         let entry = portable(RecordKind::ConfigEntry, &saved);
         assert!(ParsedConfigEntry::parse(&entry).is_ok(), "{entry}");

@@ -1,4 +1,5 @@
-//! The parts of the responses of both clusters on which the migration decides. Records that it only copies stay JSON.
+//! Typed views of the API responses that the migration inspects in both clusters. Records that are only copied are kept
+//! as raw JSON.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::failure::{CliExit, CliFailure};
 
-/// `/v1/agent/self`.
+/// Response of `/v1/agent/self`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct AgentDescription {
@@ -40,7 +41,7 @@ pub(super) struct DescribedSettings {
     pub(super) connections_max: i64,
     #[serde(rename = "ACLDefaultPolicy")]
     default_policy: String,
-    /// Later versions of Consul have the default policy here.
+    /// Newer Consul versions nest the default ACL policy in this field.
     #[serde(rename = "ACLResolverSettings")]
     resolver: Option<Box<DescribedSettings>>,
 }
@@ -73,7 +74,7 @@ impl AgentDescription {
                 .is_some_and(|resolver| resolver.default_policy == "deny")
     }
 
-    /// `None` on a client agent.
+    /// Returns the last Raft log index, or `None` for a client agent.
     pub(super) fn raft_index(&self) -> Option<u64> {
         self.stats.raft.get("last_log_index")?.parse().ok()
     }
@@ -112,13 +113,14 @@ impl ListedMember {
         self.status == 3
     }
 
-    /// Major and minor version of a member that runs Consul. The tag looks like `1.8.7:` or `1.22.0+ent:0a1b2c3d`.
+    /// Returns the major and minor Consul version from the member's `build` tag, which looks like `1.8.7:` or
+    /// `1.22.0+ent:0a1b2c3d`.
     pub(super) fn consul_version(&self) -> Option<(u32, u32)> {
         let mut numbers = self.tags.build.split('.').map(str::parse);
         Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
     }
 
-    /// The gossip addresses of the live servers, sorted.
+    /// Returns the sorted gossip addresses of the live servers.
     pub(super) fn server_addresses(members: &[Self]) -> Vec<SocketAddr> {
         let servers = members
             .iter()
@@ -173,7 +175,7 @@ pub(super) struct ListedSession {
     pub(super) behavior: String,
     #[serde(rename = "TTL")]
     pub(super) ttl: String,
-    /// The older form of both other lists.
+    /// Legacy field that was superseded by `node_checks` and `service_checks`.
     #[serde(deserialize_with = "or_default")]
     pub(super) checks: Vec<String>,
     #[serde(deserialize_with = "or_default")]
@@ -187,7 +189,7 @@ impl ListedSession {
         Duration::from_nanos(self.lock_delay_nanos)
     }
 
-    /// A line for the operator, with those of the keys that the session holds.
+    /// Returns a one-line description of the session, including which of `keys` it has locked.
     pub(super) fn describe<'k>(&self, keys: impl IntoIterator<Item = &'k ListedKey>) -> String {
         let held: Vec<_> = keys
             .into_iter()
@@ -254,7 +256,7 @@ impl ListedService {
     }
 }
 
-/// `/v1/catalog/node/NAME`.
+/// Response of `/v1/catalog/node/NAME`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ServicesOfNode<S> {
@@ -276,7 +278,7 @@ pub(super) struct RecordWithId {
     pub(super) id: String,
 }
 
-/// `/v1/connect/ca/roots`.
+/// Response of `/v1/connect/ca/roots`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct ListedRoots {
@@ -304,7 +306,7 @@ impl ListedRoots {
     }
 }
 
-/// Go writes `null` for an empty list or map.
+/// Deserializes `null` as the default value, because Go encodes a nil slice or map as `null`.
 pub(super) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     from: D,
 ) -> Result<T, D::Error> {

@@ -30,11 +30,11 @@ pub(super) struct ScanArgs {
     client: ClientArgs,
 }
 
-/// Consul's responses by path, without those of features that are disabled or that its version lacks.
+/// Consul's responses, keyed by path. Endpoints that are disabled or unsupported by this Consul version have no entry.
 struct ConsulResponses(BTreeMap<String, Value>);
 
 impl ConsulResponses {
-    /// The default of `T` if there is no response.
+    /// Decodes the response for `path`. Returns `T::default()` if there is no response.
     fn read<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, CliFailure> {
         decode(self.json(path)).map_err(|why| why.context(path))
     }
@@ -43,7 +43,7 @@ impl ConsulResponses {
         self.0.get(path).unwrap_or(&Value::Null)
     }
 
-    /// The number of items of a list or map.
+    /// Returns the number of items in the list or map response for `path`.
     fn count(&self, path: &str) -> usize {
         match self.json(path) {
             Value::Array(items) => items.len(),
@@ -58,18 +58,18 @@ impl ConsulResponses {
 #[serde(default, rename_all = "PascalCase")]
 struct ScannedObject {
     name: String,
-    /// Only a service has a kind.
+    /// Set only for services.
     kind: String,
-    /// Only an auth method has a type.
+    /// Set only for auth methods.
     r#type: String,
 }
 
-/// `/v1/connect/ca/configuration`.
+/// Response of `/v1/connect/ca/configuration`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct ScannedCaConfiguration {
     provider: String,
-    /// As the user wrote it; see [`setting`].
+    /// Provider settings exactly as the user wrote them. Use [`setting`] to look up a field.
     config: Value,
 }
 
@@ -110,9 +110,9 @@ const PATHS: [&str; 17] = [
     "/v1/peerings",
     "/v1/query",
 ];
-/// The types of `auth_method` with which weft logs in to Vault.
+/// The `auth_method` types that weft supports for logging in to Vault.
 const VAULT_LOGINS: [&str; 4] = ["approle", "jwt", "kubernetes", "cert"];
-/// Names of all keys, without their values.
+/// Endpoint used to list all key names without their values.
 const KEYS: &str = "/v1/kv/";
 
 pub(super) fn run(args: &ScanArgs) -> CliResult {
@@ -128,11 +128,12 @@ async fn scan(client: AgentHttpClient) -> CliResult {
     for path in paths.chain(kinds) {
         let query: &[(&str, &str)] = if path == KEYS { &[("keys", "")] } else { &[] };
         let response = client.send(Method::GET, &path, query, Bytes::new()).await?;
-        // The first response shows whether Consul responds, and whether the token is valid.
+        // Any error on the first request is fatal, because it indicates that Consul is unavailable or the token is
+        // invalid.
         if path == PATHS[0] && !response.status.is_success() {
             return Err(response.failure_of_status());
         }
-        // Older versions of Consul do not have all paths. Without ACLs, their paths return 401.
+        // Older Consul versions lack some endpoints, and the ACL endpoints return 401 if ACLs are disabled.
         let unknown = [
             StatusCode::BAD_REQUEST,
             StatusCode::NOT_FOUND,
@@ -158,14 +159,14 @@ async fn scan(client: AgentHttpClient) -> CliResult {
     )
 }
 
-/// What happens to a feature in a migration.
+/// How a Consul feature is affected by migrating to weft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MigrationEffect {
-    /// weft does not have it yet.
+    /// weft does not support the feature yet.
     Missing,
-    /// It works differently.
+    /// The feature behaves differently in weft.
     Differs,
-    /// It works without changes.
+    /// The feature works unchanged in weft.
     Same,
 }
 
@@ -184,7 +185,7 @@ struct MigrationFinding {
     effect: MigrationEffect,
     /// The feature in use.
     what: String,
-    /// The consequence, or how to migrate it.
+    /// Explanation of the impact, or instructions for migrating the feature.
     how: String,
 }
 
@@ -220,7 +221,7 @@ fn print_findings(format: OutputFormat, findings: &[MigrationFinding]) -> CliRes
     }
 }
 
-/// Evaluates the responses, most severe findings first.
+/// Returns the findings for the responses, most severe first.
 fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFinding>, CliFailure> {
     let mut found = Vec::new();
     let mut report = |fate, what: String, how: &str| {
@@ -319,7 +320,8 @@ fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFindin
     Ok(found)
 }
 
-/// The member of the CA's settings with this name. Consul returns the spelling and the lists of blocks that it was given.
+/// Looks up a CA setting, ignoring case and underscores. Consul returns the settings as they were written, so a block
+/// may also be wrapped in a list.
 fn setting<'v>(block: &'v Value, name: &str) -> &'v Value {
     let mut members = block
         .get(0)
@@ -364,7 +366,7 @@ fn certificate_authority(
     }
 }
 
-/// Finds Consul Enterprise, and the workloads of consul-dataplane.
+/// Reports use of Consul Enterprise or consul-dataplane.
 fn other_editions(
     agent: &AgentDescription,
     nodes: &[CatalogNodeEntry],
@@ -377,7 +379,7 @@ fn other_editions(
             "its snapshots cannot be imported: change to the community edition first",
         );
     }
-    // Consul on Kubernetes and on ECS marks the nodes that it registers for them.
+    // Consul on Kubernetes and ECS registers consul-dataplane workloads on nodes marked `synthetic-node`.
     let count = nodes
         .iter()
         .filter(|node| {
@@ -395,7 +397,7 @@ fn other_editions(
     }
 }
 
-/// Path of each list that can be moved, its name, and how to move it.
+/// The kinds of data that can be migrated, as `(list endpoint, display name, migration instructions)`.
 const MOVED_DATA: [(&str, &str, &str); 10] = [
     (KEYS, "keys", "weft migrate import"),
     ("/v1/acl/policies", "policies", "weft migrate import"),
@@ -439,7 +441,7 @@ fn entries(responses: &ConsulResponses, report: &mut impl FnMut(MigrationEffect,
     for kind in Kind::ALL {
         let of_kind = responses.json(&format!("/v1/config/{}", kind.as_str()));
         for entry in of_kind.as_array().into_iter().flatten() {
-            // The parser below reports a malformed entry as a finding.
+            // Ignore deserialization errors here, because the parser below reports a malformed entry as a finding.
             let scanned = ScannedConfigEntry::deserialize(entry).unwrap_or_default();
             let name = format!("{}/{}", kind.as_str(), scanned.name);
             match ParsedConfigEntry::parse(entry) {
@@ -478,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_step_would_refuse_is_named() {
+    fn scan_reports_features_that_would_block_migration() {
         let vault = |config: Value| {
             (
                 "/v1/connect/ca/configuration",

@@ -1,4 +1,5 @@
-//! Where the migration stands: in weft's replicated state, which decides, and in two keys of Consul, which its hosts can read.
+//! Migration state. weft's replicated state is authoritative. Two keys in Consul expose the state to hosts that still
+//! run Consul.
 
 use std::net::SocketAddr;
 
@@ -14,12 +15,12 @@ use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
 
 const PATH: &str = "/v1/internal/migration";
-/// Keys of the migration itself, in both clusters.
+/// Prefix of the migration's internal keys in both clusters.
 pub(super) const OWN_KEYS: &str = "weft/migrate/";
-/// In weft the report of the bridge, and in Consul its [`BridgeAnnouncement`].
+/// Key that stores the bridge's status report in weft, and the [`BridgeAnnouncement`] in Consul.
 pub(super) const BRIDGE_KEY: &str = "weft/migrate/bridge";
 const PHASE_KEY: &str = "weft/migrate/phase";
-/// Reason of the maintenance mode of a host that goes back to Consul.
+/// Maintenance reason set on a host while it is being rolled back to Consul.
 pub(super) const UNDO_REASON: &str = "weft migrate host -undo";
 
 pub(super) async fn read(weft: &AgentHttpClient) -> Result<v1::Migration, CliFailure> {
@@ -35,7 +36,7 @@ pub(super) async fn read(weft: &AgentHttpClient) -> Result<v1::Migration, CliFai
     })
 }
 
-/// The name of the phase; it needs no token.
+/// Returns the name of the current migration phase. The endpoint requires no token.
 pub(super) async fn phase_name(weft: &AgentHttpClient) -> Result<String, CliFailure> {
     get(weft, "/v1/status/migration", &[]).await
 }
@@ -49,7 +50,7 @@ pub(super) async fn take_step(weft: &AgentHttpClient, step: Step) -> CliResult {
     Ok(())
 }
 
-/// The URLs at which weft's servers reach Consul's.
+/// Returns the URLs that weft's servers use to reach Consul's servers.
 pub(super) fn consul_urls(migration: &v1::Migration) -> Vec<String> {
     let Some(consul) = &migration.consul else {
         return Vec::new();
@@ -62,7 +63,8 @@ pub(super) fn consul_urls(migration: &v1::Migration) -> Vec<String> {
         .collect()
 }
 
-/// What a host needs to know before it moves. The bridge's session holds it, so it exists only while the bridge works.
+/// Information that a host needs in order to migrate. The key is locked by the bridge's session, so it exists only
+/// while the bridge is running.
 #[derive(Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct BridgeAnnouncement {
@@ -70,23 +72,24 @@ pub(super) struct BridgeAnnouncement {
     pub(super) join: Vec<SocketAddr>,
     #[serde(rename = "SharesCA")]
     pub(super) shares_ca: bool,
-    /// Hashes of weft's gossip keys; `None`: they are not known.
+    /// Hashes of weft's gossip keys, or `None` if the keyring could not be read.
     pub(super) gossip_keys: Option<Vec<String>>,
 }
 
-/// The phase, for hosts that cannot ask weft. It says `bridged` only while no `-finish` has begun.
+/// The migration phase, published in Consul for hosts that cannot query weft. The phase is `bridged` only until
+/// `-finish` starts.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PhaseNotice {
     pub(super) phase: String,
-    /// Node of the Consul server that the bridge uses.
+    /// Node name of the Consul server that the bridge connects to.
     pub(super) source: String,
     /// See [`consul_urls`].
     pub(super) servers: Vec<String>,
 }
 
 impl PhaseNotice {
-    /// `None`: no bridge has run.
+    /// Reads the phase notice from Consul. Returns `None` if no bridge has ever run.
     pub(super) async fn read(consul: &AgentHttpClient) -> Result<Option<Self>, CliFailure> {
         Ok(json_key(consul, PHASE_KEY).await?.map(|(_, notice)| notice))
     }

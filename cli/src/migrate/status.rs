@@ -1,4 +1,4 @@
-//! `weft migrate status`: which hosts have moved, and what the bridge reports.
+//! `weft migrate status`: shows which hosts have been migrated and the status of the bridge.
 
 use serde_json::json;
 use weft_proto::migration::WEFT;
@@ -23,7 +23,7 @@ pub(super) struct MigrateStatusArgs {
 
 pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
-        // A list without the rows that the token may not read would look like a finished migration.
+        // Require full permissions, because a node list filtered by ACLs could make the migration look complete.
         api::has_all_rights(&weft, "weft").await?;
         let weft = weft.for_cluster(WEFT);
         let phase = state::read(&weft).await?.phase();

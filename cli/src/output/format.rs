@@ -13,10 +13,10 @@ static SELECTED_STYLE: OnceLock<OutputStyle> = OnceLock::new();
 /// Whether a command prints text or structured data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OutputFormat {
-    /// Text for users: `-o table` or `-o wide`.
+    /// Human-readable text: `-o table` or `-o wide`.
     #[default]
     Table,
-    /// Data for programs, including errors: `-o json` or `-o yaml`.
+    /// Machine-readable output, also used for errors: `-o json` or `-o yaml`.
     Json,
 }
 
@@ -42,7 +42,7 @@ impl OutputStyle {
         Self::from_str(value, false).ok()
     }
 
-    /// Selects the style of this process. Only the first call has an effect.
+    /// Sets the process-wide output style. Only the first call has an effect.
     pub fn select(self) {
         SELECTED_STYLE.get_or_init(|| self);
     }
@@ -73,7 +73,7 @@ pub struct FormatArgs {
     pub output: OutputFormat,
 }
 
-/// Whether tables include their additional columns (`-o wide`).
+/// Returns `true` if tables should include their additional columns (`-o wide`).
 pub fn is_wide() -> bool {
     OutputStyle::selected() == OutputStyle::Wide
 }

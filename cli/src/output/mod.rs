@@ -1,8 +1,8 @@
-//! Standard output: tables with Consul's alignment, JSON or YAML.
+//! Writes to standard output: tables aligned like Consul's, JSON or YAML.
 //!
-//! Everything that commands print passes through this module, which escapes control characters. [`line()`], [`table`] and
-//! [`note!`] also escape line breaks, so that a name cannot start a line of its own. Data for programs stays exact unless
-//! it goes to a terminal. A closed pipe is not an error.
+//! All command output passes through this module, which escapes control characters. [`line()`], [`table`] and [`note!`]
+//! also escape line breaks, so that a name cannot inject extra lines. Machine-readable data is written unmodified
+//! unless standard output is a terminal. A closed pipe is not an error.
 
 mod format;
 mod yaml_document;
@@ -26,8 +26,8 @@ macro_rules! note_line {
 
 pub use note_line as note;
 
-/// Prints the result of a change: a sentence for users, or a JSON object. Commands that print data choose between
-/// [`json`] and [`table`] themselves.
+/// Prints the result of a write command as a human-readable sentence or a JSON object. Commands that print data call
+/// [`json`] or [`table`] directly.
 pub fn print_result(format: OutputFormat, text: impl AsRef<str>, object: Value) -> CliResult {
     match format {
         OutputFormat::Json => json(&object),
@@ -35,7 +35,7 @@ pub fn print_result(format: OutputFormat, text: impl AsRef<str>, object: Value) 
     }
 }
 
-/// As [`print_result`], for a text of several lines.
+/// Like [`print_result`], but for multi-line text.
 pub fn print_report(format: OutputFormat, report: impl AsRef<str>, object: Value) -> CliResult {
     match format {
         OutputFormat::Json => json(&object),
@@ -43,12 +43,12 @@ pub fn print_report(format: OutputFormat, report: impl AsRef<str>, object: Value
     }
 }
 
-/// Writes a text, with visible escapes for control characters other than line breaks and tabs.
+/// Writes text, escaping all control characters except line breaks and tabs.
 pub fn bytes(data: &[u8]) -> CliResult {
     bytes_while_read(data).map(drop)
 }
 
-/// Writes stored data: unchanged for programs, and like a text for a terminal.
+/// Writes stored data. Control characters are escaped only if standard output is a terminal.
 pub(crate) fn data(data: &[u8]) -> CliResult {
     if std::io::stdout().is_terminal() {
         bytes(data)
@@ -57,7 +57,7 @@ pub(crate) fn data(data: &[u8]) -> CliResult {
     }
 }
 
-/// As [`bytes`]. Returns `false` once the reader has closed the pipe.
+/// Like [`bytes`], but returns `false` once the reader has closed the pipe.
 pub(crate) fn bytes_while_read(data: &[u8]) -> Result<bool, CliFailure> {
     unchanged(printable(&String::from_utf8_lossy(data)).as_bytes())
 }
@@ -67,7 +67,7 @@ pub(crate) fn unchanged(data: &[u8]) -> Result<bool, CliFailure> {
     let mut out = std::io::stdout().lock();
     let written = out.write_all(data).and_then(|()| out.flush());
     match written {
-        // The reader has what it needs, which is not an error.
+        // A reader that closes the pipe early, such as `head`, is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
         Err(error) => Err(CliFailure::new(
             CliExit::Negative,
@@ -87,7 +87,7 @@ pub fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> CliResult {
     unchanged(printable_lines(lines).as_bytes()).map(drop)
 }
 
-/// Writes a text of several lines, and a final line break. The caller escapes the values in it with [`printable_line`].
+/// Writes multi-line text followed by a newline. The caller must escape interpolated values with [`printable_line`].
 pub fn text(text: impl AsRef<str>) -> CliResult {
     bytes(format!("{}\n", text.as_ref()).as_bytes())
 }
@@ -101,8 +101,8 @@ pub fn json(value: &Value) -> CliResult {
     data(document.as_bytes())
 }
 
-/// Writes what separates two results of a command that repeats: an empty line between tables, and `---` between YAML
-/// documents.
+/// Writes the separator between successive results of a repeating command: an empty line between tables, or `---`
+/// between YAML documents.
 pub(crate) fn separate_results(format: OutputFormat) -> CliResult {
     match (format, OutputStyle::selected()) {
         (OutputFormat::Table, _) => line(""),
@@ -111,7 +111,8 @@ pub(crate) fn separate_results(format: OutputFormat) -> CliResult {
     }
 }
 
-/// One item of a stream of structured data, without a final line break: a line of JSON, or a YAML document with `-o yaml`.
+/// Formats one item of a structured stream as a line of JSON, or as a YAML document with `-o yaml`. The result has no
+/// trailing newline.
 pub fn stream_item(value: &Value) -> String {
     match OutputStyle::selected() {
         OutputStyle::Yaml => format!("---\n{}", yaml_document::render(value).trim_end()),
@@ -124,12 +125,12 @@ pub fn table(rows: &[Vec<String>]) -> CliResult {
     table_with_gap(rows, 2)
 }
 
-/// Like [`table`], with another gap between columns.
+/// Like [`table`], but with a custom gap between columns.
 pub(crate) fn table_with_gap(rows: &[Vec<String>], gap: usize) -> CliResult {
     bytes(aligned(rows, gap).as_bytes())
 }
 
-/// The text of a table.
+/// Formats `rows` as a table with aligned columns.
 pub(crate) fn aligned(rows: &[Vec<String>], gap: usize) -> String {
     let rows: Vec<Vec<_>> = rows
         .iter()
@@ -161,7 +162,8 @@ pub(crate) fn aligned(rows: &[Vec<String>], gap: usize) -> String {
     out
 }
 
-/// The text of a field, with its name in any case.
+/// Returns the value of a string field, matching `name` case-insensitively. Returns an empty string if the field is
+/// missing.
 pub(crate) fn field_in_any_case(entry: &Value, name: &str) -> String {
     let members = entry.as_object().into_iter().flatten();
     let mut found = members.filter(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -172,7 +174,7 @@ pub(crate) fn field_in_any_case(entry: &Value, name: &str) -> String {
         .to_owned()
 }
 
-/// A duration in the unit that keeps it short: `1.2ms`, `40ms`, `2.5s`.
+/// Formats a duration compactly, for example `1.2ms`, `40ms` or `2.5s`.
 pub(crate) fn short_millis(millis: f64) -> String {
     match millis {
         millis if millis < 10.0 => format!("{millis:.1}ms"),
@@ -181,7 +183,7 @@ pub(crate) fn short_millis(millis: f64) -> String {
     }
 }
 
-/// A row of a table that grows while it is printed: each cell is at least as wide as its column. Empty cells become `-`.
+/// Formats one row of a streaming table, padding each cell to a fixed column width. Empty cells are shown as `-`.
 pub(crate) fn fixed_columns(cells: &[String], widths: &[usize]) -> String {
     let mut line = String::new();
     for (at, cell) in cells.iter().enumerate() {
@@ -192,7 +194,7 @@ pub(crate) fn fixed_columns(cells: &[String], widths: &[usize]) -> String {
     line.trim_end().to_owned()
 }
 
-/// The first names of a list, and the number of the others: `a, b and 3 more`.
+/// Joins up to `shown_max` names and appends a count of the rest, for example `a, b and 3 more`.
 pub fn abbreviated_list(names: &[impl AsRef<str>], shown_max: usize) -> String {
     let shown: Vec<&str> = names.iter().take(shown_max).map(AsRef::as_ref).collect();
     match names.len() - shown.len() {
@@ -201,7 +203,7 @@ pub fn abbreviated_list(names: &[impl AsRef<str>], shown_max: usize) -> String {
     }
 }
 
-/// A table cell that is `-` instead of empty, so that programs which split at blanks find every column.
+/// Returns `text` as a table cell, replacing an empty string with `-` so that scripts can split rows on whitespace.
 pub(crate) fn cell(text: impl Into<String>) -> String {
     let text = text.into();
     if text.is_empty() {
@@ -211,7 +213,7 @@ pub(crate) fn cell(text: impl Into<String>) -> String {
     }
 }
 
-/// The members of a map as `key=value`, separated by `separator`.
+/// Formats the entries of a map as `key=value` pairs joined by `separator`.
 pub(crate) fn key_value_list<V: std::fmt::Display>(
     map: &std::collections::BTreeMap<String, V>,
     separator: &str,
@@ -223,7 +225,7 @@ pub(crate) fn key_value_list<V: std::fmt::Display>(
     pairs.join(separator)
 }
 
-/// Writes a value of the CLI's own types as structured data.
+/// Serializes `value` and writes it as JSON or YAML.
 pub(crate) fn serialized(value: &impl serde::Serialize) -> CliResult {
     let value = serde_json::to_value(value).map_err(|error| {
         CliFailure::new(
@@ -234,7 +236,7 @@ pub(crate) fn serialized(value: &impl serde::Serialize) -> CliResult {
     json(&value)
 }
 
-/// Converts texts to a table row.
+/// Converts an array of strings to a table row.
 pub fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
     cells.iter().map(|cell| (*cell).to_owned()).collect()
 }
@@ -244,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell() {
+    fn column_width_matches_widest_cell() {
         let rows = [
             row(["Node", "ID", "Address"]),
             row(["a", "0123", "é"]),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_growing_table_keeps_its_columns() {
+    fn streaming_table_pads_cells_to_fixed_widths() {
         let line = |cells: [&str; 3]| fixed_columns(&row(cells), &[4, 3]);
         assert_eq!(line(["a", "b", "c"]), "a     b    c");
         assert_eq!(line(["a\nb", "c", "d"]), "a\\nb  c    d");

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use yaml_rust2::{Yaml, YamlEmitter};
 
-/// A YAML document without the `---` marker, and with a final line break.
+/// Renders `value` as a YAML document with a trailing newline and no `---` marker.
 pub(crate) fn render(value: &Value) -> String {
     let mut text = String::new();
     YamlEmitter::new(&mut text)
@@ -28,13 +28,16 @@ fn to_yaml(value: &Value) -> Yaml {
     }
 }
 
-/// The emitter writes the text of a `Real` unchanged, which also preserves integers above `i64::MAX`.
+/// Returns a scalar that is emitted verbatim. This uses `Yaml::Real`, which the emitter does not modify, so integers
+/// above `i64::MAX` are preserved too.
 fn unquoted(text: String) -> Yaml {
     Yaml::Real(text)
 }
 
-/// The emitter leaves strings such as `2027-01-04`, `1_000` and `y` unquoted, which YAML 1.1 readers convert to other
-/// types. Only names and paths stay unquoted here.
+/// Converts a string to YAML, quoting everything except simple names and paths.
+///
+/// By default, the emitter would not quote strings such as `2027-01-04`, `1_000` and `y`, which YAML 1.1 parsers
+/// interpret as other types.
 fn string(text: &str) -> Yaml {
     let is_name = text.len() > 1
         && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
@@ -44,7 +47,7 @@ fn string(text: &str) -> Yaml {
     if is_name {
         return Yaml::String(text.to_owned());
     }
-    // A JSON string is a YAML string, except that YAML also requires escapes for these characters.
+    // JSON string syntax is valid YAML, but YAML additionally requires these characters to be escaped.
     let needs_escape = |character: char| {
         character.is_control()
             || matches!(character, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')

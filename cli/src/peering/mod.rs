@@ -1,8 +1,9 @@
 //! `weft peering generate-token|establish|list|read|delete|exported-services|doctor`.
 //!
-//! These commands call only the local cluster; its servers connect to the peer. The text output is in `text`.
+//! These commands send requests only to the local cluster. The local servers connect to the peer. Text formatting is in
+//! the `text` module.
 //!
-//! Source: Consul docs, "Commands: Peering".
+//! See Consul docs, "Commands: Peering".
 
 mod text;
 
@@ -132,7 +133,7 @@ pub fn run(args: PeeringArgs) -> CliResult {
     }
 }
 
-/// The value of a flag that Consul requires, with its error text.
+/// Returns the value of a required flag. If the flag is missing or empty, fails with the same message as Consul.
 fn required<'a>(value: &'a Option<String>, flag: &str) -> Result<&'a str, CliFailure> {
     let value = value.as_deref().filter(|value| !value.is_empty());
     value.ok_or_else(|| {
@@ -160,7 +161,7 @@ async fn generate_token(client: AgentHttpClient, args: &GenerateTokenArgs) -> Cl
     let body = Bytes::from(body.to_string());
     let sent = client.call(Method::POST, "/v1/peering/token", &[], body);
     let answer = sent.await?.json()?;
-    // The token alone, so that it can be redirected to a file.
+    // In text mode, print only the token, so that the output can be redirected to a file.
     match client.format() {
         OutputFormat::Json => output::json(&answer),
         OutputFormat::Table => output::line(decode::<PeeringTokenResponse>(&answer)?.peering_token),
@@ -209,7 +210,7 @@ async fn read(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     }
 }
 
-/// Reads `/v1/peering/NAME`, followed by the suffix `part`.
+/// Fetches `/v1/peering/NAME` with `part` appended to the path.
 async fn read_peering(
     client: &AgentHttpClient,
     args: &PeerNameArgs,
@@ -231,7 +232,7 @@ async fn read_peering(
     }
 }
 
-/// Suggests an existing peer for a name that no peer has.
+/// Returns a "did you mean" hint if `name` is not an existing peer but resembles the name of a peer.
 pub(crate) async fn peer_spelling_hint(client: &AgentHttpClient, name: &str) -> Option<String> {
     let peerings: Vec<PeeringEntry> = optional_get(client, "/v1/peerings", &[]).await?;
     spelling_hint(name, peerings.iter().map(|peering| peering.name.as_str()))
@@ -240,7 +241,7 @@ pub(crate) async fn peer_spelling_hint(client: &AgentHttpClient, name: &str) -> 
 async fn delete(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     let name = required(&args.name, "name")?;
     let path = format!("/v1/peering/{name}");
-    // A stale read could miss a peering that was just created.
+    // Skip the existence check with `-stale`, because a stale read could miss a peering that was just created.
     let is_missing = !args.client.stale
         && optional(client.send(Method::GET, &path, &[], Bytes::new()))
             .await
@@ -278,6 +279,6 @@ async fn doctor(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     if steps.iter().all(|step| step.is_ok) {
         return Ok(());
     }
-    // The output already describes the failed steps.
+    // Exit without an error message, because the output already describes the failed steps.
     Err(CliFailure::exit_with(CliExit::Negative as u8))
 }

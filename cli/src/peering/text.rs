@@ -5,7 +5,7 @@ use weft_base::terminal::{printable_line, printable_lines};
 
 use crate::output::row;
 
-/// The rows of `weft peering list`.
+/// Builds the table rows for `weft peering list`.
 pub(super) fn list(peerings: &[PeeringEntry], is_wide: bool) -> Vec<Vec<String>> {
     let mut header = row(["Name", "State", "Imported Svcs", "Exported Svcs", "Meta"]);
     if is_wide {
@@ -42,7 +42,7 @@ fn time_or_never(time: &str) -> &str {
     if time.is_empty() { "never" } else { time }
 }
 
-/// The output of `weft peering read`.
+/// Formats the output of `weft peering read`.
 pub(super) fn peering(peering: &PeeringEntry) -> String {
     let stream = &peering.stream_status;
     let mut lines = vec![
@@ -86,7 +86,7 @@ fn labelled(label: &str, width: usize, value: &str) -> String {
     format!("{label:<width$}{value}").trim_end().to_owned()
 }
 
-/// Adds a label with a line for each value; nothing if there are none.
+/// Appends `label` followed by one indented line per value. Does nothing if `values` is empty.
 fn add_list(lines: &mut Vec<String>, label: &str, values: &[String]) {
     if !values.is_empty() {
         lines.push(label.to_owned());
@@ -94,7 +94,7 @@ fn add_list(lines: &mut Vec<String>, label: &str, values: &[String]) {
     }
 }
 
-/// The output of `weft peering doctor`: a line for each step.
+/// Formats the output of `weft peering doctor`, with one line per diagnostic step.
 pub(super) fn findings(steps: &[PeeringDiagnosisEntry]) -> String {
     let mut text = String::new();
     for step in steps {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peering_is_shown_with_consuls_labels() {
+    fn peering_output_uses_consul_labels() {
         let east = json!({
             "Name": "east", "ID": "1b", "State": "ACTIVE", "Meta": {"env": "test"}, "PeerID": "2c",
             "PeerServerAddresses": ["192.0.2.1:8503"],
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_step_has_its_remedy_in_its_line() {
+    fn doctor_prints_remedy_on_same_line_as_failed_step() {
         let steps = [
             json!({"Step": "DNS", "OK": true, "Detail": "", "Remedy": ""}),
             json!({"Step": "TCP", "OK": false, "Detail": "refused", "Remedy": "open port 8503"}),

@@ -1,8 +1,9 @@
-//! Rules for calls to hosts outside the mesh.
+//! nftables rules for egress traffic, that is, connections to hosts outside the mesh.
 //!
-//! The machine itself, the proxy's user and the configured resolvers are exempt from these rules. The proxy decides whether
-//! a redirected call is denied.
-//! Source: nft(8); proc_pid_net(5); resolv.conf(5).
+//! Local destinations, the proxy's user and the configured DNS resolvers are exempt from these rules. The proxy decides
+//! whether to deny a redirected connection.
+//!
+//! See nft(8), proc_pid_net(5) and resolv.conf(5).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -19,7 +20,7 @@ use crate::output::note;
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 
-/// Treatment of calls to hosts outside the mesh.
+/// How connections to hosts outside the mesh are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum EgressMode {
     /// All calls pass, and are listed by `weft intention suggest -egress`.
@@ -28,12 +29,12 @@ pub(super) enum EgressMode {
     Block,
 }
 
-/// What the rules for such calls depend on.
+/// Inputs for generating the egress rules.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct OutsideTargets {
-    /// User that runs the proxy; `None`: not known.
+    /// UID of the user that runs the proxy, if known.
     pub(super) proxy_uid: Option<u32>,
-    /// Destinations that are IP addresses.
+    /// Service destinations that are specified as IP addresses rather than host names.
     pub(super) destinations: BTreeSet<SocketAddr>,
     /// DNS servers of this machine.
     pub(super) resolvers: BTreeSet<IpAddr>,
@@ -57,7 +58,8 @@ impl OutsideTargets {
             }
         };
         let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        // The proxy of another network namespace is not in this table.
+        // Do not detect the UID with `-netns`, because the socket table does not include listeners in other network
+        // namespaces.
         let found = || match args.netns {
             None => listening_uid(&platform::tcp_listeners()?, outbound),
             Some(_) => None,
@@ -73,7 +75,8 @@ impl OutsideTargets {
         Ok(targets)
     }
 
-    /// The proxy's own connections must not come back to it.
+    /// Checks that the proxy's user is known and differs from the application's user. Otherwise, the proxy's outbound
+    /// connections would loop back to the proxy.
     fn check_users(&self, args: &RedirectArgs) -> CliResult {
         let Some(proxy_uid) = self.proxy_uid else {
             let what = "-egress needs -proxy-uid, the user that runs the proxy: its own connections must not be redirected";
@@ -89,8 +92,11 @@ impl OutsideTargets {
         Err(CliFailure::new(CliExit::Conflict, what).hint(hint))
     }
 
-    /// Selects the connections of the application; `None`: it cannot be told apart from the proxy. Unlike a rule that
-    /// exempts a user, this one does not match packets of the kernel, which have no user.
+    /// Returns an nftables expression that matches the application's connections, or `None` if they cannot be
+    /// distinguished from the proxy's connections.
+    ///
+    /// Unlike a `return` rule for the proxy's user, this expression also excludes kernel-generated packets, which have
+    /// no UID.
     fn application(&self, args: &RedirectArgs) -> Option<String> {
         match (args.only_uid, self.proxy_uid) {
             (Some(only), Some(proxy)) if only == proxy => None,
@@ -100,7 +106,7 @@ impl OutsideTargets {
         }
     }
 
-    /// Rules that redirect connections. They follow those for virtual addresses.
+    /// Returns the rules that redirect egress TCP connections. They are placed after the rule for virtual addresses.
     pub(super) fn connection_rules(
         &self,
         args: &RedirectArgs,
@@ -133,7 +139,8 @@ impl OutsideTargets {
         rules
     }
 
-    /// Rules that reject UDP, which the proxy cannot carry. Empty unless calls are denied.
+    /// Returns the rules that reject egress UDP, which the proxy does not support. The list is empty except with
+    /// `-egress=block`.
     pub(super) fn datagram_rules(&self, args: &RedirectArgs) -> Vec<String> {
         let application = self.application(args);
         let Some(application) = application.filter(|_| args.egress == Some(EgressMode::Block))
@@ -142,7 +149,7 @@ impl OutsideTargets {
         };
         let mut rules = vec![
             "meta l4proto != udp return".to_owned(),
-            // The application may answer others.
+            // Allow the application to reply to inbound UDP traffic.
             "ct direction reply return".to_owned(),
             "fib daddr type local return".to_owned(),
         ];
@@ -164,7 +171,7 @@ impl OutsideTargets {
         rules
     }
 
-    /// What the rules do, for the user.
+    /// Returns a human-readable summary of the egress rules.
     pub(super) fn summary(&self, args: &RedirectArgs) -> Option<String> {
         let mode = args.egress?;
         let whose = match args.only_uid {
@@ -189,7 +196,7 @@ fn daddr(ip: IpAddr) -> String {
     }
 }
 
-/// The config entry `mesh`.
+/// The `mesh` config entry.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct EgressMeshEntry {
@@ -214,7 +221,7 @@ struct EgressGatewayEntry {
 #[serde(default, rename_all = "PascalCase")]
 struct EgressLinkedService {
     name: String,
-    /// Empty for the namespace of the gateway.
+    /// Namespace of the service. If empty, the gateway's namespace is used.
     namespace: String,
 }
 
@@ -235,7 +242,8 @@ struct EgressDestinationSettings {
     port: u16,
 }
 
-/// Checks that the mesh denies such calls at all.
+/// Checks that the `mesh` config entry sets `MeshDestinationsOnly`. Without that setting, no egress connection would be
+/// denied.
 async fn require_policy(client: &AgentHttpClient) -> CliResult {
     let mesh = client
         .get_as::<EgressMeshEntry>("/v1/config/mesh/mesh", &[])
@@ -248,7 +256,7 @@ async fn require_policy(client: &AgentHttpClient) -> CliResult {
     Err(CliFailure::new(CliExit::Negative, what).hint(hint))
 }
 
-/// The IP addresses that services behind a terminating gateway stand for.
+/// Returns the IP destinations of the services that are linked to a terminating gateway.
 async fn read_destinations(client: &AgentHttpClient) -> Result<BTreeSet<SocketAddr>, CliFailure> {
     let gateways = client
         .get_in_all_namespaces("/v1/config/terminating-gateway", &[])
@@ -293,7 +301,7 @@ fn ip_destinations(
     destinations
 }
 
-/// The user whose program listens at `port`, according to `/proc/net/tcp`.
+/// Returns the UID that owns the IPv4 listener on `port`, according to `/proc/net/tcp`.
 fn listening_uid(listeners: &[TcpListenerInfo], port: u16) -> Option<u32> {
     let found = listeners
         .iter()
@@ -301,7 +309,7 @@ fn listening_uid(listeners: &[TcpListenerInfo], port: u16) -> Option<u32> {
     found.map(|listener| listener.user)
 }
 
-/// DNS servers that `resolv.conf` names, without those on this machine.
+/// Parses the nameservers from `resolv.conf`, excluding loopback addresses.
 fn resolvers(text: &str) -> BTreeSet<IpAddr> {
     let addresses = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
@@ -320,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proxys_user_is_found_by_its_port() {
+    fn proxy_uid_is_detected_from_listening_port() {
         let table = &[
             ("[::1]:15001", 1_001),
             ("127.0.0.1:15001", 998),
@@ -338,14 +346,14 @@ mod tests {
     }
 
     #[test]
-    fn resolvers_of_other_machines_stay_reachable() {
+    fn resolv_conf_parser_returns_only_remote_nameservers() {
         let text = "# nameserver 192.0.2.1\nsearch example.com\nnameserver 127.0.0.53\nnameserver 192.0.2.53\nnameserver fe80::1%eth0\n";
         let found = resolvers(text).into_iter().map(|ip| ip.to_string());
         assert_eq!(found.collect::<Vec<_>>(), ["192.0.2.53", "fe80::1"]);
     }
 
     #[test]
-    fn only_addresses_behind_a_gateway_are_redirected() {
+    fn only_destinations_linked_to_gateway_are_redirected() {
         let service = |name: &str, host: &str| json!({"Name": name, "Destination": {"Addresses": [host, "b.example"], "Port": 5432}});
         let services = json!([
             service("Bank", "192.0.2.10"),

@@ -1,22 +1,23 @@
-//! The TCP ports on which programs of this machine listen.
+//! Detects which local TCP ports have listeners.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use weft_base::platform::{self, Pid};
 
-/// A connection over the loopback interface takes longer only if the listener's queue is full.
+/// Timeout for probing a local port. A loopback connection exceeds this timeout only if the listener's backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Whether the port cannot be used. The test occupies it for a moment, so use [`is_listening`] if a process is about to bind it.
+/// Returns `true` if the port is already in use. This briefly binds the port, so use [`is_listening`] instead if
+/// another process is about to bind it.
 pub(super) fn is_in_use(port: u16) -> bool {
     let is_bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse);
-    // macOS lets a socket bind 127.0.0.1 although another socket listens on all addresses.
+    // macOS allows binding 127.0.0.1 even while another socket listens on the wildcard address, so also try to connect.
     is_bound || (platform::IS_PORTABLE && accepts_connection(port))
 }
 
-/// Whether connections to 127.0.0.1 at this port are accepted.
+/// Returns `true` if a listener accepts connections to 127.0.0.1 on `port`.
 pub(super) fn is_listening(port: u16) -> bool {
     match platform::tcp_listeners() {
         Some(all) => all
@@ -34,8 +35,8 @@ pub(super) fn accepts_loopback(address: SocketAddr, port: u16) -> bool {
     address.port() == port && (address.ip() == Ipv4Addr::LOCALHOST || address.ip().is_unspecified())
 }
 
-/// The addresses on which these processes listen, and those that serve `port` on 127.0.0.1: the files of a process that has changed
-/// its user cannot be read.
+/// Returns the listening addresses of `processes`, plus any listener that serves `port` on 127.0.0.1. The latter is
+/// included because the sockets of a process that switched users cannot be inspected.
 pub(super) fn of_program(processes: &[Pid], port: u16) -> Vec<SocketAddr> {
     let inodes: Vec<u64> = processes
         .iter()
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listener_on_all_addresses_is_found_with_and_without_the_socket_table() {
+    fn wildcard_listener_is_detected_by_every_probe_method() {
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         assert!(is_in_use(port) && is_listening(port) && accepts_connection(port));

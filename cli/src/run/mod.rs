@@ -1,6 +1,7 @@
-//! `weft run`: a program as a service of the mesh, for as long as it runs.
+//! `weft run`: runs a program and keeps it registered as a mesh service until it exits.
 //!
-//! The command registers the service, starts the program, drains the service and deregisters it. The agent runs the proxy.
+//! The command registers the service, starts the program, and finally drains and deregisters the service. The agent
+//! runs the proxy.
 
 mod listeners;
 mod process_tree;
@@ -23,7 +24,7 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use crate::output::note;
 
-/// Interval of the short waits during a start or a stop.
+/// Polling interval during startup and shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run a program as a service in the mesh
@@ -88,7 +89,8 @@ async fn supervise(client: AgentHttpClient, args: &RunArgs) -> CliResult {
     let name = ServiceName::parse_in(client.namespace(), &args.service);
     let client = client.in_namespace(name.namespace());
     let upstreams = upstream::assign_ports(&client, &args.upstream, args.port).await?;
-    // The registration may then belong to that program, and must stay.
+    // Fail early if the port is in use. An existing registration may belong to the program on that port and must not be
+    // replaced.
     if let Some(port) = args.port.filter(|port| listeners::is_in_use(*port)) {
         let message = format!("another program is listening on 127.0.0.1:{port}");
         return Err(
@@ -112,7 +114,7 @@ async fn supervise(client: AgentHttpClient, args: &RunArgs) -> CliResult {
         Ok(()) => run_program(&service, args, &upstreams, &mut signals).await,
         Err(failure) => Err(failure),
     };
-    // Fails if the registration was refused, too.
+    // Deregistration also fails if the registration was rejected, so warn only if the program ran.
     if service.finish().await.is_err() && ended.is_ok() {
         note!(
             "warning: cannot deregister {}; the agent removes it after its check has failed for a minute",
@@ -125,7 +127,7 @@ async fn supervise(client: AgentHttpClient, args: &RunArgs) -> CliResult {
     }
 }
 
-/// Returns the program's exit code, once none of its processes is left.
+/// Runs the program and returns its exit code after all of its processes have exited.
 async fn run_program(
     service: &ServiceRegistration<'_>,
     args: &RunArgs,
@@ -134,7 +136,8 @@ async fn run_program(
 ) -> Result<u8, CliFailure> {
     let has_listened = Cell::new(false);
     let mut reporter = MeshStatusReporter::new(service, &has_listened);
-    // A short job may fail on a misspelled upstream before the first periodic report.
+    // Report once before starting, because a short job could fail on a misspelled upstream before the first periodic
+    // report.
     reporter.report().await;
     let mut program = RunningProgram::start(args, upstreams, &has_listened)?;
     let event = tokio::select! {

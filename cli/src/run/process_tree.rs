@@ -1,20 +1,23 @@
-//! The processes of a program, and which of them get a signal.
+//! Tracks a program's process tree and decides which processes receive a forwarded signal.
 //!
-//! A server such as nginx or PostgreSQL signals its own workers, and a signal to all of them would break its graceful shutdown. A start
-//! script forwards nothing. So a signal goes down the tree until it reaches a process that handles it. A process group cannot do that:
-//! daemons leave it, and only one group can read from the terminal.
+//! Servers such as nginx and PostgreSQL signal their own workers, so signaling every process would break their graceful
+//! shutdown. Wrapper scripts, however, do not forward signals. A signal is therefore propagated down the tree until it
+//! reaches a process that handles it. Process groups are not suitable for this, because daemons leave their group and
+//! only one group can read from the terminal.
 
 use weft_base::platform::{self, Pid, ProcessInfo, Signal};
 
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
 
-/// The descendants of this process at one moment, parents before their children.
+/// A snapshot of the current process's descendants, with parents ordered before their children.
 pub(super) struct ProcessTree(Vec<ProcessInfo>);
 
 impl ProcessTree {
-    /// Omits `unrelated` processes with their descendants. Empty if the system does not list processes.
+    /// Reads the process tree, excluding the `unrelated` processes and their descendants. The tree is empty if the
+    /// platform cannot list processes.
     ///
-    /// `known` processes were descendants earlier. They stay in the tree even if they have lost their parent.
+    /// `known` lists processes that were previously seen as descendants. They are included even if they have been
+    /// orphaned.
     pub(super) fn read(unrelated: &[Pid], known: &[Pid]) -> Self {
         let mut all = platform::list_processes();
         all.retain(|process| !unrelated.contains(&process.pid));
@@ -43,7 +46,7 @@ impl ProcessTree {
         self.0.iter().map(|process| process.pid).collect()
     }
 
-    /// The children of this process, including adopted ones.
+    /// Returns the direct children of the current process, including adopted orphans.
     pub(super) fn roots(&self) -> Vec<Pid> {
         let roots = self
             .0
@@ -52,7 +55,7 @@ impl ProcessTree {
         roots.map(|process| process.pid).collect()
     }
 
-    /// The processes to which a signal for the process `root` is sent.
+    /// Returns the processes that should receive `signal` when it is forwarded to `root`.
     pub(super) fn recipients(&self, root: Pid, signal: Signal) -> Vec<&ProcessInfo> {
         let is_stop = matches!(signal, Signal::TERM | Signal::INT);
         let mut reached: Vec<&ProcessInfo> = Vec::new();
@@ -60,7 +63,8 @@ impl ProcessTree {
             let parent = reached
                 .iter()
                 .find(|parent| Some(parent.pid) == process.parent);
-            // A shell runs its trap only after the command in its foreground has exited.
+            // Also send stop signals to a shell's children, because a shell runs its trap only after its foreground
+            // command exits.
             if process.pid == root
                 || parent
                     .is_some_and(|parent| !handles(parent, signal) || (is_stop && is_shell(parent)))
@@ -68,7 +72,8 @@ impl ProcessTree {
                 reached.push(process);
             }
         }
-        // A signal to reload the server must not terminate the script around it.
+        // Send other signals only to processes that handle them, so that a reload signal does not kill the wrapper
+        // script.
         if !is_stop && reached.iter().any(|process| handles(process, signal)) {
             reached.retain(|process| handles(process, signal));
         }
@@ -83,11 +88,13 @@ pub(super) fn ignores(process: &ProcessInfo, signal: Signal) -> bool {
 }
 
 fn handles(process: &ProcessInfo, signal: Signal) -> bool {
-    // If the system does not report handlers, a script's trap must not be bypassed.
+    // If the platform does not report signal handlers, assume that there is a handler, so that a script's trap is not
+    // bypassed.
     let Some(signals) = process.signals else {
         return true;
     };
-    // Programs block the signals that they read from a signalfd. Shells block all while they fork.
+    // A blocked signal counts as handled, because programs block the signals that they read from a signalfd. Shells are
+    // excluded, because they block all signals while forking.
     signals.caught.contains(signal) || (!is_shell(process) && signals.blocked.contains(signal))
 }
 
@@ -101,7 +108,8 @@ mod tests {
 
     use super::*;
 
-    /// A suffix `+` marks a process that catches signals, and `?` a process of which that is unknown.
+    /// Builds a test process. A `+` suffix on `name` means that it catches signals, and `?` means that its handlers are
+    /// unknown.
     fn process(name: &str, pid: i32, parent: i32) -> ProcessInfo {
         let caught = SignalMask(if name.ends_with('+') { u64::MAX } else { 0 });
         ProcessInfo {
@@ -117,7 +125,7 @@ mod tests {
         }
     }
 
-    /// Each process of `chain` is the child of the previous process.
+    /// Asserts which PIDs receive `signal`. Each process in `chain` is a child of the preceding process.
     fn check(chain: &str, signal: Signal, expected: &[i32]) {
         let processes = chain
             .split(' ')
@@ -132,27 +140,27 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_passes_through_scripts_but_not_through_servers() {
+    fn stop_signal_propagates_through_shells_but_not_to_server_workers() {
         check("nginx+ worker+", Signal::TERM, &[1]);
         check("sh sh+ nginx+ worker+", Signal::TERM, &[1, 2, 3]);
         check("launcher server", Signal::INT, &[1, 2]);
     }
 
     #[test]
-    fn a_reload_reaches_only_the_first_process_that_handles_it() {
+    fn reload_signal_is_sent_only_to_first_process_with_handler() {
         check("sh nginx+ worker+", Signal::HUP, &[2]);
         check("sh+ sleep", Signal::HUP, &[1]);
         check("sh sleep", Signal::HUP, &[1, 2]);
     }
 
     #[test]
-    fn only_stop_signals_pass_through_shells_if_handlers_are_unknown() {
+    fn only_stop_signals_propagate_past_shell_when_handlers_are_unknown() {
         check("sh? nginx? worker?", Signal::TERM, &[1, 2]);
         check("sh? sleep?", Signal::HUP, &[1]);
     }
 
     #[test]
-    fn known_orphan_stays_in_the_tree_with_its_children() {
+    fn tree_includes_known_orphan_and_its_children() {
         let all = vec![
             process("server", 12, 1),
             process("worker", 13, 12),

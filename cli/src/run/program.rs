@@ -1,7 +1,7 @@
-//! The program under `weft run`, with all processes that it starts.
+//! Supervises the program started by `weft run`, including all of its child processes.
 //!
-//! Owns: when the program counts as exited, forwarding signals, and stopping the processes that remain.
-//! Never: talks to the agent, or kills the program's main process.
+//! This module determines when the program has exited, forwards signals, and stops leftover processes. It does not
+//! communicate with the agent, and it never kills the program's main process.
 
 use std::cell::Cell;
 use std::io::{ErrorKind, IsTerminal};
@@ -18,20 +18,21 @@ use crate::child::{ForwardedSignals, is_terminal_signal};
 use crate::failure::{CliExit, CliFailure};
 use crate::output::note;
 
-/// A program that exits later than this, with no listener on its port, has finished; it has not daemonized.
+/// Time window for detecting daemonization. A program that exits after this time with no listener on its port is
+/// considered finished.
 const DAEMONIZE_WITHIN: Duration = Duration::from_secs(60);
-/// Maximum wait after SIGKILL, which has no effect on a process of another user.
+/// Maximum time to wait after SIGKILL. The wait is bounded because processes owned by another user cannot be killed.
 const KILLED_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct RunningProgram<'a> {
     args: &'a RunArgs,
-    /// The started process, or the daemons that it has left. Empty once the program has exited.
+    /// PIDs of the spawned process or, after it daemonizes, of the daemon processes. Empty once the program has exited.
     main: Vec<Pid>,
-    /// Children inherited over `exec`, such as the `tee` of a redirection.
+    /// Child processes inherited across `exec`, such as a `tee` started by a shell redirection.
     unrelated: Vec<Pid>,
-    /// Processes that have had a stop signal. Many servers abort their graceful shutdown on a second one.
+    /// Processes that were already sent a stop signal. Many servers abort their graceful shutdown on a second signal.
     signaled: Vec<Pid>,
-    /// The program's processes when it was signaled to stop, on a system where this process cannot adopt orphans.
+    /// Snapshot of the program's PIDs at the time of the stop signal. Used only on platforms that cannot adopt orphans.
     stopping: Vec<Pid>,
     started: Instant,
     has_listened: &'a Cell<bool>,
@@ -43,13 +44,14 @@ pub(super) struct RunningProgram<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProgramEvent {
     Exited,
-    /// SIGTERM or SIGINT has arrived, and was not forwarded.
+    /// SIGTERM or SIGINT was received and has not been forwarded yet.
     StopRequested(Signal),
 }
 
 pub(super) fn listen_for_signals() -> ForwardedSignals {
     let mut further = vec![Signal::CHILD, Signal::WINCH, Signal::ALARM, Signal::ABORT];
-    // At a terminal, job control must suspend this process too. Elsewhere these are commands for servers such as Gunicorn.
+    // Forward job control signals only if there is no terminal, because servers such as Gunicorn use them as commands.
+    // In a terminal, they must suspend this process too.
     if platform::own_process().is_some_and(|own| !own.has_terminal) {
         further.extend([Signal::TSTP, Signal::CONT, Signal::TTIN, Signal::TTOU]);
     }
@@ -62,7 +64,7 @@ impl<'a> RunningProgram<'a> {
         upstreams: &[LocalUpstream],
         has_listened: &'a Cell<bool>,
     ) -> Result<Self, CliFailure> {
-        // Processes whose parent exits become children of this one, instead of init.
+        // Become a subreaper, so that orphaned descendants are reparented to this process instead of init.
         if let Err(why) = platform::adopt_orphans() {
             note!("warning: cannot supervise background processes: {why}");
         }
@@ -98,7 +100,7 @@ impl<'a> RunningProgram<'a> {
         })
     }
 
-    /// Forwards signals until the program exits or is to be stopped. Cancel-safe.
+    /// Forwards signals until the program exits or a stop is requested. Cancel-safe.
     pub(super) async fn next_event(&mut self, signals: &mut ForwardedSignals) -> ProgramEvent {
         while !self.main.is_empty() {
             match signals.next().await {
@@ -129,7 +131,7 @@ impl<'a> RunningProgram<'a> {
         !self.tree().roots().is_empty()
     }
 
-    /// Stops the processes that the program has left behind, and returns its exit code.
+    /// Stops any leftover child processes, and returns the program's exit code.
     pub(super) async fn stop_remaining(&mut self, signals: &mut ForwardedSignals) -> u8 {
         let limit = self.args.kill_timeout;
         if timeout(limit, self.terminate_all(signals)).await.is_err() {
@@ -154,7 +156,7 @@ impl<'a> RunningProgram<'a> {
                 return;
             }
             for root in roots {
-                // Its new children are a part of its shutdown.
+                // Skip a process that is already stopping, because any new children are part of its shutdown.
                 if self.signaled.contains(&root) {
                     continue;
                 }
@@ -165,11 +167,11 @@ impl<'a> RunningProgram<'a> {
                     }
                 }
             }
-            // No signal announces that a process was adopted, so this polls.
+            // Poll with a timeout, because no signal is delivered when an orphan is adopted.
             let next_signal = async {
                 loop {
                     let signal = signals.next().await;
-                    // The portable list of processes comes from a child, which must not end the wait.
+                    // In portable mode, processes are listed by a helper process. Ignore the SIGCHLD from that helper.
                     if signal != Signal::CHILD || !platform::IS_PORTABLE {
                         return signal;
                     }
@@ -191,7 +193,7 @@ impl<'a> RunningProgram<'a> {
         }
     }
 
-    /// Collects the children that have exited. Returns whether a main process is among them.
+    /// Reaps exited children. Returns `true` if a main process was reaped.
     fn reap(&mut self) -> bool {
         let mut has_main = false;
         while let Some((pid, status)) = platform::reap_child() {
@@ -214,12 +216,13 @@ impl<'a> RunningProgram<'a> {
         has_main
     }
 
-    /// Decides, after a main process has exited, whether the remaining processes are the program from now on.
+    /// Called after a main process exits. If the program has daemonized, tracks the remaining processes as the new main
+    /// processes.
     fn follow_daemons(&mut self) {
         let continues = match self.args.port {
             _ if self.exit_code != 0 && self.main.is_empty() => false,
             Some(port) if listeners::is_listening(port) => true,
-            // The server has exited, and only its helpers are left.
+            // The port was open earlier and is now closed, so the server has exited and only helper processes remain.
             Some(_) if self.has_listened.get() => false,
             _ => !self.main.is_empty() || self.started.elapsed() < DAEMONIZE_WITHIN,
         };
@@ -246,19 +249,20 @@ impl<'a> RunningProgram<'a> {
             && platform::own_process().is_some_and(|own| own.is_in_foreground);
         for main in &self.main {
             let recipients = tree.recipients(*main, signal);
-            // The system may hide the process from this user.
+            // The process may be hidden from this user's process list, so signal it directly.
             if recipients.is_empty() {
                 send(*main, signal);
             }
             for process in recipients {
-                // The terminal has sent Ctrl-C to it already.
+                // The terminal already delivers signals such as Ctrl-C to foreground processes.
                 let has_it =
                     is_interactive && is_terminal_signal(signal) && process.is_in_foreground;
-                // For a daemon such as nginx, SIGWINCH is a command to stop its workers.
+                // Do not forward a terminal resize to daemons. nginx, for example, treats SIGWINCH as a command to stop
+                // its workers.
                 let is_not_meant = is_resize && !process.has_terminal;
                 let is_main = process.pid == *main && !self.is_daemon;
                 if signal == Signal::INT && ignores(process, signal) && !is_main {
-                    // A script starts its background commands with SIGINT ignored.
+                    // Send SIGTERM instead, because shell scripts start background commands with SIGINT ignored.
                     send(process.pid, Signal::TERM);
                 } else if !has_it && !is_not_meant {
                     send(process.pid, signal);
@@ -272,7 +276,8 @@ impl<'a> RunningProgram<'a> {
         }
     }
 
-    /// A start script exits before its server, which must still be awaited.
+    /// Records the current PIDs on platforms that cannot adopt orphans, so that a server is still awaited after its
+    /// wrapper script exits.
     fn remember_stopping(&mut self, tree: &ProcessTree) {
         if !platform::CAN_ADOPT_ORPHANS {
             self.stopping = tree.pids();
@@ -285,6 +290,6 @@ impl<'a> RunningProgram<'a> {
 }
 
 fn send(pid: Pid, signal: Signal) {
-    // Fails if the process has just exited.
+    // Ignore errors, because the process may have just exited.
     let _ = platform::signal_process(pid, signal);
 }

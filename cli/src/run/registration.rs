@@ -1,7 +1,7 @@
-//! The registration of a program under `weft run`.
+//! Registers the program started by `weft run` with the agent.
 //!
-//! A worker is registered as a proxy without a port and without a service instance, so that the worker has an identity and
-//! is never called.
+//! A worker is a program without a port. It is registered only as a proxy, with no service instance, so it has a mesh
+//! identity but receives no requests.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -29,7 +29,7 @@ use crate::output::note;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A start that takes less than this is not worth a message.
+/// Grace period at startup during which no progress messages are printed.
 pub(super) const QUIET_START: Duration = Duration::from_secs(3);
 
 pub(super) struct ServiceRegistration<'a> {
@@ -66,7 +66,7 @@ struct RunRegistrationRequest<'a> {
     proxy: RunProxyDefinition<'a>,
 }
 
-/// A service has a sidecar, whereas a worker is registered as the proxy itself.
+/// How the proxy is registered: as the sidecar of a service, or on its own for a worker.
 #[derive(Serialize)]
 enum RunProxyDefinition<'a> {
     #[serde(rename = "Connect", rename_all = "PascalCase")]
@@ -103,7 +103,8 @@ impl<'a> ServiceRegistration<'a> {
             .clone()
             .unwrap_or_else(|| match (args.port, upstreams.first()) {
                 (Some(port), _) => format!("{name}-{port}"),
-                // With the same id, a restart replaces the proxy of a killed run, which still has this port.
+                // Derive the ID from the upstream port, so that a restart replaces the proxy of a killed run that still
+                // holds this port.
                 (None, Some(upstream)) => format!("{name}-worker-{}", upstream.port),
                 (None, None) => format!("{name}-worker-pid{}", std::process::id()),
             });
@@ -119,7 +120,8 @@ impl<'a> ServiceRegistration<'a> {
         })
     }
 
-    /// Registers the service, and waits until its proxy listens. `progress`: what it waits for.
+    /// Registers the service and waits until its proxy is listening. Updates `progress` with the current reason for
+    /// waiting.
     pub(super) async fn start(&self, progress: &mut String) -> CliResult {
         let mut report_at = Some(Instant::now() + QUIET_START);
         let mut wait = async |text: String| {
@@ -129,7 +131,7 @@ impl<'a> ServiceRegistration<'a> {
             *progress = text;
             sleep(POLL_INTERVAL).await;
         };
-        // At boot, the agent or its servers may start later.
+        // Keep retrying, because at boot the agent or the servers may not be up yet.
         while let Err(failure) = self.remove_previous().await {
             wait(failure.to_string()).await;
         }
@@ -167,7 +169,8 @@ impl<'a> ServiceRegistration<'a> {
         Ok(())
     }
 
-    /// Frees the ports of an earlier run, and ends its drain if it was killed. Fails only if it is worth another try.
+    /// Deregisters a previous run, which frees its ports and clears any drain left by a killed run. Returns only
+    /// retryable errors.
     async fn remove_previous(&self) -> CliResult {
         let id = if self.is_in_maintenance().await? {
             self.proxy_id()
@@ -192,7 +195,8 @@ impl<'a> ServiceRegistration<'a> {
         } else {
             proxy.has_certificate
         };
-        // An upstream with a lasting problem, such as an unknown peer, has no listener. That is a warning, as the others may work.
+        // Start anyway if an upstream has a persistent problem, such as an unknown peer. That upstream has no listener,
+        // but the other upstreams may work, so it is only a warning.
         if has_started
             && running_since.get_or_insert_with(Instant::now).elapsed() > QUIET_START
             && !proxy.problems.is_empty()
@@ -216,7 +220,7 @@ impl<'a> ServiceRegistration<'a> {
         )
     }
 
-    /// Sends callers to other instances, and waits for the requests that are open.
+    /// Diverts new traffic to other instances, and waits for in-flight requests to finish.
     pub(super) async fn drain(&self) {
         if !self.stop_traffic().await {
             return;
@@ -253,7 +257,8 @@ impl<'a> ServiceRegistration<'a> {
         }
     }
 
-    /// Enables maintenance mode, unless an operator has. Returns whether there is anything to drain.
+    /// Enables maintenance mode, unless an operator already enabled it. Returns `true` if there may be traffic to
+    /// drain.
     pub(super) async fn stop_traffic(&self) -> bool {
         if self.args.port.is_none() {
             return false;
@@ -274,7 +279,7 @@ impl<'a> ServiceRegistration<'a> {
             .is_ok()
     }
 
-    /// Keeps the upstreams of a program that takes long to stop.
+    /// Sends heartbeats during shutdown, so that a program that is slow to stop does not lose its upstreams.
     pub(super) async fn keep_alive(&self) -> Infallible {
         loop {
             sleep(HEARTBEAT_INTERVAL).await;
@@ -282,7 +287,8 @@ impl<'a> ServiceRegistration<'a> {
         }
     }
 
-    /// Deregisters the service. In an operator's maintenance mode it only loses its upstreams, so that the next run keeps that mode.
+    /// Deregisters the service. If an operator enabled maintenance mode, removes only the upstreams, so that
+    /// maintenance mode persists for the next run.
     pub(super) async fn finish(&self) -> CliResult {
         if self.is_in_maintenance().await? {
             note!(
@@ -341,7 +347,7 @@ impl<'a> ServiceRegistration<'a> {
         .await
     }
 
-    /// Empty if the service is not registered, or the token may not read it.
+    /// Returns the checks of a service. The list is empty if the service is not registered or the token cannot read it.
     pub(super) async fn checks(&self, id: &str) -> Result<Vec<CheckState>, CliFailure> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
@@ -350,7 +356,7 @@ impl<'a> ServiceRegistration<'a> {
         }
         let path = format!("/v1/agent/health/service/id/{id}");
         let response = self.send(Method::GET, &path, &[], Bytes::new()).await?;
-        // The status is also an error if a check fails.
+        // Try to parse the body first, because this endpoint also returns an error status when a check is failing.
         match serde_json::from_slice::<HealthByIdResponse>(&response.body) {
             Ok(health) => Ok(health.checks),
             Err(_)
@@ -363,7 +369,7 @@ impl<'a> ServiceRegistration<'a> {
         }
     }
 
-    /// `None`: the agent is unreachable, or too old for heartbeats.
+    /// Sends a heartbeat. Returns `None` if the agent is unreachable or does not support heartbeats.
     pub(super) async fn heartbeat(&self, query: QueryParameters<'_>) -> Option<HeartbeatResponse> {
         let response = self
             .change("heartbeat", &self.id, query)
@@ -416,7 +422,7 @@ fn definition(args: &RunArgs, name: &str, id: &str) -> Result<RunServiceDefiniti
     let mut meta: BTreeMap<_, _> = meta
         .collect::<Option<_>>()
         .ok_or_else(|| CliFailure::usage("-meta needs the form key=value"))?;
-    // Heartbeats postpone `DeregisterCriticalServiceAfter`, so it only takes effect if this process is killed.
+    // Heartbeats reset the `DeregisterCriticalServiceAfter` timer, so it expires only if this process is killed.
     let Some(port) = args.port else {
         if args.check.is_some() {
             return Err(CliFailure::usage(
@@ -472,8 +478,11 @@ fn check_url(check: &str, port: u16) -> Result<String, CliFailure> {
     })
 }
 
-/// Keeps a second `weft run` from replacing the registration of a program that does not listen. The kernel releases the name of an
-/// abstract socket even if this process is killed. `None`: a sandbox forbids such sockets.
+/// Locks the instance ID, so that a second `weft run` cannot replace the registration of a program that is not
+/// listening.
+///
+/// The lock is an abstract socket, which the kernel releases even if this process is killed. Returns `None` if a
+/// sandbox forbids abstract sockets.
 fn lock_id(client: &AgentHttpClient, id: &str) -> Result<Option<NameLock>, CliFailure> {
     let digest = Sha256::digest(format!("{} {}", client.address(), id.to_lowercase()));
     match NameLock::try_acquire(&format!("weft-run-{}", hex::encode(digest))) {
@@ -491,7 +500,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_is_a_path_or_a_url() {
+    fn check_flag_accepts_only_path_or_http_url() {
         for check in ["health", "/health", "http://127.0.0.1:80/health"] {
             assert_eq!(check_url(check, 80).unwrap(), "http://127.0.0.1:80/health");
         }

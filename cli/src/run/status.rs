@@ -1,6 +1,7 @@
-//! The messages of `weft run` about whether the service is in the mesh.
+//! Reports whether the service started by `weft run` is available in the mesh.
 //!
-//! Owns: polling the agent while the program runs, which also keeps the service registered, and printing each change once.
+//! Polls the agent while the program runs and prints each status change once. Polling also keeps the service
+//! registered.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -20,7 +21,7 @@ use crate::failure::CliFailure;
 use crate::output::note;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// The output of an HTTP check contains the body of the response.
+/// Maximum length of check output in a message. The output of an HTTP check includes the response body and can be long.
 const OUTPUT_MAX_CHARS: usize = 200;
 
 pub(super) struct MeshStatusReporter<'a> {
@@ -29,7 +30,7 @@ pub(super) struct MeshStatusReporter<'a> {
     started: Instant,
     reported: Option<MeshStatus>,
     observed: Option<MeshStatus>,
-    /// The warnings about the proxy and its upstreams that still hold.
+    /// Proxy and upstream warnings that were already printed and are still active.
     problems: Vec<String>,
     unavailable_upstreams: Vec<String>,
 }
@@ -37,7 +38,8 @@ pub(super) struct MeshStatusReporter<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MeshStatus {
     InMesh,
-    /// `detail` may differ at each run of a check, so only a new `cause` is reported.
+    /// The service is unavailable. Only a change of `cause` is reported, because `detail` may differ on every check
+    /// run.
     NotInMesh {
         cause: String,
         detail: String,
@@ -60,7 +62,7 @@ impl<'a> MeshStatusReporter<'a> {
 
     pub(super) async fn watch(&mut self) -> Infallible {
         loop {
-            // Most changes happen soon after the start.
+            // Poll frequently at first and then back off, because most status changes happen shortly after startup.
             tokio::time::sleep(
                 (self.started.elapsed() / 5).clamp(INTERVAL_MIN, HEARTBEAT_INTERVAL),
             )
@@ -76,7 +78,8 @@ impl<'a> MeshStatusReporter<'a> {
             Err(why) => MeshStatus::Unknown(why.to_string()),
         };
         let is_starting = self.reported.is_none() && self.started.elapsed() < QUIET_START;
-        // On its way into the mesh, a service briefly waits for its check and for the servers.
+        // Debounce the status, because a starting service is briefly unavailable until its check passes and is synced
+        // to the servers.
         let before = self.observed.replace(status.clone());
         let is_confirmed =
             before.is_some_and(|before| before == MeshStatus::InMesh || before.is_same(&status));
@@ -107,7 +110,7 @@ impl<'a> MeshStatusReporter<'a> {
         self.reported = Some(status);
     }
 
-    /// `None`: the checks of the proxy have yet to follow a change.
+    /// Determines the current mesh status. Returns `None` if the proxy's checks do not reflect a recent change yet.
     async fn observe(&mut self) -> Result<Option<MeshStatus>, CliFailure> {
         let service = self.service;
         let mut checks = service.checks(&service.id).await?;
@@ -122,7 +125,7 @@ impl<'a> MeshStatusReporter<'a> {
         checks.retain(|check| check.status == "critical");
         let is_steady = checks.is_empty() && self.reported == Some(MeshStatus::InMesh);
         let has_warnings = !self.problems.is_empty() || !self.unavailable_upstreams.is_empty();
-        // A healthy service needs no heartbeat, and each would be a line in the audit log.
+        // Skip the heartbeat for a healthy service, where it is unnecessary and would add an audit log entry each time.
         let proxy = if !is_steady || has_warnings || service.args.port.is_none() {
             service.heartbeat(&[]).await
         } else {
@@ -131,11 +134,12 @@ impl<'a> MeshStatusReporter<'a> {
         if let Some(proxy) = proxy.as_ref().filter(|proxy| proxy.has_certificate) {
             self.report_proxy(proxy);
         }
-        // A worker gets no requests, so checks do not affect it.
+        // A worker receives no requests, so failing checks do not affect its status.
         let Some(port) = service.args.port.filter(|_| !is_steady) else {
             return Ok(Some(MeshStatus::InMesh));
         };
-        // In this order, the addresses include a listener that opens in between.
+        // Probe the port before listing the addresses, so that a listener that opens between the two calls is included
+        // in the list.
         let was_listening = listeners::is_listening(port);
         let addresses = listeners::of_program(&ProcessTree::read(&[], &[]).pids(), port);
         let is_listening = was_listening
@@ -202,7 +206,8 @@ impl MeshStatus {
         }
     }
 
-    /// `addresses`: those on which the program listens instead.
+    /// Returns the status for a program that is not listening on `port`. `addresses` lists where the program is
+    /// listening instead.
     fn of_closed_port(port: u16, addresses: &[SocketAddr]) -> Self {
         let others = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ");
         Self::not_in_mesh(match addresses {
@@ -277,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_in_the_mesh_only_once_callers_can_find_it() {
+    fn service_is_in_mesh_only_when_healthy_and_synced() {
         assert_eq!(MeshStatus::of_checks(&[], true), Some(MeshStatus::InMesh));
         assert_ne!(MeshStatus::of_checks(&[], false), Some(MeshStatus::InMesh));
         assert_eq!(status("alias", "failing"), None);
     }
 
     #[test]
-    fn new_output_of_a_failing_check_is_not_reported_again() {
+    fn changed_check_output_is_not_reported_as_new_status() {
         let first = status("http", "503 at 12:00").unwrap();
         assert!(first.is_same(&status("http", "503 at 12:01").unwrap()));
         assert!(!first.is_same(&status("maintenance", "").unwrap()));

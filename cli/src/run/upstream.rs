@@ -1,4 +1,5 @@
-//! The `-upstream` flags of `weft run`: their syntax, their local ports, and their environment variables.
+//! Parses the `-upstream` flags of `weft run`, assigns local ports, and builds the environment variables for each
+//! upstream.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::str::FromStr;
@@ -11,7 +12,7 @@ use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::note;
 
-/// Time for the proxy of a previous run to release a port, and for the agent to look one up.
+/// Timeout for a previous run's proxy to release a port. Also used for looking up a service's port in the catalog.
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -29,7 +30,7 @@ pub(super) struct RequestedUpstream {
     datacenter: Option<String>,
 }
 
-/// An upstream with its port, in the form of a proxy's registration.
+/// An upstream with its assigned local port. Serializes to the format used in a proxy registration.
 #[derive(Serialize)]
 pub(super) struct LocalUpstream {
     #[serde(flatten)]
@@ -115,7 +116,8 @@ impl LocalUpstream {
         ]
     }
 
-    /// Fails if the program would reach something other than its proxy at this port.
+    /// Waits briefly for the upstream's local port to become free. Fails if it remains in use, because the program
+    /// would connect to the wrong process.
     pub(super) async fn require_free(&self) -> CliResult {
         let freed = async {
             while listeners::is_in_use(self.port) {
@@ -148,7 +150,7 @@ pub(super) async fn assign_ports(
         }
         taken.push(port);
     }
-    // Open until all ports are chosen, so that no two upstreams get the same.
+    // Keep the listeners open until all ports are chosen, so that no port is assigned twice.
     let mut reserved = Vec::new();
     let mut reserve = |port| {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
@@ -212,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_names_a_service_of_any_cluster() {
+    fn upstream_flag_parses_namespace_peer_and_datacenter() {
         for (text, expected) in [
             ("shop/api", json!({"DestinationName": "shop/api"})),
             ("api.v2:1", json!({"DestinationName": "api.v2"})),
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn other_forms_are_refused_with_the_right_one() {
+    fn invalid_upstream_flag_error_shows_expected_syntax() {
         let error = |text: &str| text.parse::<RequestedUpstream>().unwrap_err();
         assert!(error("api:1,db").ends_with("-upstream api:1 -upstream db"));
         assert!(error("api=5003").ends_with("-upstream api:5003"));

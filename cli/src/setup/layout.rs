@@ -1,4 +1,4 @@
-//! The paths of an installation, and the files of `deploy/` that the packages also install.
+//! Installation paths, and embedded copies of the files in `deploy/` that the OS packages install.
 
 use std::path::{Path, PathBuf};
 
@@ -16,11 +16,11 @@ pub(super) const SEALING_KEY_FILE: &str = "/etc/weft.d/sealing.key";
 pub(super) const SEALING_SETTING_FILE: &str = "/etc/weft.d/sealing.hcl";
 pub(super) const RESOLVER_FILE: &str = "/etc/systemd/resolved.conf.d/weft.conf";
 
-/// Every agent writes this file at its first start.
+/// File that stores the node ID. Every agent creates it on first start.
 pub(super) const NODE_ID_FILE: &str = "/var/lib/weft/node-id";
-/// Only servers write this file.
+/// File that stores the Raft ID. It exists only on servers.
 pub(super) const RAFT_ID_FILE: &str = "/var/lib/weft/raft/raft-id";
-/// The certificate of a client agent that has joined with a token.
+/// Certificate of a client agent that joined with a join token.
 pub(super) const AGENT_CERTIFICATE_FILE: &str = "/var/lib/weft/identity/agent.pem";
 pub(super) const AGENT_CA_FILE: &str = "/var/lib/weft/identity/ca.pem";
 
@@ -39,7 +39,7 @@ macro_rules! unit {
     };
 }
 
-/// The files that a package would install for systemd, by their paths in an installation without a package.
+/// The systemd files that `weft setup` writes when no OS package is installed, as `(path, content)` pairs.
 pub(super) const SYSTEMD_FILES: [(&str, &str); 10] = [
     unit!("weft.service"),
     unit!("weft-proxy.service"),
@@ -62,7 +62,7 @@ pub(super) const SYSTEMD_FILES: [(&str, &str); 10] = [
 const CHECKSUM_PREFIX: &str =
     "# Written by `weft setup`, which updates this file unless you edit it. Checksum: ";
 
-/// Adds a first line by which a later version distinguishes an outdated file from an edited file.
+/// Prepends a checksum line, which lets later versions distinguish an outdated file from a file edited by the user.
 pub(super) fn with_checksum(text: &str) -> String {
     let checksum = hex::encode(&Sha256::digest(text)[..8]);
     format!("{CHECKSUM_PREFIX}{checksum}\n{text}")
@@ -74,13 +74,13 @@ pub(super) fn is_unedited(content: &[u8]) -> bool {
         .is_some_and(|(_, body)| with_checksum(body) == text)
 }
 
-/// An absolute path of the installation, on a machine that has `root` as its root directory.
+/// Resolves the absolute installation path `path` under the root directory `root`.
 pub(super) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// Whether an agent reads this file of its configuration directory.
+/// Returns `true` if the agent would load `path` as a configuration file, based on its extension.
 pub(super) fn is_config_file(path: &Path) -> bool {
     path.extension().is_some_and(|extension| {
         extension.eq_ignore_ascii_case("hcl") || extension.eq_ignore_ascii_case("json")

@@ -20,7 +20,7 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::keygen::random_key;
 
 const SYSTEMD_VERSION_MIN: u32 = 239;
-/// The units hide these directories from the service, or their content is lost at a reboot.
+/// Directories that cannot hold the weft binary, because the systemd sandbox hides them or they are cleared on reboot.
 const UNSUITABLE_DIRECTORIES: [&str; 7] = [
     "/home",
     "/root",
@@ -31,23 +31,24 @@ const UNSUITABLE_DIRECTORIES: [&str; 7] = [
     "/var/home",
 ];
 
-/// Facts about the machine other than its files.
+/// Properties of the host, excluding its installed files.
 pub(super) struct SetupHost {
-    /// The program that the units run.
+    /// Path of the weft binary that the units run.
     pub(super) program: String,
-    /// A package has installed the units.
+    /// True if the units were installed by an OS package.
     pub(super) has_package: bool,
     pub(super) systemd_version: u32,
     pub(super) service: UnitStatus,
-    /// systemd-resolved is active, and the user has not declined DNS forwarding.
+    /// True if systemd-resolved is active and the user has not disabled DNS forwarding.
     pub(super) configures_resolver: bool,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) now: UnixMillis,
-    /// A random key, for a machine that needs a sealing key.
+    /// Randomly generated key, used if the machine needs a new sealing key.
     pub(super) new_key: String,
 }
 
-/// Errors: this machine, user or program cannot run the service.
+/// Collects the properties of the host. Fails if systemd is missing or too old, the user is not root, or the service
+/// cannot execute this binary.
 pub(super) fn inspect_host(source: &SetupSource, dns: bool) -> Result<SetupHost, CliFailure> {
     let Some(systemd_version) = systemd::running_version() else {
         return Err(
@@ -114,7 +115,8 @@ fn own_program() -> Result<String, CliFailure> {
     }
 }
 
-/// Why the sandboxed service, which runs as the user weft, cannot execute the program at this path.
+/// Returns the reason why the sandboxed service, running as user `weft`, cannot execute `path`. Returns `None` if there
+/// is no problem.
 pub(super) fn program_problem(path: &Path, mode: impl Fn(&Path) -> Option<u32>) -> Option<String> {
     if let Some(directory) = UNSUITABLE_DIRECTORIES
         .iter()
@@ -138,7 +140,7 @@ pub(super) fn program_problem(path: &Path, mode: impl Fn(&Path) -> Option<u32>) 
     ))
 }
 
-/// The content of the existing files that the plan depends on, by their absolute paths.
+/// Contents of the installed files that the setup plan depends on, keyed by absolute path.
 #[derive(Default)]
 pub(super) struct InstalledFiles(pub(super) BTreeMap<PathBuf, Vec<u8>>);
 
@@ -177,7 +179,8 @@ impl InstalledFiles {
                     std::fs::read(&actual).map_err(|error| unreadable(&actual, &error))?;
                 files.insert(path, content);
             } else if actual.is_symlink() {
-                // A masked unit, or a link to a file that is not mounted yet. The plan keeps it like an edited file.
+                // The symlink is a masked unit or points to a file that is not mounted yet. Record it as empty, so that
+                // it is preserved like an edited file.
                 files.insert(path, Vec::new());
             }
         }
@@ -192,14 +195,14 @@ impl InstalledFiles {
         self.get(path).is_some()
     }
 
-    /// The files that the agent reads as its configuration.
+    /// Returns the paths of the installed agent configuration files.
     pub(super) fn config_files(&self) -> impl Iterator<Item = &PathBuf> {
         self.0.keys().filter(|path| {
             path.starts_with(layout::CONFIG_DIRECTORY) && layout::is_config_file(path)
         })
     }
 
-    /// The variables of the unit's `EnvironmentFile=`.
+    /// Parses the variables in the unit's `EnvironmentFile=`.
     fn environment(&self) -> Vec<(String, String)> {
         let text = String::from_utf8_lossy(self.get(layout::ENVIRONMENT_FILE).unwrap_or_default());
         text.lines()
@@ -212,7 +215,8 @@ impl InstalledFiles {
     }
 }
 
-/// The configuration that the service will have: the installed files, and the new files of a server's directory.
+/// Loads the configuration that the service will use after setup: the installed files, plus any new files from the
+/// server directory.
 pub(super) fn future_config(
     root: &Path,
     installed: &InstalledFiles,
@@ -247,7 +251,8 @@ pub(super) fn future_config(
         }
     }
     let sources = ConfigSources {
-        // This source has the lowest precedence, so that the plan notices another `data_dir` in the files.
+        // Set the default `data_dir` at the lowest precedence, so that the plan can detect a different value in the
+        // files.
         enrolled: Some(format!(r#"{{"data_dir": "{DATA_DIRECTORY}"}}"#).into()),
         paths: files.into_values().collect(),
         env: installed.environment(),
@@ -261,7 +266,8 @@ pub(super) fn future_config(
     })
 }
 
-/// Detects another agent on this machine, which would also respond in place of the service.
+/// Fails if the agent's ports are already in use. Another agent on these ports would also respond to the readiness
+/// check instead of the new service.
 pub(super) fn require_free_ports(config: &RuntimeConfig) -> CliResult {
     let mut addresses = vec![config.network.serf_lan];
     if !systemd::is_active("weft-http.socket") {

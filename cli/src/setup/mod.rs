@@ -1,7 +1,7 @@
-//! `weft setup`: runs the installed program as a systemd service, as a server or as a client agent.
+//! `weft setup`: installs weft as a systemd service that runs a server or a client agent.
 //!
-//! The command reads its input (`source`) and the machine's files (`machine`), and decides what to do without further
-//! I/O (`plan`). It changes the machine only after all checks have passed, and can be repeated after an interruption.
+//! The command reads its input (`source`) and the machine's files (`machine`), and then computes a plan without further
+//! I/O (`plan`). It modifies the machine only after all checks have passed, and can be rerun after an interruption.
 
 mod layout;
 mod machine;
@@ -97,8 +97,8 @@ fn write_files(root: &Path, files: &[PlannedFile]) -> CliResult {
     Ok(())
 }
 
-/// Creates missing directories regardless of the umask, because systemd-resolved reads its files as another user.
-/// systemd-tmpfiles restricts the configuration directory afterwards.
+/// Creates missing directories with mode 0755 regardless of the umask, because systemd-resolved reads its files as a
+/// different user. systemd-tmpfiles restricts the configuration directory afterwards.
 fn create_directories(directory: &Path) -> std::io::Result<()> {
     let missing: Vec<_> = directory
         .ancestors()
@@ -111,7 +111,8 @@ fn create_directories(directory: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Applies the files. Each command can be repeated, so that a second run completes an interrupted one.
+/// Runs the systemd commands that activate the installed files. Each command is idempotent, so rerunning completes an
+/// interrupted setup.
 fn activate(plan: &SetupPlan) -> CliResult {
     let mut commands: Vec<&[&str]> = vec![
         &["systemd-sysusers", "weft.conf"],
@@ -125,7 +126,7 @@ fn activate(plan: &SetupPlan) -> CliResult {
     if plan.service == ServiceAction::Restart {
         commands.push(&["systemctl", "stop", layout::SERVICE]);
     }
-    // The start job of the first server lasts until a second server exists.
+    // Use `--no-block`, because the first server's start job does not complete until a second server is running.
     commands.push(&["systemctl", "start", "--no-block", layout::SERVICE]);
     for command in commands {
         systemd::run(command).map_err(|error| incomplete(error.to_string()))?;
@@ -138,7 +139,8 @@ fn incomplete(message: String) -> CliFailure {
         .hint("the setup is incomplete: correct the cause, and run the same command again")
 }
 
-/// Adds the agent's log since the start of this command, which has the cause of a failed start.
+/// Appends the agent's journal entries since the start of this command to the error. They usually show why the agent
+/// failed to start.
 fn with_journal(failure: &CliFailure, since_millis: u64) -> CliFailure {
     let exit = if failure.has_exit(CliExit::Timeout) {
         CliExit::Timeout
@@ -160,7 +162,7 @@ fn with_journal(failure: &CliFailure, since_millis: u64) -> CliFailure {
     )
 }
 
-/// The error of a check that runs before the first change.
+/// Builds the error for a preflight check, which fails before anything is modified.
 fn refusal(message: impl Into<String>) -> CliFailure {
     CliFailure::new(CliExit::Config, message)
 }

@@ -1,4 +1,4 @@
-//! Decides which files `weft setup` writes, and refuses a setup that would damage an existing agent. Performs no I/O.
+//! Decides which files `weft setup` writes, and rejects a setup that would damage an existing agent. Performs no I/O.
 
 use std::path::{Path, PathBuf};
 
@@ -17,14 +17,14 @@ use super::source::{JoinTokenInput, ServerDirectory, SetupSource};
 use super::systemd::UnitStatus;
 use crate::failure::{CliFailure, CliResult};
 
-/// The first version in which `DNS=` of systemd-resolved accepts a port.
+/// First systemd version in which the `DNS=` setting of systemd-resolved accepts a port.
 const RESOLVER_VERSION_MIN: u32 = 246;
 
 pub(super) struct SetupPlan {
     pub(super) node: String,
     pub(super) is_server: bool,
     pub(super) program: String,
-    /// In the order of writing: a setting follows the file that it refers to.
+    /// Files in write order. A configuration file is written after any file that it refers to.
     pub(super) files: Vec<PlannedFile>,
     pub(super) service: ServiceAction,
     /// The DNS domain of the cluster.
@@ -44,7 +44,7 @@ pub(super) enum FileAction {
     Create,
     Update,
     Unchanged,
-    /// The file has other content, which the user may have written.
+    /// The existing file differs and may have been edited by the user, so it is not overwritten.
     Keep,
 }
 
@@ -57,7 +57,7 @@ pub(super) enum ServiceAction {
 }
 
 impl SetupPlan {
-    /// `config` is the configuration that the service will have.
+    /// Computes the setup plan. `config` is the configuration that the service will use after setup.
     pub(super) fn new(
         source: &SetupSource,
         config: &RuntimeConfig,
@@ -73,7 +73,7 @@ impl SetupPlan {
             domain: config.domain.trim_matches('.').to_owned(),
             notes: Vec::new(),
         };
-        // An agent that has run keeps its defaults, its sealing and the machine's resolver as they are.
+        // Defaults, sealing and the DNS resolver are configured only for an agent that has never run.
         let is_new = !installed.has(layout::NODE_ID_FILE);
         if is_new && !installed.has(layout::DEFAULTS_FILE) {
             plan.add(layout::DEFAULTS_FILE, layout::DEFAULTS, installed);
@@ -127,7 +127,7 @@ impl SetupPlan {
         let action = match installed.get(&path) {
             None => FileAction::Create,
             Some(existing) if existing == content => FileAction::Unchanged,
-            // A new token replaces a token that was refused or used.
+            // Always overwrite the token file, because the previous token was either rejected or already used.
             Some(_) if path == Path::new(layout::TOKEN_FILE) => FileAction::Update,
             Some(existing) if layout::is_unedited(existing) => FileAction::Update,
             Some(_) => FileAction::Keep,
@@ -222,7 +222,8 @@ impl PlannedFile {
         self.path.starts_with(CONFIG_DIRECTORY)
     }
 
-    /// systemd-tmpfiles makes the configuration readable for the group weft once that group exists.
+    /// Returns the file mode. Configuration files start as 0600, and systemd-tmpfiles makes them readable by the `weft`
+    /// group once that group exists.
     pub(super) fn mode(&self) -> u32 {
         if self.is_configuration() {
             0o600
@@ -248,7 +249,7 @@ fn has_sealing(config: &RuntimeConfig, installed: &InstalledFiles) -> bool {
     loads_credential || config.sealing_key_file.is_some() || config.sealing_key_vault.is_some()
 }
 
-/// The node name in the certificate of a client agent that has joined with a token.
+/// Returns the node name from the client agent's certificate, if the agent has already joined with a token.
 fn joined_node(installed: &InstalledFiles) -> Option<String> {
     let certificate = CertificateFields::read_pem(installed.get(layout::AGENT_CERTIFICATE_FILE)?)?;
     let mut names = certificate.dns_names.iter();
@@ -388,7 +389,8 @@ fn certificates(pem: Option<&[u8]>) -> Vec<CertificateDer<'static>> {
         .collect()
 }
 
-/// While a CA is being replaced, a file contains both the old and the new certificate.
+/// Returns `true` if any certificate in `pem` is also in `others`. During a CA rotation, a file contains both the old
+/// and the new certificate.
 fn shares_certificate(pem: &[u8], others: &[impl AsRef<[u8]>]) -> bool {
     certificates(Some(pem))
         .iter()

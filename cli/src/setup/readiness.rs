@@ -1,7 +1,7 @@
 //! Waits until the new agent is ready, which normally means that its cluster has a leader.
 //!
-//! A new cluster elects its first leader only when all servers are running. A server therefore waits for the leader
-//! only if enough other servers accept connections, so that the servers can be set up in sequence.
+//! A new cluster elects its first leader only when all servers are running. To allow servers to be set up one at a
+//! time, a server waits for a leader only if enough other servers are reachable.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -19,14 +19,15 @@ use crate::failure::{CliExit, CliFailure};
 use crate::progress::TimedProgress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Shorter than `RestartSec=` of the unit, so that a failure is noticed before systemd restarts the agent.
+/// Timeout for each readiness probe. Shorter than the unit's `RestartSec=`, so that a failure is detected before
+/// systemd restarts the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SetupOutcome {
     /// The cluster has a leader.
     Ready,
-    /// The agent is running, but has no HTTP API through which to query the leader.
+    /// The agent is running. Its leader cannot be checked, because the HTTP API is disabled.
     Running,
     /// The server is running, and its cluster needs more servers.
     WaitingForServers {
@@ -36,7 +37,7 @@ pub(super) enum SetupOutcome {
     },
 }
 
-/// Errors: the agent has stopped, or is not ready within `limit`.
+/// Waits for the agent to become ready. Fails if the agent stops or is not ready within `limit`.
 pub(super) async fn wait(
     config: &RuntimeConfig,
     limit: Duration,
@@ -75,7 +76,7 @@ pub(super) async fn wait(
     result
 }
 
-/// A client of the service's API, regardless of the address and the token in the user's environment.
+/// Builds an API client from the service's configuration, ignoring any address or token in the user's environment.
 fn local_client(config: &RuntimeConfig) -> Result<Option<AgentHttpClient>, CliFailure> {
     let address = match config.network.http.first() {
         None => return Ok(None),
@@ -97,7 +98,7 @@ fn local_client(config: &RuntimeConfig) -> Result<Option<AgentHttpClient>, CliFa
     AgentHttpClient::new(&args).map(Some)
 }
 
-/// The address at which a local client reaches a listener.
+/// Returns the address that a local client uses to connect to `listener`, replacing a wildcard IP with loopback.
 pub(super) fn connectable(listener: SocketAddr) -> SocketAddr {
     match listener.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listener.port()).into(),
@@ -106,7 +107,7 @@ pub(super) fn connectable(listener: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The error describes what is still pending.
+/// Checks readiness once. If the agent is not ready, the error describes what is still pending.
 async fn probe(client: &AgentHttpClient, config: &RuntimeConfig) -> Result<SetupOutcome, String> {
     let leader = timeout(
         REQUEST_TIMEOUT,
@@ -122,7 +123,7 @@ async fn probe(client: &AgentHttpClient, config: &RuntimeConfig) -> Result<Setup
         let waiting = missing_servers(config).await;
         return waiting.ok_or_else(|| "the servers have not elected a leader".to_owned());
     }
-    // The first leader creates the initial ACL tokens, which the user's next command needs.
+    // Also wait until the first leader has created the initial ACL tokens, which the user's next command needs.
     if config.server && client.token().is_some() {
         let response = timeout(REQUEST_TIMEOUT, client.get("/v1/acl/token/self", &[])).await;
         if !matches!(response, Ok(Ok(_))) {
@@ -132,12 +133,13 @@ async fn probe(client: &AgentHttpClient, config: &RuntimeConfig) -> Result<Setup
     Ok(SetupOutcome::Ready)
 }
 
-/// `None` if enough servers are running to elect a leader.
+/// Returns `WaitingForServers` if too few servers are reachable to elect a leader, and `None` otherwise.
 async fn missing_servers(config: &RuntimeConfig) -> Option<SetupOutcome> {
     let BootstrapSetting::Expect(expected) = config.bootstrap else {
         return None;
     };
-    // At the gossip port, a connection without data would cause a warning about a wrong key in the other server's log.
+    // Probe the RPC port. An empty connection to the gossip port would make the other server log a warning about a
+    // wrong key.
     let port = config.network.rpc.port();
     let others: Vec<_> = config
         .join
@@ -169,7 +171,7 @@ async fn accepts_connections(join_address: &str, port: u16) -> bool {
     matches!(timeout(REQUEST_TIMEOUT, connect).await, Ok(Ok(_)))
 }
 
-/// The IP address or the name in an entry of `retry_join`, which may have a port.
+/// Returns the host part of a `retry_join` entry, without any port.
 pub(super) fn host_of(join_address: &str) -> &str {
     let host = match join_address.rsplit_once(':') {
         Some((host, _)) if !host.contains(':') || host.ends_with(']') => host,

@@ -151,7 +151,7 @@ fn agent_name(plan: &SetupPlan) -> String {
     format!("{role} {}", plan.node)
 }
 
-/// A dry run has no outcome.
+/// Builds the JSON report. `outcome` is `None` for a dry run.
 fn object(plan: &SetupPlan, outcome: Option<&SetupOutcome>) -> Value {
     let (state, unreachable) = match outcome {
         None => ("dry_run", &[][..]),

@@ -19,7 +19,7 @@ use crate::failure::CliFailure;
 pub(super) enum SetupSource {
     Server(Box<ServerDirectory>),
     Client(Box<JoinTokenInput>),
-    /// The configuration that is already installed.
+    /// Use the configuration that is already installed.
     Installed,
 }
 
@@ -27,13 +27,14 @@ pub(super) enum SetupSource {
 pub(super) struct ServerDirectory {
     pub(super) path: PathBuf,
     pub(super) config: RuntimeConfig,
-    /// The directory that the paths in the configuration refer to: `-install-directory` of `weft init`.
+    /// The directory that paths in the configuration refer to, as set by `weft init -install-directory`.
     original_path: PathBuf,
-    /// The files that the server needs, by their paths in the installation, and with these paths in the configuration.
+    /// The files that the server needs, keyed by installation path. Paths inside configuration files are rewritten to
+    /// match.
     pub(super) files: BTreeMap<PathBuf, Vec<u8>>,
-    /// The path of the CA's certificate in the installation.
+    /// Installation path of the CA certificate.
     pub(super) ca_file: PathBuf,
-    /// The directory also contains the CA's private key, which is not among `files`.
+    /// True if the directory also contains the CA's private key. That key is never included in `files`.
     pub(super) has_ca_key: bool,
 }
 
@@ -55,7 +56,7 @@ impl SetupSource {
         })
     }
 
-    /// How to run the same agent without a service.
+    /// Returns a hint that explains how to run this agent in the foreground, without systemd.
     pub(super) fn foreground_hint(&self) -> String {
         let agent = ShellCommand::new("weft agent");
         let command = match self {
@@ -98,7 +99,8 @@ impl JoinTokenInput {
             return Err(refusal(format!("{name} contains no join token"))
                 .hint("create a token on a server with `weft join-token create -node=NAME`"));
         }
-        // The plan checks the expiry, because a machine that has joined no longer needs a valid token.
+        // Skip the expiry check here. The plan performs it later, because an expired token is acceptable on a machine
+        // that has already joined.
         let token = JoinToken::parse(&text, UnixMillis(0))
             .map_err(|error| refusal(format!("{name}: {error}")))?;
         Ok(Self {
@@ -202,8 +204,8 @@ fn load_server_config(directory: &Path) -> Result<RuntimeConfig, CliFailure> {
     load_agent_config(&sources).map_err(|problems| refusal(problems.to_string()))
 }
 
-/// The configuration and the certificates. The top directory of `weft init` also contains the CA's key, the operator's
-/// certificate, and possibly the management token, none of which belongs on a server.
+/// Lists the configuration files and certificates to install on a server. Excludes the CA key, the operator's
+/// certificate and the management token, which may be present in the top-level `weft init` directory.
 fn server_files(directory: &Path, config: &RuntimeConfig) -> io::Result<Vec<PathBuf>> {
     let ca_key = pki::ca_files(directory, &config.domain).1;
     let operator_prefix = format!(
@@ -226,7 +228,7 @@ fn server_files(directory: &Path, config: &RuntimeConfig) -> io::Result<Vec<Path
     Ok(files)
 }
 
-/// Replaces the original paths of the files with their installed paths in the configuration.
+/// Rewrites file paths in the configuration files from their original location to their installed location.
 fn relocate(files: &mut BTreeMap<PathBuf, Vec<u8>>, original_directory: &Path) {
     let quoted = |path: &Path| hcl_string(&path.to_string_lossy());
     let replacements: Vec<_> = files

@@ -1,4 +1,4 @@
-//! Runs the programs of systemd. See systemctl(1) and journalctl(1).
+//! Wrappers for systemd's command-line tools. See systemctl(1) and journalctl(1).
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) fn run(words: &[&str]) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The version of systemd, if systemd is the service manager of this machine. See sd_booted(3).
+/// Returns the systemd version, or `None` if this machine was not booted with systemd. See sd_booted(3).
 pub(super) fn running_version() -> Option<u32> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
@@ -39,9 +39,9 @@ pub(super) fn is_active(unit: &str) -> bool {
     run(&["systemctl", "is-active", "--quiet", unit]).is_ok()
 }
 
-/// The last lines of the service's log; empty if the journal cannot be read.
+/// Returns the last lines of the service's log, or an empty string if the journal cannot be read.
 pub(super) fn journal_since(unix_seconds: u64) -> String {
-    // Without this, the journal may still lack the last lines of a process that has just exited.
+    // Flush the journal first, or it may be missing the last lines of a process that has just exited.
     let _ = run(&["journalctl", "--sync"]);
     let unit = format!("--unit={SERVICE}");
     let since = format!("--since=@{unix_seconds}");
@@ -64,7 +64,7 @@ pub(super) enum UnitStatus {
     /// The service has a start job, or has not reported readiness yet.
     Starting,
     Running,
-    /// The process has exited with an error. systemd may start it again.
+    /// The process exited with an error. systemd may restart the service.
     Failed,
 }
 
@@ -92,7 +92,7 @@ impl UnitStatus {
         }
     }
 
-    /// Whether the service has no process.
+    /// Returns `true` if the service has no running process.
     pub(super) fn is_stopped(self) -> bool {
         matches!(self, Self::Stopped | Self::Failed)
     }

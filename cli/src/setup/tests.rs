@@ -1,4 +1,4 @@
-//! Plans installations in a temporary directory that represents the machine's root directory.
+//! Tests for `weft setup`, using a temporary directory as the machine's root directory.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ struct TestMachine {
 }
 
 impl TestMachine {
-    /// An empty machine at 10.0.0.11, with the output of `weft init` for the clusters `ours` and `other`.
+    /// Creates an empty machine with the address 10.0.0.11, and runs `weft init` for two clusters, `ours` and `other`.
     fn new() -> Self {
         let machine = Self {
             directory: tempfile::tempdir().unwrap(),
@@ -87,7 +87,7 @@ impl TestMachine {
     }
 
     fn set_up_client(&self, ticket: &v1::JoinTicket) -> Result<SetupPlan, CliFailure> {
-        // Without this setting, the configuration would depend on the interfaces of the machine that runs the test.
+        // Set `bind_addr` explicitly, so that the test does not depend on the host's network interfaces.
         self.write("/etc/weft.d/bind.hcl", "bind_addr = \"10.0.0.11\"");
         self.write("token", &JoinToken::new(ticket.clone()).text());
         self.set_up(&SetupSource::read(None, Some(&self.path("token")))?)
@@ -138,7 +138,7 @@ fn assert_refused(result: Result<SetupPlan, CliFailure>, expected: &str) {
 }
 
 #[test]
-fn server_configuration_refers_to_the_installed_files() {
+fn server_config_paths_point_to_installed_files() {
     let machine = TestMachine::new();
     machine.init("odd", |request| {
         request.install_directory = "/it's \"${x".into()
@@ -177,7 +177,7 @@ fn server_configuration_refers_to_the_installed_files() {
 }
 
 #[test]
-fn secrets_of_the_operator_are_not_installed() {
+fn operator_secrets_are_not_installed() {
     let machine = TestMachine::new();
     machine.write("ours/first.token", "secret");
     let plan = machine.set_up_server("ours").unwrap();
@@ -191,7 +191,7 @@ fn secrets_of_the_operator_are_not_installed() {
 }
 
 #[test]
-fn units_run_the_installed_program() {
+fn units_use_path_of_installed_binary() {
     let machine = TestMachine::new();
     machine.set_up_server("ours/s1").unwrap();
     assert!(
@@ -208,7 +208,7 @@ fn units_run_the_installed_program() {
 }
 
 #[test]
-fn every_unit_of_the_package_is_embedded() {
+fn all_packaged_units_are_embedded() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
     for entry in std::fs::read_dir(units).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
@@ -221,7 +221,7 @@ fn every_unit_of_the_package_is_embedded() {
 }
 
 #[test]
-fn units_of_a_package_are_not_shadowed() {
+fn units_are_not_written_when_package_is_installed() {
     let mut machine = TestMachine::new();
     machine.host.has_package = true;
     machine.set_up_server("ours/s1").unwrap();
@@ -229,7 +229,7 @@ fn units_of_a_package_are_not_shadowed() {
 }
 
 #[test]
-fn repeated_setup_changes_nothing() {
+fn setup_is_idempotent() {
     let mut machine = TestMachine::new();
     machine.set_up_server("ours/s1").unwrap();
     machine.start();
@@ -251,7 +251,7 @@ fn repeated_setup_changes_nothing() {
 }
 
 #[test]
-fn interrupted_setup_keeps_its_sealing_key() {
+fn rerun_after_interruption_keeps_sealing_key() {
     let machine = TestMachine::new();
     machine.write(SEALING_KEY_FILE, "earlier key");
     machine.set_up_server("ours/s1").unwrap();
@@ -260,7 +260,7 @@ fn interrupted_setup_keeps_its_sealing_key() {
 }
 
 #[test]
-fn existing_sealing_settings_are_respected() {
+fn sealing_key_is_not_generated_when_already_configured() {
     let settings = [
         ("/etc/weft.d/key.hcl", "sealing_key_file = \"/etc/key\""),
         (
@@ -299,7 +299,7 @@ fn outdated_units_are_updated_and_edited_files_are_kept() {
 }
 
 #[test]
-fn resolver_forwards_the_domain_to_the_configured_port() {
+fn resolver_config_uses_cluster_domain_and_dns_port() {
     let machine = TestMachine::new();
     machine.init("corp", |request| request.domain = "corp".to_owned());
     machine.write("/etc/weft.d/dns.hcl", "ports { dns = 5300 }");
@@ -312,7 +312,7 @@ fn resolver_forwards_the_domain_to_the_configured_port() {
 }
 
 #[test]
-fn resolver_is_left_alone_if_declined_or_too_old() {
+fn resolver_is_not_configured_when_disabled_or_systemd_is_too_old() {
     for (configures_resolver, systemd_version) in [(false, 252), (true, 239)] {
         let mut machine = TestMachine::new();
         machine.host.configures_resolver = configures_resolver;
@@ -327,7 +327,7 @@ fn resolver_is_left_alone_if_declined_or_too_old() {
 }
 
 #[test]
-fn unsuitable_directories_are_refused() {
+fn invalid_server_directories_are_rejected() {
     let machine = TestMachine::new();
     assert_refused(machine.set_up_server("ours/s2"), "for s2 at 10.0.0.12");
     assert_refused(machine.set_up_server("/"), "it has no weft.hcl");
@@ -394,7 +394,7 @@ fn existing_client_agent_is_not_replaced() {
 }
 
 #[test]
-fn new_token_replaces_the_previous_token_and_restarts_the_agent() {
+fn new_join_token_overwrites_old_token_and_restarts_agent() {
     let mut machine = TestMachine::new();
     let mut ticket = machine.ticket("ours", "vm1");
     machine.set_up_client(&ticket).unwrap();
@@ -406,7 +406,7 @@ fn new_token_replaces_the_previous_token_and_restarts_the_agent() {
 }
 
 #[test]
-fn expired_token_is_accepted_only_where_it_was_used() {
+fn expired_join_token_is_accepted_only_after_agent_has_joined() {
     let mut machine = TestMachine::new();
     let ticket = machine.ticket("ours", "vm1");
     machine.set_up_client(&ticket).unwrap();
@@ -420,7 +420,7 @@ fn expired_token_is_accepted_only_where_it_was_used() {
 }
 
 #[test]
-fn token_that_the_agent_would_ignore_is_refused() {
+fn join_token_is_rejected_when_existing_config_overrides_it() {
     let machine = TestMachine::new();
     machine.write("/etc/weft.d/zz.hcl", "join_token_file = \"/etc/token\"");
     assert_refused(
@@ -430,7 +430,7 @@ fn token_that_the_agent_would_ignore_is_refused() {
 }
 
 #[test]
-fn waiting_server_names_the_missing_servers() {
+fn waiting_for_servers_output_lists_unreachable_servers() {
     let plan = TestMachine::new().set_up_server("ours/s1").unwrap();
     let outcome = SetupOutcome::WaitingForServers {
         running: 2,
@@ -445,7 +445,7 @@ fn waiting_server_names_the_missing_servers() {
 }
 
 #[test]
-fn join_addresses_may_have_a_port() {
+fn host_is_parsed_from_join_address_with_optional_port() {
     let cases = [
         ("10.0.0.1", "10.0.0.1"),
         ("s1.example:8301", "s1.example"),
@@ -459,7 +459,7 @@ fn join_addresses_may_have_a_port() {
 }
 
 #[test]
-fn program_must_be_executable_in_the_sandbox() {
+fn binary_path_is_rejected_when_not_executable_in_sandbox() {
     let mode = |path: &Path| {
         Some(if path.ends_with("private") {
             0o750
@@ -488,7 +488,7 @@ fn program_must_be_executable_in_the_sandbox() {
 }
 
 #[test]
-fn output_of_systemctl_is_parsed() {
+fn parses_systemctl_version_and_unit_status() {
     assert_eq!(
         parse_version("systemd 252 (252.39-1~deb12u1)\n+PAM"),
         Some(252)

@@ -1,7 +1,7 @@
-//! `weft status`: the health of a datacenter on one screen.
+//! `weft status`: prints a one-screen health summary of a datacenter.
 //!
-//! Each part of the report is read separately. A part that cannot be read is reported as unknown with the reason, and
-//! the datacenter is then never reported as healthy.
+//! Each section of the report is fetched separately. A section that cannot be fetched is shown as unknown, with the
+//! reason. A datacenter with an unknown section is never reported as healthy.
 
 mod servers;
 mod text;
@@ -25,7 +25,8 @@ use super::output::{self, OutputFormat};
 use super::service_list::ServiceWithTraffic;
 use super::traffic_rates::{ClusterTraffic, TrafficRates};
 
-/// The checks report failing calls only after some seconds, and the report must not be "healthy" meanwhile.
+/// Request failure rate above which the cluster is reported as degraded. This covers the few seconds before `weft
+/// check` reports the failures.
 const DEGRADED_FAILURE_RATE: f64 = 0.05;
 
 /// Show whether the cluster is healthy: servers, nodes, services, traffic and findings
@@ -42,14 +43,14 @@ pub struct ClusterStatusArgs {
     client: ClientArgs,
 }
 
-/// A cause that `weft check` has found.
+/// A problem found by `weft check`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct OpenFinding {
-    /// The id of the check.
+    /// ID of the check that found the problem.
     #[serde(rename = "ID")]
     pub id: String,
-    /// A failure, and not only a warning.
+    /// True for a failure, false for a warning.
     #[serde(rename = "Critical")]
     pub is_critical: bool,
     pub detail: String,
@@ -65,7 +66,7 @@ enum ClusterCondition {
     Unknown,
 }
 
-/// The parts of the report that can be unknown.
+/// The report sections that may be unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 enum StatusPart {
     Leader,
@@ -84,13 +85,13 @@ struct StatusReport {
     leader: Option<String>,
     quorum: Option<QuorumStatus>,
     nodes: Option<Vec<NodeSummary>>,
-    /// The least healthy first, then the busiest.
+    /// Services sorted by health (worst first), then by traffic (busiest first).
     services: Option<Vec<ServiceWithTraffic>>,
     traffic: Option<TrafficRates>,
     findings: Option<Vec<OpenFinding>>,
-    /// Why a part is absent or incomplete.
+    /// The reason for each missing or incomplete section.
     unknown: BTreeMap<StatusPart, String>,
-    /// ACLs have made a part unknown or incomplete.
+    /// True if any section is missing or incomplete because of ACLs.
     #[serde(skip)]
     is_restricted: bool,
     #[serde(skip)]
@@ -105,13 +106,14 @@ struct ReportWithCondition<'a> {
     report: &'a StatusReport,
 }
 
-/// `run_checks` returns the findings of `weft check`, whose crate this crate does not depend on.
+/// Runs `weft status`. `run_checks` returns the findings of `weft check`. It is passed in to avoid a dependency on the
+/// crate that implements the checks.
 pub fn run(
     args: ClusterStatusArgs,
     run_checks: impl AsyncFnOnce(&AgentHttpClient) -> Vec<OpenFinding>,
 ) -> CliResult {
     let client = AgentHttpClient::new(&args.client)?;
-    // Not through `with_client`: the report itself explains what ACLs hide.
+    // Do not use `with_client` here, because the report already explains which data is hidden by ACLs.
     super::block_on(std::pin::pin!(async {
         let report = StatusReport::read(&client, run_checks).await?;
         let status = report.condition();
@@ -136,7 +138,7 @@ impl StatusReport {
         run_checks: impl AsyncFnOnce(&AgentHttpClient) -> Vec<OpenFinding>,
     ) -> Result<Self, CliFailure> {
         let agent = client.without_namespace();
-        // An unreachable agent or an unknown datacenter fails the command before the checks run.
+        // Fail fast on an unreachable agent or an unknown datacenter, before running the checks.
         Self::default().read_leader(&agent).await?;
         crate::namespace::require_selected(client).await?;
         let mut report = Self {
@@ -144,10 +146,12 @@ impl StatusReport {
             ..Self::default()
         };
         if is_own_datacenter(&agent).await {
-            // The checks wait for a cluster that has just started or is electing a leader, so everything else is read afterwards.
+            // Run the checks before reading the other data, because the checks wait for a cluster that is starting or
+            // electing a leader.
             report.findings = Some(run_checks(&agent).await);
         } else {
-            // The checks would mix the queried agent's own problems into the report of the other datacenter.
+            // Skip the checks for a remote datacenter, because they would include the local agent's problems in the
+            // report.
             let reason = "the checks need an agent of that datacenter; select it with -http-addr instead of -datacenter";
             report
                 .unknown
@@ -155,7 +159,7 @@ impl StatusReport {
         }
         report.read_leader(&agent).await?;
         let has_leader = report.leader.is_some();
-        // Without a leader, the catalog of any server still shows which nodes and services were last known.
+        // If there is no leader, use stale reads to show the last known nodes and services.
         let reader = if has_leader {
             client.clone()
         } else {
@@ -175,7 +179,8 @@ impl StatusReport {
             ClusterTraffic::read(&reader),
         );
         let inventory = match inventory {
-            // Every existing token may list nodes, so the token does not exist. The cluster may be healthy.
+            // Any valid token can list nodes, so a denial means that the token is invalid. Fail instead of reporting
+            // the cluster as unhealthy.
             Err(failure) if failure.has_exit(CliExit::Denied) => return Err(failure),
             other => other,
         };
@@ -203,21 +208,21 @@ impl StatusReport {
         } else if response.status.is_client_error() || agent.datacenter().is_some() {
             return Err(response.failure_of_status());
         } else {
-            // A client agent that reaches no server.
+            // The agent is a client that cannot reach any server.
             self.unknown
                 .insert(StatusPart::Leader, response.failure_of_status().to_string());
         }
         Ok(())
     }
 
-    /// Returns the value of a part, or records why the part is unknown.
+    /// Returns the value for a report section. On error, records the reason and returns `None`.
     fn known<T>(&mut self, part: StatusPart, result: Result<T, CliFailure>) -> Option<T> {
         result
             .map_err(|failure| self.unknown.insert(part, failure.to_string()))
             .ok()
     }
 
-    /// Records that ACLs make a part unknown or incomplete.
+    /// Records that a report section is missing or incomplete because of ACLs.
     fn restrict(&mut self, part: StatusPart, reason: &str) {
         let reason = if self.has_token {
             reason
@@ -278,7 +283,8 @@ impl StatusReport {
         self.services = Some(services);
     }
 
-    /// The traffic of each service, and the total, which includes calls to services that are no longer in the catalog.
+    /// Returns the traffic rates of each service, followed by the total. The total also includes calls to services that
+    /// are no longer in the catalog.
     fn rates(&self) -> impl Iterator<Item = TrafficRates> {
         let services = self.services.iter().flatten();
         services
@@ -321,7 +327,7 @@ impl StatusReport {
     }
 }
 
-/// Whether the report is known to be about the datacenter of the queried agent.
+/// Returns `true` if the selected datacenter is known to be the agent's local datacenter.
 async fn is_own_datacenter(client: &AgentHttpClient) -> bool {
     let Some(selected) = client.datacenter() else {
         return true;
@@ -332,7 +338,8 @@ async fn is_own_datacenter(client: &AgentHttpClient) -> bool {
     agent.is_ok_and(|agent| agent.config.datacenter == selected)
 }
 
-/// The list of datacenters begins with the agent's own, and needs no token.
+/// Returns the selected datacenter, or else the agent's local datacenter. The latter is the first entry of the
+/// datacenter list, which requires no token.
 async fn datacenter_name(client: &AgentHttpClient) -> Option<String> {
     if let Some(name) = client.datacenter() {
         return Some(name.to_owned());

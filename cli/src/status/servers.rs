@@ -1,4 +1,4 @@
-//! The leader and the quorum of the servers.
+//! Leader and quorum status for `weft status`.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -13,9 +13,9 @@ use crate::failure::CliFailure;
 pub(super) struct QuorumStatus {
     pub(super) voters: usize,
     pub(super) healthy_voters: usize,
-    /// The number of healthy voters that elect a leader and commit a write.
+    /// Number of healthy voters required to elect a leader and commit a write.
     pub(super) required_voters: usize,
-    /// The number of further servers that can fail.
+    /// Number of additional servers that can fail without losing quorum.
     pub(super) failure_tolerance: usize,
     pub(super) unhealthy_servers: Vec<String>,
     #[serde(skip)]
@@ -39,11 +39,11 @@ struct QuorumServerEntry {
 }
 
 impl QuorumStatus {
-    /// Only a leader knows the health of the servers.
+    /// Fetches the quorum status. Requires a leader, because only the leader tracks server health.
     pub(super) async fn read(client: &AgentHttpClient) -> Result<Self, CliFailure> {
         let path = "/v1/operator/autopilot/health";
         let response = client.send(Method::GET, path, &[], Bytes::new()).await?;
-        // Status 429 reports an unhealthy server, and has the same body.
+        // The endpoint returns 429 with a normal response body if a server is unhealthy.
         if !response.status.is_success() && response.status != StatusCode::TOO_MANY_REQUESTS {
             return Err(response.failure_of_status());
         }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn read_replicas_and_unhealthy_voters_add_no_failure_tolerance() {
+    fn failure_tolerance_counts_only_healthy_voters() {
         let server = |name: &str, voter: bool, healthy: bool| json!({"Name": name, "Voter": voter, "Healthy": healthy, "Leader": name == "s1"});
         let servers = json!([
             server("s1", true, true),

@@ -1,4 +1,4 @@
-//! The text of `weft status`.
+//! Text output of `weft status`.
 
 use weft_base::counted;
 use weft_base::terminal::printable_line;
@@ -10,13 +10,13 @@ use crate::output::{abbreviated_list, aligned, row};
 use crate::service_list::{ServiceWithTraffic, service_rows};
 use crate::traffic_rates::TrafficRates;
 
-/// With these limits, the report has at most 24 lines.
+/// Display limits that keep the report within 24 lines.
 const SERVICES_SHOWN: usize = 7;
 const FINDINGS_SHOWN: usize = 4;
 const NAMES_SHOWN: usize = 3;
 const FINDING_CHARACTERS_MAX: usize = 110;
 
-/// The report, without a final line break. With `is_wide`, it has all services and all findings.
+/// Renders the report without a trailing newline. If `is_wide` is set, all services and findings are listed.
 pub(super) fn render(report: &StatusReport, is_wide: bool) -> String {
     let mut sections = vec![format!(
         "{}\n{}",
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_healthy_services_come_first() {
+    fn least_healthy_services_are_listed_first() {
         let report = report_of(ClusterInventory {
             nodes: sample_nodes(),
             is_filtered: false,
@@ -291,7 +291,7 @@ job      healthy   1/1        0           -       -";
     }
 
     #[test]
-    fn a_large_cluster_fits_on_one_screen() {
+    fn report_for_large_cluster_fits_in_24_lines() {
         let mut nodes = sample_nodes();
         nodes[0]
             .services
@@ -319,7 +319,7 @@ job      healthy   1/1        0           -       -";
     }
 
     #[test]
-    fn what_acls_hide_is_unknown_and_not_healthy() {
+    fn status_is_unknown_when_acls_filter_results() {
         let hidden = report_of(ClusterInventory {
             nodes: Vec::new(),
             is_filtered: true,
@@ -337,7 +337,7 @@ job      healthy   1/1        0           -       -";
     }
 
     #[test]
-    fn failing_requests_degrade_the_cluster_before_a_check_reports_them() {
+    fn failure_rate_above_threshold_marks_cluster_degraded() {
         let mut report = report_of(ClusterInventory {
             nodes: sample_nodes()[..1].to_vec(),
             is_filtered: false,
@@ -357,7 +357,7 @@ job      healthy   1/1        0           -       -";
     }
 
     #[test]
-    fn only_a_failure_or_a_missing_leader_makes_the_cluster_unhealthy() {
+    fn cluster_is_unhealthy_only_on_critical_finding_or_missing_leader() {
         let mut report = report_of(ClusterInventory {
             nodes: sample_nodes()[..1].to_vec(),
             is_filtered: false,

@@ -1,4 +1,5 @@
-//! Holds the key in Consul from which `weft migrate host` learns that the bridge works, and where weft's servers are.
+//! Maintains the Consul key that `weft migrate host` reads to check that the bridge is running and to find weft's
+//! servers.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,9 +22,9 @@ pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure
     let consul = &bridge.consul;
     forwarding::update(bridge).await?;
     forwarding::resume(bridge).await?;
-    // Not in the loop, because it queries every member.
+    // Fetch the fingerprints once, outside the loop, because the request queries every cluster member.
     let gossip_keys = gossip_keys::fingerprints(&bridge.weft).await;
-    // Hosts may move once both other parts have made a round.
+    // Hosts may be migrated only after the node mirror and the record follower have both completed their first sync.
     while bridge.report.borrow().parts_in_step.len() < 2 {
         tokio::time::sleep(RETRY_PAUSE / 10).await;
     }
@@ -70,14 +71,14 @@ pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure
     }
 }
 
-/// Ends the sessions of bridges, also of one that was killed. Their key ends with them.
+/// Destroys all bridge sessions, including any left by a killed bridge. Consul then deletes the announcement key.
 pub(super) async fn withdraw(consul: &AgentHttpClient) -> CliResult {
     let sessions: Vec<ListedSession> = get(consul, "/v1/session/list", &[]).await?;
     for session in sessions
         .iter()
         .filter(|session| session.name == SESSION_NAME)
     {
-        // It may have expired meanwhile.
+        // Ignore the response status, because the session may have expired since it was listed.
         send(
             consul,
             Method::PUT,
@@ -90,7 +91,7 @@ pub(super) async fn withdraw(consul: &AgentHttpClient) -> CliResult {
     Ok(())
 }
 
-/// Whether weft trusts Consul's active root, or Consul has no mesh.
+/// Returns `true` if weft trusts Consul's active root certificate, or if Consul's service mesh is disabled.
 async fn shares_ca(bridge: &ClusterBridge) -> Result<bool, CliFailure> {
     let response = send(
         &bridge.consul,

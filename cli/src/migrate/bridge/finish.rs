@@ -56,7 +56,8 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
                 "no bridge has run, so there is no migration to finish",
             ));
         }
-        // The bridge of an earlier version has copied the keys, and weft has owned its copy all along.
+        // An older bridge version was used. It copied the keys, and weft has owned the copy from the start, so no
+        // handover is needed.
         let nodes = CatalogNode::list(weft).await?.into_values();
         let serving =
             nodes.filter(|node| node.is_mirror() && node.is_alive() && !node.services.is_empty());
@@ -89,7 +90,8 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
     )
 }
 
-/// Connects to `-from`, or else to one of the servers that weft forwards to.
+/// Connects to the Consul server given by `-from`. Without that flag, tries the Consul servers that weft forwards
+/// requests to.
 async fn connect(
     args: &MigrateBridgeArgs,
     weft: &AgentHttpClient,
@@ -129,7 +131,7 @@ async fn take_over(
     let Err(failure) = result else {
         return result;
     };
-    // If this fails too, the servers end the pause by themselves.
+    // Best effort: if resuming also fails, the pause expires on the servers.
     let _ = tokio::time::timeout(STOP_TIMEOUT, forwarding::resume(bridge)).await;
     let is_unchanged = state::read(&bridge.weft)
         .await
@@ -141,14 +143,14 @@ async fn take_over(
     }))
 }
 
-/// Returns the number of removed mirrors.
+/// Removes the mirror nodes and the migration's internal keys. Returns the number of mirror nodes removed.
 async fn clean_up(
     weft: &AgentHttpClient,
     bridge: Result<ClusterBridge, CliFailure>,
     includes_consul: bool,
 ) -> Result<usize, CliFailure> {
     let mut removed = remove_mirrors(weft).await?;
-    // Consul's servers may be gone by now.
+    // Consul's servers may already be shut down, so tolerate a failed connection.
     if let Ok(bridge) = bridge {
         forwarding::write_notice(&bridge, MigrationPhase::Finished).await?;
         if includes_consul {

@@ -1,4 +1,5 @@
-//! Copies each change of Consul's config entries, intentions, queries and ACLs to weft, whose agents and proxies enforce them.
+//! Replicates Consul's config entries, intentions, prepared queries and ACLs to weft, so that weft's agents and proxies
+//! can enforce them.
 //!
 //! Changes are detected with blocking queries. This module does not write to Consul.
 
@@ -20,15 +21,16 @@ use crate::migrate::records::{MigratedRecord, RecordKind, RecordsById, intention
 use crate::migrate::state;
 
 const INTENTION_ENTRIES: &str = "/v1/config/service-intentions";
-/// Where Consul before 1.9 has them.
+/// Endpoint that lists intentions in Consul versions before 1.9.
 const OLD_INTENTIONS: &str = "/v1/connect/intentions";
-/// Pause before the next blocking query of a list. Each response has the whole list, so a long one waits longer.
+/// Base delay between blocking queries on a list. Every response contains the whole list, so the delay grows with the
+/// response size.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 const WATCH_BYTES_PER_MILLI: usize = 5_000;
-/// Pause between two comparisons with what weft has. Refused records are tried again then.
+/// Interval between full comparisons with weft's records. Each comparison also retries rejected records.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A list of Consul, as of an index.
+/// A Consul list endpoint that is watched with blocking queries, and its last seen index.
 pub(super) struct WatchedList {
     kind: RecordKind,
     path: String,
@@ -37,7 +39,8 @@ pub(super) struct WatchedList {
 }
 
 impl WatchedList {
-    /// The rows after the next change, or after the wait; `None`: Consul has no such list.
+    /// Runs the next blocking query and returns the listed records. The records are `None` if this Consul cluster does
+    /// not support the endpoint.
     async fn next(
         mut self,
         consul: &AgentHttpClient,
@@ -54,16 +57,16 @@ impl WatchedList {
             _ => return Err(response.failure_of_status().context("Consul")),
         };
         self.index = index_of(&response);
-        // A list without an index cannot block.
+        // Poll less often if the response has no index, because the next query will not block.
         self.pause = WATCH_PAUSE * if self.index == 0 { 5 } else { 1 }
             + Duration::from_millis((response.body.len() / WATCH_BYTES_PER_MILLI) as u64);
         Ok((self, Some(rows)))
     }
 }
 
-/// What is known of one kind of records.
+/// Replication state for one kind of record.
 struct FollowedKind {
-    /// Consul's rows, by the path of their list.
+    /// Records read from Consul, keyed by the path of the list endpoint.
     lists: BTreeMap<String, Vec<MigratedRecord>>,
     ledger: CopyLedger,
     problems: Vec<String>,
@@ -112,7 +115,7 @@ pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure
 }
 
 impl<'b> RecordFollower<'b> {
-    /// Reads all lists of Consul, and returns them for the next blocking queries.
+    /// Reads all records from Consul. Returns the follower and the lists to watch.
     pub(super) async fn load(
         bridge: &'b ClusterBridge,
     ) -> Result<(Self, Vec<WatchedList>), CliFailure> {
@@ -134,7 +137,8 @@ impl<'b> RecordFollower<'b> {
             let mut ledger = CopyLedger::load(&bridge.weft, kind.plural()).await?;
             let rows = kind.rows(&bridge.weft).await?;
             let stored = kind.by_id(&rows);
-            // Consul may have deleted these between the import and the start of the bridge.
+            // Track imported records in the ledger, because they may have been deleted in Consul between the import and
+            // the start of the bridge.
             for (id, row) in &stored {
                 if migration.is_imported(row.create_index()) && *id != own_token {
                     ledger.add_imported(id);
@@ -160,14 +164,15 @@ impl<'b> RecordFollower<'b> {
         Ok((Self { bridge, kinds }, watched))
     }
 
-    /// Copies the changes of one kind, or of all. Returns what weft refuses.
+    /// Copies changed records of the given kind, or of every kind if `changed` is `None`. Returns a message for each
+    /// change that weft rejected.
     pub(super) async fn copy_changes(
         &mut self,
         changed: Option<RecordKind>,
     ) -> Result<Vec<String>, CliFailure> {
         let mut problems = Vec::new();
         for (kind, followed) in &mut self.kinds {
-            // A refused record may have waited for one of another kind.
+            // Also retry kinds with rejected records, because a rejected record may depend on a record of another kind.
             if changed.is_none_or(|changed| changed == *kind) || !followed.problems.is_empty() {
                 followed.copy_changes(self.bridge, *kind).await?;
             }
@@ -176,7 +181,8 @@ impl<'b> RecordFollower<'b> {
         Ok(problems)
     }
 
-    /// A line for each prepared query whose copy would outlive its session.
+    /// Returns a message for each prepared query that is bound to a session. The copy of such a query in weft would
+    /// outlive the session.
     pub(super) fn queries_of_sessions(&self) -> impl Iterator<Item = String> {
         let queries = self
             .kinds
@@ -194,7 +200,7 @@ impl<'b> RecordFollower<'b> {
 
     async fn only_in_weft(&self) -> Result<Vec<String>, CliFailure> {
         let mut lines = Vec::new();
-        // weft's servers have tokens of their own.
+        // Skip tokens, because weft's servers create tokens that do not exist in Consul.
         for (kind, followed) in self
             .kinds
             .iter()
@@ -211,7 +217,8 @@ impl<'b> RecordFollower<'b> {
     }
 }
 
-/// The rows of a kind by the path of their list. Adds the lists that Consul has to `watched`.
+/// Reads all records of `kind`, keyed by the path of the list endpoint. Appends each endpoint that Consul supports to
+/// `watched`.
 async fn read_lists(
     consul: &AgentHttpClient,
     kind: RecordKind,
@@ -251,7 +258,8 @@ impl FollowedKind {
             .filter(|(id, row)| self.ledger.version(id) != Some(row.modify_index()))
         {
             let record = match kind {
-                // weft does not have the session of a query. The copy ends when Consul deletes the query with its session.
+                // Strip the session, which does not exist in weft. When the session ends, Consul deletes the query, and
+                // the bridge then deletes the copy.
                 RecordKind::Query => Some(kind.portable(row).without_session()),
                 _ if kind.is_listed_in_part() => kind.read(&bridge.consul, id).await?,
                 _ => Some(kind.portable(row)),
@@ -273,7 +281,7 @@ impl FollowedKind {
         if !gone.is_empty() {
             bridge.check_ends().await?;
         }
-        // First, because a new record may have the name of a deleted one.
+        // Apply deletions first, because a new record may reuse the name of a deleted record.
         for id in gone {
             match kind.delete(&bridge.weft, &id).await? {
                 Some(why) => drop(refusals.insert(id, why)),

@@ -1,4 +1,4 @@
-//! Makes Consul the owner of the data, and tells weft's servers where it is.
+//! Configures weft's servers to forward requests to Consul, which owns the data during the migration.
 
 use std::net::SocketAddr;
 
@@ -13,14 +13,17 @@ use crate::migrate::api::{get, has_all_rights, refusal, require_none};
 use crate::migrate::responses::{AgentDescription, ListedMember};
 use crate::migrate::state::{self, PhaseNotice, take_step};
 
-/// weft's indexes stay at least this far above Consul's, so that those of a host do not fall when it moves.
+/// Minimum margin by which weft's index must exceed Consul's, so that the indexes seen by a host never decrease when
+/// the host is migrated.
 const INDEX_LEAD_MIN: u64 = 100_000;
-/// The lead after a raise. Each raise wakes all blocking queries.
+/// Margin added to Consul's index when weft's index is raised. It is large because every raise wakes all blocking
+/// queries.
 const INDEX_LEAD: u64 = 1_000_000;
-/// Limit of connections if Consul has none.
+/// Upper bound on connections to Consul. Also the default if Consul has no connection limit configured.
 const CONNECTIONS_MAX: u32 = 20_000;
 
-/// Starts the forwarding at the first start of the bridge, unless that would hide data of weft.
+/// Enables forwarding to Consul the first time the bridge starts. Fails if forwarding would hide keys that were written
+/// in weft.
 pub(super) async fn begin(bridge: &ClusterBridge) -> CliResult {
     let migration = state::read(&bridge.weft).await?;
     match migration.phase() {
@@ -53,7 +56,7 @@ pub(super) async fn begin(bridge: &ClusterBridge) -> CliResult {
     .await
 }
 
-/// Follows changes of Consul's servers and of its index.
+/// Updates weft's list of Consul servers, and raises weft's index if Consul's index is catching up.
 pub(super) async fn update(bridge: &ClusterBridge) -> CliResult {
     let migration = state::read(&bridge.weft).await?;
     if !migration.phase().is_owned_by_consul() {
@@ -77,7 +80,7 @@ pub(super) async fn update(bridge: &ClusterBridge) -> CliResult {
     Ok(())
 }
 
-/// Ends a pause that an interrupted `-finish` has left, and tells Consul's hosts the phase that results.
+/// Resumes requests that an interrupted `-finish` left paused, then publishes the resulting phase in Consul.
 pub(super) async fn resume(bridge: &ClusterBridge) -> CliResult {
     take_step(&bridge.weft, Step::Resume(v1::Unit {})).await?;
     write_notice(bridge, state::read(&bridge.weft).await?.phase()).await
@@ -93,7 +96,8 @@ pub(super) async fn write_notice(bridge: &ClusterBridge, phase: MigrationPhase) 
     notice.write(&bridge.consul).await
 }
 
-/// The address of `-from`, followed by the same port of Consul's other servers.
+/// Builds the settings for forwarding to Consul. The `-from` address is listed first, followed by Consul's other
+/// servers on the same port.
 async fn consul_servers(
     bridge: &ClusterBridge,
     description: &AgentDescription,

@@ -1,9 +1,10 @@
-//! Makes weft the owner of Consul's data (ADR 63).
+//! Transfers ownership of the data from Consul to weft (ADR 63).
 //!
-//! The keys are copied and compared while clients work. Then weft pauses writes, and the rest is copied. At last it pauses all
-//! requests; if Consul has not changed since the copy, one log entry adds the sessions and locks, and ends the forwarding.
+//! The keys are first copied and verified while clients continue to run. Then weft pauses writes and copies the
+//! remaining changes. Finally, weft pauses all requests. If Consul has not changed since the copy, a single log entry
+//! adds the sessions and locks and disables forwarding.
 //!
-//! The handover does not change the keys or sessions of Consul's clients.
+//! The handover does not modify the keys or sessions of Consul's clients.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -31,37 +32,39 @@ use crate::migrate::responses::{ListedCheck, ListedKey, ListedMember, ListedSess
 use crate::migrate::state::{self, UNDO_REASON, take_step};
 use crate::progress::TransferProgress;
 
-/// Time for the writes that were forwarded before the pause to end.
+/// Time allowed for in-flight forwarded writes to complete after writes are paused.
 const DRAIN_TIME: Duration = Duration::from_millis(300);
-/// Time for which Consul's keys must not change. It reveals programs that write to Consul's servers directly.
+/// How long Consul's keys must remain unchanged before the handover continues. This detects programs that write
+/// directly to Consul's servers.
 const QUIET_TIME: Duration = Duration::from_millis(1_200);
-/// A change in one round may be a slow write, or a session that has expired.
+/// Maximum number of attempts to observe a quiet period. One attempt can fail because of a slow write or an expired
+/// session.
 const ROUNDS_MAX: usize = 3;
 const PAUSE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consul's default. It does not tell how much of a lock-delay is left.
+/// Consul's default lock-delay. Used as an estimate, because Consul does not expose the remaining lock-delay of a key.
 const LOCK_DELAY: Duration = Duration::from_secs(15);
-/// Operations in one transaction of Consul 1.8.
+/// Maximum number of operations per transaction in Consul 1.8.
 const TXN_OPS_MAX: usize = 64;
 
-/// What weft has taken over.
+/// Statistics about a completed handover.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct HandoverSummary {
     pub(super) keys: usize,
     pub(super) sessions: usize,
     pub(super) locks: usize,
-    /// How long writes have waited.
+    /// How long writes were paused.
     pub(super) pause_seconds: f64,
 }
 
 struct DataHandover<'b> {
     bridge: &'b ClusterBridge,
-    /// The keys of Consul to which weft's copy is equal.
+    /// The listing of Consul's keys that weft's copy currently matches.
     copied: KeyListing,
     revision: u64,
 }
 
-/// After an error, requests may still be paused: the caller resumes them.
+/// Performs the handover. On error, requests may still be paused, and the caller must resume them.
 pub(super) async fn run(bridge: &ClusterBridge) -> Result<HandoverSummary, CliFailure> {
     let weft = &bridge.weft;
     forwarding::resume(bridge).await?;
@@ -113,11 +116,11 @@ async fn extend_pause(weft: &AgentHttpClient) -> Result<Infallible, CliFailure> 
 }
 
 impl DataHandover<'_> {
-    /// Makes weft's copy equal to Consul's keys, and returns the names of those that have changed.
+    /// Syncs weft's copy with Consul's keys, and returns the names of the keys that changed.
     async fn copy_keys(&mut self) -> Result<Vec<String>, CliFailure> {
         let ClusterBridge { consul, weft, .. } = self.bridge;
         let wanted = KeyListing::read(consul).await?;
-        // A token that has lost its rights would get a shorter list.
+        // Recheck the token, because a token that lost permissions would silently receive an incomplete key list.
         self.bridge.check_ends().await?;
         check_names(consul, &wanted).await?;
         forwarding::update(self.bridge).await?;
@@ -138,7 +141,8 @@ impl DataHandover<'_> {
         Ok(changed)
     }
 
-    /// Copies what has changed before the pause, and pauses all requests. Returns the entry that ends the migration.
+    /// Copies the changes made before writes were paused, then pauses all requests. Returns the log entry that finishes
+    /// the migration.
     async fn catch_up(&mut self) -> Result<v1::MigrationHandover, CliFailure> {
         let ClusterBridge { consul, weft, .. } = self.bridge;
         tokio::time::sleep(DRAIN_TIME).await;
@@ -185,7 +189,8 @@ impl DataHandover<'_> {
         )
     }
 
-    /// Consul's sessions, and their index. Errors: some cannot continue in weft.
+    /// Returns Consul's sessions and the index of the session list. Fails if a session belongs to a node that still
+    /// runs Consul.
     async fn sessions(&self) -> Result<(Vec<ListedSession>, u64), CliFailure> {
         let consul = &self.bridge.consul;
         let (sessions, index): (Vec<ListedSession>, _) =
@@ -208,9 +213,10 @@ impl DataHandover<'_> {
     }
 }
 
-/// Errors: a host would keep using Consul after the handover, or weft would lose its services.
+/// Returns an error if a host would keep using Consul after the handover, or if a host's services would be lost.
 async fn check_hosts(bridge: &ClusterBridge) -> CliResult {
-    // In the order in which a host that goes back leaves one cluster and joins the other.
+    // Query weft before Consul. A host that is rolling back leaves weft before it joins Consul, and this order ensures
+    // that it is not missed.
     let critical: Vec<ListedCheck> = get(&bridge.weft, "/v1/health/state/critical", &[]).await?;
     let members: Vec<ListedMember> = get(&bridge.consul, ListedMember::PATH, &[]).await?;
     let nodes = CatalogNode::list(&bridge.consul).await?;
@@ -251,7 +257,7 @@ fn remaining_hosts(
         .collect()
 }
 
-/// Copies everything but keys and sessions. Errors: weft would lack a record.
+/// Copies all records except keys and sessions. Fails if any record cannot be copied to weft.
 async fn copy_records(bridge: &ClusterBridge) -> CliResult {
     let (mut follower, _) = RecordFollower::load(bridge).await?;
     let mut missing = follower.copy_changes(None).await?;
@@ -270,7 +276,8 @@ async fn copy_records(bridge: &ClusterBridge) -> CliResult {
     )
 }
 
-/// Errors: a name is not UTF-8, so that Consul's list has another one in its place.
+/// Returns an error if a key name is not valid UTF-8. Consul lists such a name with replacement characters, so the key
+/// cannot be copied.
 async fn check_names(consul: &AgentHttpClient, listing: &KeyListing) -> CliResult {
     let mut unreadable = Vec::new();
     for name in listing
@@ -350,8 +357,10 @@ struct RefusedOperation {
     what: String,
 }
 
-/// The free locks whose lock-delay still runs. Only Consul's leader knows them, and names them in the error of a transaction
-/// that tries to lock them. Without a session, that transaction always fails.
+/// Returns the released lock keys that are still within their lock-delay.
+///
+/// Only Consul's leader tracks lock-delays. This function probes for them with a transaction that tries to lock each
+/// key, and inspects the errors. The transaction has no session, so it always fails and changes nothing.
 async fn delayed_keys(
     consul: &AgentHttpClient,
     listing: &KeyListing,
@@ -389,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_of_a_mirror_depends_on_its_agent_again() {
+    fn handover_rebinds_session_from_mirrored_check_to_agent_check() {
         let session = json!({
             "ID": "s1", "Node": "h1", "TTL": "30s", "LockDelay": 20_000_000_000_u64, "Behavior": "delete",
             "NodeChecks": [MIRRORED_AGENT_CHECK, "disk"], "ServiceChecks": null,
@@ -419,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn every_host_that_could_still_use_consul_is_named() {
+    fn remaining_hosts_lists_all_hosts_that_may_still_use_consul() {
         let member = |name: &str, role: &str, status: u8| {
             from_value(json!({"Name": name, "Status": status, "Tags": {"role": role}})).unwrap()
         };

@@ -1,4 +1,4 @@
-//! All keys of a cluster at one moment, and the changes that make weft's copy equal to them.
+//! A point-in-time listing of a cluster's keys, and the diff needed to sync weft's copy with that listing.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::migrate::api::get_with_index;
 use crate::migrate::responses::ListedKey;
 use crate::migrate::state::OWN_KEYS;
 
-/// Size from which the changes continue in another log entry.
+/// Maximum size of a batch of key changes. Each batch becomes one log entry.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// The keys by name, without those of the migration itself.
+/// A cluster's keys by name, excluding the migration's internal keys.
 #[derive(Default)]
 pub(super) struct KeyListing {
     pub(super) keys: BTreeMap<String, ListedKey>,
@@ -39,14 +39,16 @@ impl KeyListing {
         }
     }
 
-    /// Whether no key has changed since. It transfers only the names of the top level.
+    /// Returns `true` if the keys are unchanged since this listing was read. Fetches only top-level key names, to keep
+    /// the request cheap.
     pub(super) async fn is_current(&self, cluster: &AgentHttpClient) -> Result<bool, CliFailure> {
         let query = [("keys", ""), ("separator", "/"), ("consistent", "")];
         let (_, index) = get_with_index::<Vec<String>>(cluster, "/v1/kv/", &query).await?;
         Ok(index == self.index)
     }
 
-    /// Names of the keys whose value, flags or lock `other` does not have.
+    /// Returns the names of the keys that are locked, are missing from `other`, or have a different value or flags in
+    /// `other`.
     pub(super) fn missing_in(&self, other: &Self) -> Vec<String> {
         let is_there = |key: &ListedKey| {
             let found = other.keys.get(&key.key);
@@ -60,7 +62,8 @@ impl KeyListing {
             .collect()
     }
 
-    /// Names of the keys that differ, also in an index. Sessions do not count: the copy gets them in the handover.
+    /// Returns the names of the keys that differ in existence, value, flags or indexes. Sessions are ignored, because
+    /// they are transferred later in the handover.
     pub(super) fn differences<'k>(&'k self, other: &'k Self) -> impl Iterator<Item = &'k String> {
         let content = |key: &'k ListedKey| {
             (
@@ -82,7 +85,7 @@ impl KeyListing {
         removed.chain(changed.map(|(name, _)| name))
     }
 
-    /// The changes that turn these keys into `wanted`, each small enough for a log entry.
+    /// Computes the changes needed to turn this listing into `wanted`, split into batches that each fit in a log entry.
     pub(super) fn changes_to(&self, wanted: &Self) -> Vec<v1::MigrationKeys> {
         let mut batches = Vec::new();
         let mut batch = v1::MigrationKeys::default();
@@ -117,7 +120,7 @@ impl KeyListing {
 mod tests {
     use super::*;
 
-    /// Name, size of the value, and modify index of each key.
+    /// Builds a listing from `(name, value size, modify index)` tuples.
     fn listing(keys: &[(&str, usize, u64)]) -> KeyListing {
         let keys = keys.iter().map(|(name, size, modify_index)| ListedKey {
             key: (*name).to_owned(),
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_gets_consuls_values_and_indexes_in_bounded_batches() {
+    fn key_changes_preserve_indexes_and_are_batched_by_size() {
         let copy = listing(&[
             ("same", 1, 5),
             ("imported", 1, 900),
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_locks_that_consul_lacks_are_named() {
+    fn missing_in_reports_new_changed_and_locked_keys() {
         let consul = listing(&[("same", 1, 1), ("changed", 1, 2), ("locked", 1, 3)]);
         let mut weft = listing(&[
             ("same", 1, 7),

@@ -1,7 +1,7 @@
-//! The bridge's key in weft: its report, and the proof that only one bridge runs.
+//! The bridge's lease: a key in weft that stores the status report and ensures that only one bridge runs.
 //!
-//! The bridge rewrites the key by compare-and-set twice a second. So others see within moments whether it runs, without
-//! comparing clocks, and a bridge that was killed can be started again at once.
+//! The bridge rewrites the key with compare-and-set twice a second. Observers can therefore detect quickly whether the
+//! bridge is running without comparing clocks, and a killed bridge can be restarted immediately.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,22 +19,22 @@ use crate::migrate::state::BRIDGE_KEY;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of polls without a heartbeat after which a bridge counts as stopped.
+/// Number of polls without a heartbeat after which a bridge is considered stopped.
 const SILENT_POLLS: u32 = 15;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(in crate::migrate) struct BridgeReport {
     pub(in crate::migrate) host: String,
-    /// Differs between starts.
+    /// Random ID generated each time the bridge starts.
     run: String,
     heartbeat: u64,
-    /// By the part that has them.
+    /// Current problems, keyed by the name of the bridge task that reported them.
     pub(in crate::migrate) problems: BTreeMap<String, Vec<String>>,
-    /// Locks that do not span both clusters. Only the bridge of an earlier version has any.
+    /// Locks that are not shared between the two clusters. Only older bridge versions set this field.
     locks: Vec<String>,
     pub(in crate::migrate) only_in_weft: Vec<String>,
-    /// The parts that have completed their first round.
+    /// Names of the bridge tasks that have completed their first sync.
     #[serde(skip)]
     pub(super) parts_in_step: BTreeSet<&'static str>,
 }
@@ -45,21 +45,21 @@ pub(in crate::migrate) struct ObservedBridge {
     index: u64,
 }
 
-/// The report and its index; `None`: there is no key.
+/// Returns the bridge's report and its modify index, or `None` if the key does not exist.
 async fn read(weft: &AgentHttpClient) -> Result<Option<(BridgeReport, u64)>, CliFailure> {
     Ok(json_key(weft, BRIDGE_KEY)
         .await?
         .map(|(key, report)| (report, key.modify_index)))
 }
 
-/// Waits for heartbeats; `None`: no bridge has run.
+/// Watches for heartbeats to determine whether a bridge is running. Returns `None` if no bridge has ever run.
 pub(in crate::migrate) async fn observe(
     weft: &AgentHttpClient,
 ) -> Result<Option<ObservedBridge>, CliFailure> {
     let Some((_, before)) = read(weft).await? else {
         return Ok(None);
     };
-    // A bridge that was killed may have had one heartbeat in flight.
+    // Require a second heartbeat, because a killed bridge may have had one heartbeat in flight.
     match next_heartbeat(weft, before).await? {
         Some(seen) if seen.is_running => next_heartbeat(weft, seen.index).await,
         seen => Ok(seen),
@@ -70,7 +70,7 @@ async fn next_heartbeat(
     weft: &AgentHttpClient,
     before: u64,
 ) -> Result<Option<ObservedBridge>, CliFailure> {
-    // Not a blocking query: the index of a response may be higher than that of the key.
+    // Poll instead of using a blocking query, because the response index may be higher than the key's modify index.
     let mut after = None;
     for _ in 0..SILENT_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -90,17 +90,17 @@ pub(super) struct BridgeLease<'a> {
     weft: &'a AgentHttpClient,
     run: String,
     heartbeat: u64,
-    /// Index of the key; 0: it does not exist.
+    /// Modify index of the lease key, or 0 if the key does not exist.
     index: u64,
 }
 
 impl<'a> BridgeLease<'a> {
-    /// Errors: another bridge runs.
+    /// Acquires the lease. Fails if another bridge is running.
     pub(super) async fn take(weft: &'a AgentHttpClient) -> Result<Self, CliFailure> {
         Self::take_from(weft, observe(weft).await?).await
     }
 
-    /// As [`Self::take`], with the result of [`observe`].
+    /// Like [`Self::take`], but reuses the result of an earlier [`observe`] call.
     pub(super) async fn take_from(
         weft: &'a AgentHttpClient,
         seen: Option<ObservedBridge>,
@@ -123,11 +123,11 @@ impl<'a> BridgeLease<'a> {
         })
     }
 
-    /// Returns only if another bridge has taken over.
+    /// Renews the lease in a loop. Returns only if the lease is lost, for example to another bridge.
     pub(super) async fn keep(&mut self, report: &RefCell<BridgeReport>) -> CliFailure {
         loop {
             let current = report.borrow().clone();
-            // If weft does not answer, the other parts report that.
+            // Ignore request errors here. The other bridge tasks report when weft is unreachable.
             if let Ok(Some(host)) = self.beat(current).await {
                 return CliFailure::new(
                     CliExit::Conflict,
@@ -140,7 +140,7 @@ impl<'a> BridgeLease<'a> {
         }
     }
 
-    /// Returns the host of another bridge if that one has the key.
+    /// Writes one heartbeat. If another bridge holds the lease, returns the host name of that bridge.
     async fn beat(&mut self, report: BridgeReport) -> Result<Option<String>, CliFailure> {
         self.heartbeat += 1;
         let host = platform::host_name();
@@ -158,7 +158,8 @@ impl<'a> BridgeLease<'a> {
             &json!(report),
         )
         .await?;
-        // The stored run decides: an earlier write may have succeeded although its response was lost.
+        // Check ownership by reading back the run ID, because an earlier write may have succeeded even though its
+        // response was lost.
         match read(self.weft).await? {
             Some((stored, index)) if stored.run == self.run => {
                 self.index = index;

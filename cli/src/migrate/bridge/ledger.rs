@@ -1,7 +1,7 @@
-//! Which records the bridge has copied from Consul, and in which version.
+//! Tracks which records the bridge has copied from Consul, and the version of each copy.
 //!
-//! By it the bridge tells a record that Consul has deleted from one that was created in weft.
-//! It is kept in weft's keys, so that a restart of the bridge misses no deletion.
+//! The ledger lets the bridge distinguish a record that was deleted in Consul from a record that was created in weft.
+//! It is persisted in weft's key/value store, so that no deletion is missed across a bridge restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::migrate::state::OWN_KEYS;
 
 pub(super) struct CopyLedger {
     path: String,
-    /// Versions by id, in 256 parts: one key could not hold them all.
+    /// Record versions by ID, split into 256 shards because the whole ledger may not fit in a single key.
     parts: BTreeMap<u8, BTreeMap<String, u64>>,
     unsaved: BTreeSet<u8>,
 }
@@ -51,12 +51,12 @@ impl CopyLedger {
         self.parts.values().flat_map(BTreeMap::keys)
     }
 
-    /// Records a copy that the import has made, in a version that is not known.
+    /// Adds a record that was copied by the import. Its version is unknown and defaults to 0.
     pub(super) fn add_imported(&mut self, id: &str) {
         self.set(id, Some(self.version(id).unwrap_or_default()));
     }
 
-    /// `None`: the record is no copy any more.
+    /// Sets the copied version of a record. Passing `None` removes the record from the ledger.
     pub(super) fn set(&mut self, id: &str, version: Option<u64>) {
         let part = self.parts.entry(part_of(id)).or_default();
         let before = match version {

@@ -1,8 +1,9 @@
-//! Shows the nodes of each cluster in the other one.
+//! Mirrors the nodes of each cluster into the other cluster's catalog.
 //!
-//! Nodes with an agent get a mirror. Consul's nodes without one are copied as they are, because they stay after the migration.
+//! A node with an agent is represented by a mirror node. Consul nodes without an agent are copied unchanged, because
+//! they must remain after the migration.
 //!
-//! A node that has a live agent is never changed.
+//! A node that has a live agent is never modified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,14 +25,15 @@ use crate::migrate::nodes::{CatalogNode, NODES_PATH, NodeRequest, NodesByName, s
 use crate::migrate::responses::ListedMember;
 use crate::migrate::state;
 
-/// Least pause between two rounds. It is as long as reading the catalogs has taken, if that is more.
+/// Minimum delay between sync rounds. If reading the catalogs took longer than this, the read time is used as the
+/// delay.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
-/// Time for Consul's leader to learn of a pruned member. It then removes the node of that name once more.
+/// Time to wait for Consul's leader to process a pruned member. The leader then deregisters the member's node again.
 const PRUNE_TIME: Duration = Duration::from_millis(600);
 
 pub(super) struct NodeMirror<'b> {
     bridge: &'b ClusterBridge,
-    /// Consul's nodes without an agent of which weft has a copy.
+    /// Tracks the agentless Consul nodes that have been copied to weft.
     ledger: CopyLedger,
 }
 
@@ -44,7 +46,7 @@ pub(super) struct MirrorRound {
     read_time: Duration,
 }
 
-/// The requests for the node of one name.
+/// Requests to send to each cluster to sync one node.
 struct NodeRequests {
     consul: Vec<NodeRequest>,
     weft: Vec<NodeRequest>,
@@ -169,7 +171,7 @@ impl<'b> NodeMirror<'b> {
     }
 }
 
-/// The requests that make Consul forget the hosts that have moved, so that their mirrors can take their place.
+/// Returns the requests that remove migrated hosts from Consul, so that mirror nodes can replace them.
 fn remains_in_consul(
     members: &[ListedMember],
     theirs: &NodesByName,
@@ -185,9 +187,11 @@ fn remains_in_consul(
         if member.is_some_and(|member| !member.has_left()) {
             continue;
         }
-        // While the leader knows a member that has left, it removes the node of that name once a minute, with its sessions.
+        // Prune the member. As long as it is listed as left, Consul's leader deletes its node and sessions once a
+        // minute.
         requests.extend(member.map(|member| NodeRequest::Prune(member.name.clone())));
-        // If the host has left during an election, its node stays for a minute.
+        // If the host left during a leader election, its stale node would remain for up to a minute, so deregister the
+        // node now.
         let outdated = theirs
             .get(name)
             .filter(|their| their.has_agent() && their.has_id_of(our) && our.is_alive());
@@ -196,7 +200,8 @@ fn remains_in_consul(
     requests
 }
 
-/// The live members whose nodes would be taken for mirrors, or for nodes without an agent.
+/// Returns the live members that have no agent check in the catalog. Their nodes would be mistaken for mirrors or
+/// agentless nodes.
 fn returned_members<'m>(
     members: &'m [ListedMember],
     theirs: &NodesByName,
@@ -209,7 +214,7 @@ fn returned_members<'m>(
     })
 }
 
-/// The nodes once their index is higher than `after`, and that index.
+/// Runs a blocking query until the catalog index exceeds `after`. Returns the nodes and the new index.
 async fn catalog(
     cluster: &str,
     client: &AgentHttpClient,
@@ -226,7 +231,8 @@ async fn catalog(
     Ok((CatalogNode::all_of(dump), index))
 }
 
-/// What has to be done about one name. `is_copy`: weft's node was copied from one of Consul without an agent.
+/// Returns the requests needed to sync the node with a given name. `is_copy` is true if weft's node is a copy of an
+/// agentless Consul node.
 fn requests(
     their: Option<&CatalogNode>,
     our: Option<&CatalogNode>,
@@ -247,7 +253,7 @@ fn requests(
             node.mirror(NamedPortSupport::AllServices).requests(our),
         ),
         (Some(node), None) => (Vec::new(), node.requests(our)),
-        // The import has copied it.
+        // The node is agentless in both clusters, so weft's node was created by the import.
         (Some(node), Some(copy)) if !node.has_agent() && !copy.has_agent() => {
             (Vec::new(), node.requests(our))
         }
@@ -256,13 +262,14 @@ fn requests(
     NodeRequests { consul, weft }
 }
 
-/// Removes what remains of a host's time in the other cluster. `twin`: the node of this name there.
+/// Returns the requests that clean up stale catalog data after a host switched clusters. `twin` is the node with the
+/// same name in the other cluster.
 fn leftovers(node: &CatalogNode, twin: Option<&CatalogNode>) -> Vec<NodeRequest> {
     let has_moved = twin
         .is_some_and(|twin| twin.has_id_of(node) && twin.has_agent() && twin.is_alive())
         && !node.is_alive();
     if has_moved && node.has_agent() {
-        // Its agent has stopped without leaving; the failed node would hide the live one for days.
+        // The old agent stopped without leaving. Prune it, or the failed node would shadow the live node for days.
         vec![NodeRequest::Prune(node.name()), node.removal()]
     } else if has_moved {
         vec![node.removal()]
@@ -279,7 +286,7 @@ fn leftovers(node: &CatalogNode, twin: Option<&CatalogNode>) -> Vec<NodeRequest>
 mod tests {
     use super::*;
 
-    /// `agent`: status of its agent; empty: it has none.
+    /// Builds a node with an agent check in the status `agent`. An empty string builds a node without an agent.
     fn node(agent: &str) -> CatalogNode {
         let checks: Vec<_> = [agent]
             .iter()
@@ -303,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn consul_forgets_a_member_only_once_it_has_moved() {
+    fn member_is_removed_from_consul_only_after_migrating_to_weft() {
         let alive = node("passing");
         let mirror = alive.mirror(NamedPortSupport::AllServices);
         let member = Some(1);
@@ -329,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn only_copies_and_the_remains_of_moved_hosts_are_changed() {
+    fn sync_modifies_only_copied_nodes_and_stale_nodes_of_migrated_hosts() {
         let alive = node("passing");
         let failed = node("critical");
         let outside = node("");

@@ -1,7 +1,8 @@
-//! `weft migrate bridge`: connects a Consul cluster and a weft cluster while hosts move.
+//! `weft migrate bridge`: connects a Consul cluster and a weft cluster while hosts are being migrated.
 //!
-//! The bridge verifies both clusters, and restarts each of its parts after an error. Client requests do not pass through the
-//! bridge. An unreachable cluster, or a token that hides rows, never causes the deletion of a copy.
+//! The bridge validates both clusters and restarts each of its tasks after an error. Client requests do not pass
+//! through the bridge. Copied records are never deleted just because a cluster is unreachable or a token lacks
+//! permission to list the originals.
 
 mod announce;
 mod finish;
@@ -30,11 +31,11 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output;
 use lease::{BridgeLease, BridgeReport};
 
-/// Pause before a part starts again after an error.
+/// Delay before a failed bridge task is restarted.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Longest wait of a blocking query.
+/// Maximum wait time for a blocking query.
 const WATCH_WAIT: &str = "20s";
-/// Time for the last requests of a command that stops.
+/// Timeout for cleanup requests when the command exits.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connect Consul and weft during a migration; runs until it is stopped
@@ -63,7 +64,7 @@ pub(super) struct MigrateBridgeArgs {
 
 struct ClusterBridge {
     consul: AgentHttpClient,
-    /// Reads and writes weft's copy of Consul's data.
+    /// Client that reads and writes weft's copy of Consul's data.
     weft: AgentHttpClient,
     report: RefCell<BridgeReport>,
 }
@@ -110,13 +111,14 @@ impl ClusterBridge {
             failed = parts => return failed,
             _ = signals.stop_requested() => {}
         }
-        // Otherwise its session ends by its TTL.
+        // Best effort: if the session cannot be destroyed, it expires after its TTL.
         let _ = tokio::time::timeout(STOP_TIMEOUT, announce::withdraw(&self.consul)).await;
         let text = "The bridge has stopped. Keys and locks keep working. Until the bridge runs again, each cluster shows the last known state of the other cluster's hosts.";
         output::print_result(self.weft.format(), text, json!({"Stopped": true}))
     }
 
-    /// Checks that the addresses still lead to the two clusters, with all rights. Called before anything is deleted.
+    /// Verifies that both addresses still point to the expected clusters and that both tokens have full permissions.
+    /// Called before anything is deleted.
     async fn check_ends(&self) -> CliResult {
         let refuse = |why: &str| Err(CliFailure::new(CliExit::Negative, why));
         let consul_has_acls = has_all_rights(&self.consul, "Consul").await?;
@@ -141,7 +143,7 @@ impl ClusterBridge {
         Ok(())
     }
 
-    /// Runs a part, and again after each error.
+    /// Runs a bridge task, restarting it after every error.
     async fn repeat(
         &self,
         name: &'static str,
@@ -163,7 +165,7 @@ impl ClusterBridge {
         }
     }
 
-    /// Replaces the problems of a part, and prints the new ones.
+    /// Replaces the list of problems for a bridge task, and prints any problems that are new.
     fn set_problems(&self, part: &str, lines: Vec<String>) {
         let lines = shortened(lines);
         let problems = &mut self.report.borrow_mut().problems;

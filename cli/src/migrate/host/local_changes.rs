@@ -1,4 +1,5 @@
-//! What was changed at weft's agent. Consul's agent does not know of it: it restarts as it was before the migration.
+//! Finds changes made through weft's agent that must be replayed after a rollback. Consul's agent restarts with its
+//! pre-migration state, which lacks these changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub(super) struct AgentContents {
     pub(super) checks: BTreeMap<String, ListedCheck>,
 }
 
-/// A PUT request that repeats a change at Consul's agent.
+/// A PUT request that replays a change on Consul's agent.
 pub(super) struct RepeatedChange<'c> {
     pub(super) path: String,
     pub(super) query: Vec<(&'static str, &'c str)>,
@@ -29,7 +30,8 @@ impl AgentContents {
         })
     }
 
-    /// The operator's reasons for maintenance, by the id of the service. That of the node has the empty id.
+    /// Returns the maintenance reasons set by the operator, keyed by service ID. Node maintenance uses the empty string
+    /// as its key.
     pub(super) fn maintenance(&self) -> BTreeMap<&str, &str> {
         let checks = self
             .checks
@@ -40,12 +42,13 @@ impl AgentContents {
             .collect()
     }
 
-    /// The maintenance modes and deregistrations that `consul` lacks.
+    /// Returns the maintenance changes and deregistrations that must be replayed on `consul`.
     pub(super) fn changes_for(&self, consul: &Self) -> Vec<RepeatedChange<'_>> {
         let wanted = self.maintenance();
         let present = consul.maintenance();
         let mut changes = Vec::new();
-        // In reverse, a sidecar comes before its service, which would take it along.
+        // Iterate in reverse so that a sidecar is deregistered before its service. Deregistering the service would also
+        // remove the sidecar.
         for id in [""]
             .into_iter()
             .chain(consul.services.keys().rev().map(String::as_str))
@@ -70,8 +73,8 @@ impl AgentContents {
         changes
     }
 
-    /// Ids of the services, and of the checks of the node, that `consul` lacks or has in another form. They cannot be repeated,
-    /// because no API shows their tokens and the definitions of their checks.
+    /// Returns the IDs of the services and node checks that are missing or different in `consul`. These registrations
+    /// cannot be replayed, because no API exposes their tokens or check definitions.
     pub(super) fn lost_in(&self, consul: &Self) -> BTreeSet<String> {
         let is_same = |ours: &ListedService, theirs: &ListedService| {
             (&ours.address, ours.port, &ours.meta) == (&theirs.address, theirs.port, &theirs.meta)
@@ -106,7 +109,7 @@ fn is_maintenance(check: &ListedCheck) -> bool {
 mod tests {
     use super::*;
 
-    /// Services with their ports, and checks with their services.
+    /// Builds agent state from `(service ID, port)` and `(check ID, service ID)` pairs.
     fn contents(services: &[(&str, u32)], checks: &[(&str, &str)]) -> AgentContents {
         let service = |port| serde_json::from_value(serde_json::json!({"Port": port})).unwrap();
         let check = |id: &str, service: &str| ListedCheck {
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_since_the_move_is_repeated_or_named() {
+    fn changes_since_migration_are_replayed_or_reported_as_lost() {
         let consul = contents(
             &[("old", 1), ("repaired", 2), ("web", 80)],
             &[("_service_maintenance:repaired", "repaired")],

@@ -1,8 +1,9 @@
-//! `weft migrate host`: replaces Consul's agent on this machine by weft's, or goes back.
+//! `weft migrate host`: replaces the Consul agent on this machine with a weft agent, or rolls back to Consul.
 //!
-//! Every step looks at what runs instead of remembering what was done, so the command can be repeated after any interruption.
+//! Each step inspects the running processes instead of recording progress, so the command can be rerun after any
+//! interruption.
 //!
-//! An agent is stopped only after its instances have left the catalog.
+//! An agent is stopped only after its instances have been removed from the catalog.
 
 mod local_changes;
 mod plan;
@@ -35,7 +36,7 @@ use readiness::ExpectedNode;
 use stop::{leave, stop};
 use weft_base::platform::{self, PlatformFeature};
 
-/// Default of `-dir`.
+/// Default value of `-dir`.
 const DEFAULT_DIRECTORY: &str = "/var/lib/weft-host";
 
 /// Replace the Consul agent on this machine with a weft agent that uses the same flags and configuration files
@@ -81,14 +82,14 @@ impl From<std::io::Error> for CliFailure {
     }
 }
 
-/// The command of weft's agent, for a shell.
+/// Formats a program and its arguments as a shell-quoted command line.
 fn command_line(program: &Path, arguments: &[String]) -> String {
     let program = program.to_string_lossy();
     let words = std::iter::once(&*program).chain(arguments.iter().map(String::as_str));
     words.map(shell_word).collect::<Vec<_>>().join(" ")
 }
 
-/// The command that rolls back the switch whose plan is in `directory`.
+/// Returns the command that rolls back the host migration saved in `directory`.
 fn undo_command(directory: &Path) -> ShellCommand {
     let command = ShellCommand::new("weft migrate host -undo");
     if directory == Path::new(DEFAULT_DIRECTORY) {
@@ -124,7 +125,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
             }
             ([pid], saved) => {
                 let mut plan = SwitchPlan::make(&agent, args, &directory, *pid).await?;
-                // An interrupted command may have left proxies stopped.
+                // Carry over proxies from the saved plan, because an interrupted run may already have stopped them.
                 plan.proxies.extend(
                     saved
                         .into_iter()
@@ -189,7 +190,7 @@ fn lock(directory: &Path) -> Result<File, CliFailure> {
 }
 
 async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -> CliResult {
-    // From here on, Ctrl-C would leave the host without an agent.
+    // Intercept signals from here on, because exiting on Ctrl-C would leave the host without an agent.
     let _signals = ForwardedSignals::listen();
     let clock = SystemClock::new();
     let running = plan.consul.running();
@@ -251,7 +252,8 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
                     .to_string()
             },
         );
-        // An earlier command has made the switch, and the host may have run weft for long.
+        // Do not roll back automatically if an earlier run stopped Consul, because the host may have been running weft
+        // for a long time.
         if running.is_empty() {
             let undo = undo_command(&plan.directory);
             return Err(failure.hint(format!("see {log}; to roll back, run `{undo}`")));

@@ -1,7 +1,8 @@
-//! What the switch of a host consists of. It is saved before anything is stopped, so that an interrupted switch can continue,
-//! and be undone.
+//! The plan for migrating one host. It is saved before any process is stopped, so that an interrupted migration can be
+//! resumed or rolled back.
 //!
-//! The plan includes the command of the new agent and weft's directory on the host. Consul's data directory is only read.
+//! The plan includes the command line of the new agent and weft's directory on the host. Consul's data directory is
+//! never modified.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,43 +21,44 @@ use crate::migrate::api::{get, refusal};
 use crate::migrate::responses::{AgentDescription, ListedService, ServicesOfNode};
 use crate::migrate::state::PhaseNotice;
 
-/// In weft's directory, which only its creator can write: the commands in this file are run with that user's rights.
+/// Name of the plan file in weft's directory. Only the directory's creator may write there, because the commands in the
+/// plan run with that user's privileges.
 const PLAN_FILE: &str = "switch.json";
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct SwitchPlan {
     pub(super) node: String,
     pub(super) consul: ProcessLaunch,
-    /// Processes of `consul connect proxy`, which weft's own proxy replaces.
+    /// The `consul connect proxy` processes, which are replaced by weft's built-in proxy.
     pub(super) proxies: Vec<ProcessLaunch>,
     pub(super) weft: ProcessLaunch,
-    /// Ids of the services that the agent had.
+    /// IDs of the services registered with Consul's agent.
     pub(super) services: Vec<String>,
-    /// Ids of its checks. Without them, a service would count as healthy.
+    /// IDs of the checks registered with Consul's agent. A service would appear healthy if its checks were missing.
     pub(super) checks: Vec<String>,
     consul_data: PathBuf,
     pub(super) directory: PathBuf,
-    /// URLs of Consul's servers, for the way back while weft does not answer.
+    /// URLs of Consul's servers, used for a rollback when weft is unreachable.
     #[serde(default)]
     pub(super) consul_servers: Vec<String>,
-    /// A bridge will show this host in Consul's catalog.
+    /// True if a bridge will mirror this host into Consul's catalog.
     #[serde(default)]
     pub(super) is_mirrored: bool,
-    /// Ids of the checks that were not critical. They are outdated if the command is repeated.
+    /// IDs of the checks that were not critical. Not saved, because the list would be stale when the command is rerun.
     #[serde(skip)]
     pub(super) healthy_checks: Vec<String>,
     #[serde(default)]
     inherited: UnsavedAgentState,
 }
 
-/// What Consul's agent had, but does not save.
+/// In-memory state of Consul's agent that is not persisted in its data directory.
 #[derive(Default, Deserialize, Serialize)]
 struct UnsavedAgentState {
-    /// By the id of the check.
+    /// Latest check results, keyed by check ID.
     results: BTreeMap<String, InheritedResult>,
-    /// By the id of the service.
+    /// Overridden service tags, keyed by service ID.
     tags: BTreeMap<String, Vec<String>>,
-    /// The operator has given weft another gossip key.
+    /// True if the operator configured a different gossip key for weft.
     replaces_gossip_key: bool,
 }
 
@@ -66,7 +68,7 @@ struct InheritedResult {
     output: String,
 }
 
-/// The processes of Consul whose arguments begin with these words.
+/// Returns the PIDs of the Consul processes with arguments that start with `words`.
 pub(super) fn consul_processes(words: &[&str]) -> Vec<u32> {
     let own = std::env::current_exe().unwrap_or_default();
     process::find(|program, arguments| {
@@ -81,7 +83,8 @@ pub(super) fn consul_processes(words: &[&str]) -> Vec<u32> {
     })
 }
 
-/// The tags of the services with `EnableTagOverride`. An agent learns of changes in the catalog only after up to a minute.
+/// Returns the catalog tags of the services that set `EnableTagOverride`. The agent's local copy can lag behind the
+/// catalog by up to a minute.
 pub(super) async fn overridden_tags(
     agent: &AgentHttpClient,
     node: &str,
@@ -100,7 +103,8 @@ fn consul_files(consul: &ProcessLaunch, data: &Path) -> io::Result<ConsulAgentFi
 }
 
 impl SwitchPlan {
-    /// Plans the switch of the running agent `pid`, and checks that weft would start in its place.
+    /// Plans the migration of the Consul agent with process ID `pid`, and verifies that weft can start with the same
+    /// configuration.
     pub(super) async fn make(
         agent: &AgentHttpClient,
         args: &MigrateHostArgs,
@@ -152,7 +156,8 @@ impl SwitchPlan {
         );
         weft.arguments
             .extend(args.hcl.iter().map(|text| format!("-hcl={text}")));
-        // With Consul's data directory, so that it reads the saved registrations too.
+        // Validate before overriding `-data-dir`, so that the registrations saved in Consul's data directory are
+        // validated too.
         preflight::validate(&weft)?;
         weft.arguments
             .push(format!("-data-dir={}", directory.join("data").display()));
@@ -160,7 +165,7 @@ impl SwitchPlan {
             preflight::check_sessions(agent, &node, args.release_locks).await?;
         }
         let checks = readiness::local_checks(agent).await?;
-        // Proxies are replaced too, so their checks start over.
+        // Do not carry over the check results of proxies, because the proxies are replaced too.
         let continuing = checks.values().filter(|check| {
             check.kind != "ttl"
                 && services
@@ -207,7 +212,7 @@ impl SwitchPlan {
         }
     }
 
-    /// Begins a switch. Data of an earlier one is outdated.
+    /// Saves the plan at the start of a host migration, and moves aside stale data from any earlier attempt.
     pub(super) fn save(&self) -> io::Result<()> {
         self.set_data_aside()?;
         durable_file::write_with_mode(
@@ -225,7 +230,7 @@ impl SwitchPlan {
         consul_data::set_aside(&self.directory.join("data"))
     }
 
-    /// Makes weft's data directory, unless it exists, with all that Consul's agent had.
+    /// Creates weft's data directory from the state of Consul's agent. Does nothing if the directory already exists.
     pub(super) fn copy_data(&self) -> io::Result<()> {
         let target = self.directory.join("data");
         if target.exists() {
@@ -245,7 +250,7 @@ impl SwitchPlan {
     }
 }
 
-/// A server joins weft's cluster, and must not form one of its own.
+/// Removes the bootstrap flags, so that a migrated server joins weft's cluster instead of forming a new cluster.
 fn without_bootstrap(arguments: Vec<String>) -> Vec<String> {
     let mut kept = Vec::new();
     let mut rest = arguments.into_iter();
@@ -263,7 +268,7 @@ fn without_bootstrap(arguments: Vec<String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_plan_of_an_earlier_version_is_read() {
+    fn plan_saved_by_older_version_deserializes() {
         let launch = serde_json::json!({"program": "/bin/a", "arguments": [], "directory": "/", "environment": [], "user": 0, "group": 0, "unit": null});
         let plan = serde_json::json!({"node": "h1", "consul": launch, "proxies": [], "weft": launch, "services": ["web"], "checks": [], "consul_data": "/c", "directory": "/w"});
         let plan: super::SwitchPlan = serde_json::from_value(plan).unwrap();
@@ -271,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_loses_its_flags_for_a_new_cluster() {
+    fn bootstrap_flags_are_removed_from_server_arguments() {
         let given = [
             "agent",
             "-bootstrap-expect",

@@ -1,6 +1,4 @@
-//! The checks before a host's agent is stopped.
-//!
-//! The checks change nothing.
+//! Read-only preflight checks that run before a host's agent is stopped.
 
 use std::time::Duration;
 
@@ -22,19 +20,20 @@ use crate::migrate::responses::{ListedKey, ListedMember, ListedSession};
 use crate::migrate::state::{BRIDGE_KEY, BridgeAnnouncement, PhaseNotice};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The least lock-delay in which a holder can learn from its new agent that it has lost the lock.
+/// Minimum lock-delay that gives a lock holder enough time to learn from its new agent that the lock was lost.
 const LOCK_DELAY_MIN: Duration = Duration::from_secs(10);
 
 /// The cluster that a host will join.
 pub(super) struct TargetCluster {
-    /// Gossip addresses.
+    /// Gossip addresses of weft's servers.
     pub(super) servers: Vec<String>,
     /// See [`BridgeAnnouncement::gossip_keys`].
     gossip_keys: Option<Vec<String>>,
 }
 
 impl TargetCluster {
-    /// Whether `encrypt` in one of the `settings` takes the place of the host's `key`. Errors: the host could not join.
+    /// Returns `true` if an `encrypt` option in `settings` overrides the host's gossip `key`. Fails if the cluster does
+    /// not accept `key` and no override is given.
     pub(super) fn replaces_gossip_key(
         &self,
         key: Option<&str>,
@@ -63,7 +62,7 @@ impl TargetCluster {
     }
 }
 
-/// The servers of `-join`, or those that the bridge announces.
+/// Returns the cluster to join: the servers given with `-join`, or else the servers announced by the bridge.
 pub(super) async fn target(
     agent: &AgentHttpClient,
     args: &MigrateHostArgs,
@@ -131,7 +130,8 @@ pub(super) async fn target(
     )))
 }
 
-/// Consul's servers go after its clients, and one of them keeps the data until the finish.
+/// Checks that this Consul server can be migrated. All client agents must be migrated first, and one server must keep
+/// serving the data until `-finish`.
 pub(super) async fn check_server_may_go(
     agent: &AgentHttpClient,
     node: &str,
@@ -185,8 +185,10 @@ struct CheckedRight {
     allow: bool,
 }
 
-/// Names the sessions of the node, which Consul ends when an agent leaves. Errors: a lock could get a new holder before the
-/// present one knows of its loss, unless that `is_accepted`.
+/// Prints the node's sessions, which Consul invalidates when the agent leaves.
+///
+/// Fails if a lock could be acquired by a new holder before the current holder notices the loss. `is_accepted`
+/// suppresses this error.
 pub(super) async fn check_sessions(
     agent: &AgentHttpClient,
     node: &str,
@@ -239,7 +241,8 @@ pub(super) async fn check_sessions(
     Ok(())
 }
 
-/// Whether the end of the session could let two programs act as the holder of a lock. `keys`: all of them, if they are known.
+/// Returns `true` if invalidating the session could leave two programs believing that they hold the same lock. `keys`
+/// is the full key list, or `None` if it is unavailable.
 fn may_overlap(session: &ListedSession, keys: Option<&[ListedKey]>) -> bool {
     session.lock_delay() < LOCK_DELAY_MIN
         && keys.is_none_or(|keys| keys.iter().any(|key| key.session == session.id))
@@ -250,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_without_a_lock_delay_stops_the_switch() {
+    fn held_lock_with_short_lock_delay_blocks_host_migration() {
         let held = [ListedKey {
             session: "s".into(),
             ..ListedKey::default()
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_keeps_its_gossip_key_unless_it_gets_another() {
+    fn gossip_key_is_replaced_only_when_encrypt_is_set() {
         let cluster = TargetCluster {
             servers: Vec::new(),
             gossip_keys: Some(vec![fingerprint("shared")]),

@@ -1,6 +1,6 @@
-//! Processes of this machine: finding them, and starting them again in the same way.
+//! Finds local processes and restarts them with their original command line and environment.
 //!
-//! Other network and mount namespaces are ignored, because a container is migrated by replacing its image.
+//! Processes in other network or mount namespaces are ignored, because a container is migrated by replacing its image.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use weft_base::platform::{self, Signal};
 
 use super::unit;
 
-/// How a process was started.
+/// The command line, environment and user with which a process was started.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct ProcessLaunch {
     pub(super) program: PathBuf,
@@ -20,14 +20,14 @@ pub(super) struct ProcessLaunch {
     environment: Vec<String>,
     pub(super) user: u32,
     pub(super) group: u32,
-    /// The systemd service of which it is the main process.
+    /// Name of the systemd unit, if the process is the main process of a service.
     pub(super) unit: Option<String>,
 }
 
-/// The ids of the processes whose program and arguments `wanted` accepts.
+/// Returns the PIDs of the processes for which `wanted(program, arguments)` is true.
 pub(super) fn find(wanted: impl Fn(&Path, &[String]) -> bool) -> Vec<u32> {
     let ids = platform::process_ids().into_iter();
-    // A systemd service may have a mount namespace of its own for its protection.
+    // Allow a different mount namespace for systemd services, which may be sandboxed.
     let is_here = |pid: &u32| {
         let shared = platform::shared_namespaces(*pid);
         shared.network && (shared.mounts || unit::of_process(*pid).is_some())
@@ -46,14 +46,14 @@ fn command_line(pid: u32) -> io::Result<(PathBuf, Vec<String>)> {
     ))
 }
 
-/// Whether the process has not ended. One that waits for its parent has no program any more.
+/// Returns `true` if the process is still running. A zombie process has no executable path and is treated as exited.
 pub(super) fn is_running(pid: u32) -> bool {
     platform::process_program(pid).is_ok()
 }
 
 pub(super) fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = platform::pid_of(pid) {
-        // It may have ended meanwhile.
+        // Ignore errors, because the process may already have exited.
         let _ = platform::signal_process(pid, signal);
     }
 }
@@ -73,7 +73,7 @@ impl ProcessLaunch {
         })
     }
 
-    /// The processes that were started in this way.
+    /// Returns the PIDs of the running processes with the same program name and arguments.
     pub(super) fn running(&self) -> Vec<u32> {
         find(|program, arguments| {
             program.file_name() == self.program.file_name() && arguments == self.arguments
@@ -86,7 +86,7 @@ impl ProcessLaunch {
 
     pub(super) fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        // The variables of systemd belong to one run of a service.
+        // Drop systemd's environment variables, which are valid only for a single run of a service.
         let variables = self.environment.iter().filter(|pair| {
             !["NOTIFY_SOCKET=", "LISTEN_", "WATCHDOG_"]
                 .iter()
@@ -104,7 +104,8 @@ impl ProcessLaunch {
         command
     }
 
-    /// Starts the process unless it runs: by its unit, or in the background with its output in `log`.
+    /// Starts the process unless it is already running. Uses the systemd unit if there is one. Otherwise, spawns the
+    /// process in the background and appends its output to `log`.
     pub(super) fn start(&self, log: &Path) -> io::Result<Option<Child>> {
         if let Some(name) = &self.unit {
             return unit::control(&["start", "--no-block", name]).map(|_| None);

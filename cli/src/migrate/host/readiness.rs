@@ -1,4 +1,4 @@
-//! Whether a catalog shows a host as it was before its switch.
+//! Waits until the catalog shows a host with the same services and health as before its migration.
 
 use std::collections::BTreeMap;
 use std::process::Child;
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct ExpectedNode {
     pub(super) name: String,
     pub(super) runs_weft: bool,
-    /// The catalog is that of the other cluster.
+    /// True if the node is expected to appear as a mirror node in the other cluster's catalog.
     pub(super) is_mirror: bool,
     pub(super) services: Vec<String>,
     pub(super) checks: Vec<String>,
@@ -35,7 +35,8 @@ impl ExpectedNode {
         }
     }
 
-    /// `started`: the agent, if it is a child of this process. Nothing but its exit status counts as proof that it has ended.
+    /// Waits until the catalog shows the expected node. `started` is the agent process, if it is a child of this
+    /// process. The agent is considered dead only once its exit status is available.
     pub(super) async fn wait(
         &self,
         agent: &AgentHttpClient,
@@ -78,12 +79,12 @@ impl ExpectedNode {
         let checks: Vec<ListedCheck> =
             get(agent, &format!("/v1/health/node/{}", self.name), &[]).await?;
         if self.runs_weft && checks.iter().any(|check| check.notes == UNDO_REASON) {
-            // The way back was interrupted.
+            // An interrupted rollback left the node in maintenance mode, so disable maintenance mode.
             agent
                 .put("/v1/agent/maintenance", &[("enable", "false")], "")
                 .await?;
         }
-        // Consul's agent has joined, or it could not have read the catalog.
+        // Consul's agent just served a catalog read, so it has joined the cluster and can be marked alive.
         if !self.runs_weft && !checks.iter().any(|check| check.id == AGENT_CHECK) {
             send_all(agent, &[NodeRequest::mark_alive(&description.member)]).await?;
         }
@@ -133,7 +134,8 @@ pub(super) async fn local_checks(
     get(agent, "/v1/agent/checks", &[]).await
 }
 
-/// Ids of the checks that the next agent must find healthy too. It has no influence on a TTL check.
+/// Returns the IDs of the checks that must also be healthy under the new agent. TTL checks are excluded, because the
+/// agent does not control their status.
 pub(super) fn healthy_checks<'c>(checks: impl Iterator<Item = &'c ListedCheck>) -> Vec<String> {
     checks
         .filter(|check| !check.is_critical() && check.kind != "ttl")
@@ -149,7 +151,7 @@ mod tests {
     use crate::client::ClientArgs;
 
     #[test]
-    fn a_host_is_ready_when_its_healthy_checks_pass_again() {
+    fn host_is_ready_once_previously_healthy_checks_recover() {
         let expected = ExpectedNode {
             checks: vec!["down".into()],
             healthy: vec!["up".into()],
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_that_does_not_answer_yet_has_not_ended() {
+    async fn wait_distinguishes_unresponsive_agent_from_exited_agent() {
         let directory = tempfile::tempdir().unwrap();
         let http_addr = Some(format!("unix://{}/none", directory.path().display()));
         let agent = AgentHttpClient::new(&ClientArgs {

@@ -1,4 +1,4 @@
-//! Ends agents and proxies, and waits until they have ended.
+//! Stops agents and proxies, and waits for them to exit.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::failure::CliResult;
 use crate::migrate::api::send;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time for a process to end before it is killed.
+/// Grace period for a process to exit before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Makes an agent leave its cluster, and waits for its end.
+/// Makes an agent leave its cluster, and waits for the agent to exit.
 pub(super) async fn leave(
     agent: &AgentHttpClient,
     launch: &ProcessLaunch,
@@ -27,7 +27,8 @@ pub(super) async fn leave(
         Ok(response) if response.status.is_client_error() => {
             return Err(response.failure_of_status());
         }
-        // Consul has saved everything and answers nothing any more, but would keep its ports for seconds.
+        // Kill Consul now. It has saved its state and stopped serving requests, but would hold its ports for several
+        // more seconds.
         Ok(response) if response.status.is_success() && is_consul => {
             launch
                 .unit
@@ -36,13 +37,13 @@ pub(super) async fn leave(
                 .transpose()?;
             end(&running, Signal::KILL).await;
         }
-        // The agent may end before it has answered.
+        // Ignore other outcomes, because the agent may exit before it responds.
         _ => {}
     }
     if !have_ended(&running, STOP_TIMEOUT).await {
         end(&running, Signal::INT).await;
     }
-    // Keeps systemd from starting it again by itself.
+    // Stop the unit as well, so that systemd does not restart the agent.
     stop(launch).await
 }
 

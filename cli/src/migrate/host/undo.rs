@@ -26,7 +26,7 @@ use crate::migrate::responses::ServicesOfNode;
 use crate::migrate::state::{self, PhaseNotice, UNDO_REASON};
 use crate::output;
 
-/// Time for other hosts to stop calling this one. Consul's agent waits as long when it leaves.
+/// Time for other hosts to stop sending traffic to this host. Consul's agent waits for the same time when it leaves.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(
@@ -43,7 +43,7 @@ pub(super) async fn run(
         }
     };
     check_owner().await?;
-    // An agent that does not answer is stopped all the same.
+    // The rollback continues even if the agent does not respond.
     let before = if plan.weft.running().is_empty() {
         None
     } else {
@@ -51,7 +51,7 @@ pub(super) async fn run(
     };
     let mut tags = BTreeMap::new();
     if let Some(before) = &before {
-        // A rollback must be possible while weft's servers are down.
+        // Ignore a failed catalog read, because a rollback must be possible while weft's servers are down.
         if let Ok(overridden) = overridden_tags(agent, &plan.node).await {
             tags = overridden;
             preflight::check_sessions(agent, &plan.node, args.release_locks).await?;
@@ -65,7 +65,8 @@ pub(super) async fn run(
             )
             .await?;
         tokio::time::sleep(DRAIN_TIME).await;
-        // A `-finish` that begins later sees the maintenance mode.
+        // Check the phase again, in case `-finish` started during the rollback. From now on, `-finish` detects the
+        // rollback through the maintenance mode.
         if let Err(refused) = check_owner().await {
             if !before.maintenance().contains_key("") {
                 agent
@@ -116,7 +117,8 @@ pub(super) async fn run(
     )
 }
 
-/// Waits until Consul's catalog has the tags and the health that the host had `before`.
+/// Restores the host's service tags in Consul's catalog, and waits until the checks that were healthy in `before` are
+/// healthy again.
 async fn restore_in_catalog(
     agent: &AgentHttpClient,
     node: &str,
@@ -131,7 +133,7 @@ async fn restore_in_catalog(
     };
     expected.wait(agent, None, timeout).await?;
     restore_tags(agent, node, tags.clone()).await?;
-    // Consul's agent begins with critical checks, and the next host must not go before these pass.
+    // Consul's agent starts with its checks critical. Wait for them to pass before the next host is rolled back.
     expected.healthy = readiness::healthy_checks(
         before
             .checks
@@ -139,12 +141,13 @@ async fn restore_in_catalog(
             .filter(|check| now.checks.contains_key(&check.id)),
     );
     let healthy = expected.wait(agent, None, timeout).await;
-    // Consul's agent sends a changed check together with its own copy of the service, which may still have the registered tags.
+    // Restore the tags again. When a check changes, Consul's agent also syncs its local copy of the service, which may
+    // still have the original tags.
     restore_tags(agent, node, tags).await?;
     healthy
 }
 
-/// The phase of the migration, from weft or else from Consul; `None`: neither answers.
+/// Returns the migration phase as reported by weft, falling back to Consul. Returns `None` if neither cluster responds.
 async fn phase(agent: &AgentHttpClient, plan: &SwitchPlan, args: &ClientArgs) -> Option<String> {
     if let Ok(phase) = state::phase_name(agent).await {
         return Some(phase);
@@ -156,7 +159,7 @@ async fn phase(agent: &AgentHttpClient, plan: &SwitchPlan, args: &ClientArgs) ->
         })
         .ok()
     });
-    // After an interruption, Consul's agent may run already.
+    // If an earlier rollback was interrupted, Consul's agent may already be running.
     let own = (!plan.consul.running().is_empty()).then(|| agent.clone());
     for consul in own.into_iter().chain(servers) {
         if let Ok(Some(notice)) = PhaseNotice::read(&consul).await {
@@ -182,7 +185,7 @@ fn require_consul_owns(phase: Option<&str>) -> CliResult {
     ))
 }
 
-/// A service in Consul's catalog, which is registered again with other tags.
+/// A service from Consul's catalog that is re-registered with different tags.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RetaggedService {
@@ -233,11 +236,11 @@ pub(super) async fn go_back(
         .map(unit::restore_program)
         .transpose()?;
     if !plan.weft.running().is_empty() && leave(agent, &plan.weft, false).await.is_err() {
-        // This signal also ends its proxies.
+        // `SIGINT` makes the agent stop its proxies too.
         end(&plan.weft.running(), Signal::INT).await;
         stop(&plan.weft).await?;
     }
-    // Proxies outlive an agent that was killed, and would keep their ports.
+    // Stop orphaned proxies, which outlive a killed agent and would keep their ports bound.
     let of_weft = |first: &[&str]| {
         process::find(|program, arguments| {
             program == plan.weft.program
@@ -277,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_retagged_service_keeps_all_other_fields() {
+    fn retagging_service_preserves_other_fields() {
         let mut listed = json!({
             "ID": "web", "Tags": ["a"], "Meta": null, "Newer": {"Ratio": 1.0}, "Port": 80,
             "Ports": [{"Name": "http", "Port": 80, "Default": true}, {"Name": "admin", "Port": 81, "Default": false}],
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_goes_back_only_while_consul_is_known_to_own_the_data() {
+    fn rollback_is_allowed_only_in_bridged_phase() {
         assert!(require_consul_owns(Some("bridged")).is_ok());
         for phase in [None, Some("none"), Some("finishing"), Some("finished")] {
             assert!(require_consul_owns(phase).is_err(), "{phase:?}");

@@ -1,7 +1,7 @@
-//! systemd services. weft runs in Consul's own unit, so that its user, its limits and the units that depend on it stay.
+//! Runs weft inside Consul's existing systemd unit, which preserves the unit's user, limits and dependent units.
 //!
-//! A drop-in file replaces the unit's program.
-//! Source: systemd.service(5), "Command lines"; systemd.unit(5), on drop-in directories.
+//! A drop-in file replaces the unit's program. See systemd.service(5), "Command lines", and systemd.unit(5) on drop-in
+//! directories.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub(super) fn control(arguments: &[&str]) -> io::Result<String> {
     crate::setup::systemd::run(&[&["systemctl"], arguments].concat())
 }
 
-/// The service of which the process is the main one.
+/// Returns the name of the systemd service that has `pid` as its main process.
 pub(super) fn of_process(pid: u32) -> Option<String> {
     let name = platform::service_of_process(pid)?;
     let main = control(&["show", "--property=MainPID", "--value", &name]).ok()?;
@@ -21,11 +21,11 @@ pub(super) fn of_process(pid: u32) -> Option<String> {
 }
 
 fn drop_in_path(unit: &str) -> PathBuf {
-    // It must be read after the operator's own files.
+    // The `zz-` prefix makes systemd apply this drop-in after the operator's drop-ins.
     format!("/etc/systemd/system/{unit}.d/zz-weft.conf").into()
 }
 
-/// From its next start on, the unit runs this program.
+/// Installs a drop-in file that makes the unit run `program` from its next start.
 pub(super) fn replace_program(
     unit: &str,
     program: &Path,
@@ -34,7 +34,7 @@ pub(super) fn replace_program(
 ) -> io::Result<()> {
     let path = drop_in_path(unit);
     std::fs::create_dir_all(path.with_file_name(""))?;
-    // The arguments can contain a gossip key.
+    // Restrict the file mode, because the arguments can contain a gossip key.
     weft_base::durable_file::write_with_mode(
         &path,
         drop_in(program, arguments, writable).as_bytes(),
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_reach_the_program_unchanged() {
+    fn drop_in_escapes_special_characters_in_arguments() {
         let text = drop_in(
             Path::new("/opt/a b/weft"),
             &["agent".into(), "-hcl=a=\"$x 5%\"\n".into()],
