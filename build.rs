@@ -1,5 +1,5 @@
-//! Sets `WEFT_REVISION` to the commit that is built, unless the environment names one. Only this package reads it, so that
-//! a new commit recompiles no library.
+//! Sets `WEFT_REVISION` to the current Git commit, unless the variable is already set in the environment. Only this
+//! package reads the variable, so a new commit does not recompile any library.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,13 +13,13 @@ fn main() {
 }
 
 fn checked_out_commit() -> Option<String> {
-    // Unpacked sources may lie within another project's repository.
+    // Require `.git` in this directory, because an unpacked source archive may be inside another project's repository.
     if !Path::new(".git").exists() {
         return None;
     }
     for name in ["HEAD", "refs/heads", "reftable"] {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // For cargo, a missing file has always changed.
+        // Watch only existing paths, because Cargo always treats a missing file as changed.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }

@@ -6,12 +6,12 @@ mod cli;
 
 use std::process::ExitCode;
 
-/// mimalloc is faster than the system's allocator for the many short-lived buffers of the log and the API. It runs
-/// without huge pages: an idle server touches little of each page, and they made its memory six times as large.
+/// mimalloc is faster than the system allocator for the many short-lived buffers used by the log and the API. Huge
+/// pages are disabled, because an idle server uses little of each page and they increased its memory usage sixfold.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The commit that was built; empty if the build did not know it.
+/// Git commit of this build, or an empty string if unknown.
 const REVISION: &str = env!("WEFT_REVISION");
 
 fn main() -> ExitCode {

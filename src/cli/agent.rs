@@ -1,8 +1,8 @@
-//! `weft agent`: its flags as configuration.
+//! `weft agent`: maps command-line flags to configuration keys.
 //!
-//! Owns: which flag sets which configuration key.
-//! Never: runs the agent (see `weft_agent::run`), or checks a value (see `weft_config`).
-//! Source: Consul docs, "Commands: Agent".
+//! Values are validated by `weft_config`, and the agent itself is run by `weft_agent::run`.
+//!
+//! See Consul docs, "Commands: Agent".
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use weft_cli::agent_config::{FileFormat, environment, load_agent_config, local_m
 use weft_cli::failure::{CliExit, CliFailure};
 use weft_config::{ConfigSources, FlagSetting, RuntimeConfig};
 
-/// Name of a flag with a value, the configuration key it sets, and its help text.
+/// A flag definition: `(flag name, configuration key, help text)`.
 type FlagDefinition = (&'static str, &'static str, &'static str);
 
-/// Flags with a value. All of them may be repeated, which matters for lists and maps.
+/// Flags that take a value. Each flag may be repeated, which is how lists and maps are specified.
 const VALUES: &[FlagDefinition] = &[
     (
         "advertise",
@@ -208,7 +208,8 @@ const VALUES: &[FlagDefinition] = &[
     ),
 ];
 
-/// The help of a flag whose key has no effect. A test compares these flags with the schema.
+/// Help text for flags that are accepted but have no effect. A test checks these flags against the configuration
+/// schema.
 const NO_EFFECT: &str = "Accepted, no effect";
 
 /// Boolean flags.
@@ -384,7 +385,7 @@ impl clap::FromArgMatches for AgentArgs {
     }
 }
 
-/// Configuration files and directories in the order of the command line; later ones win.
+/// Returns the configuration files and directories in command-line order. Later paths take precedence.
 fn config_paths(matches: &ArgMatches) -> Vec<PathBuf> {
     let mut all: Vec<(usize, PathBuf)> = Vec::new();
     for id in ["config-file", "config-dir"] {
@@ -401,17 +402,17 @@ fn config_paths(matches: &ArgMatches) -> Vec<PathBuf> {
     all.into_iter().map(|(_, path)| path).collect()
 }
 
-/// A configuration to start the agent with, and a function to reload it.
+/// The agent's initial configuration, and a function that reloads it.
 pub(crate) struct AgentStart {
     pub(crate) local_registration: weft_agent::enrolment::LocalRegistration,
     pub(crate) config: RuntimeConfig,
-    /// Reads every source of the configuration again.
+    /// Reloads the configuration from all sources.
     pub(crate) load: Arc<dyn Fn() -> Result<RuntimeConfig, String> + Send + Sync>,
 }
 
-/// Reads the agent's configuration from flags, files and environment.
+/// Loads the agent's configuration from flags, files and the environment.
 ///
-/// Errors: all problems found, with exit code 78.
+/// If the configuration is invalid, the error lists all problems and has exit code 78.
 pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
     let request = ConfigSources {
         env: environment(),
@@ -456,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_help_agrees_with_the_schema_about_flags_without_effect() {
+    fn no_effect_help_text_matches_config_schema() {
         for (flag, key, help) in VALUES.iter().chain(SWITCHES) {
             assert_eq!(
                 *help == NO_EFFECT,

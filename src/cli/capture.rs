@@ -49,10 +49,10 @@ pub(crate) fn run(args: CaptureArgs) -> CliResult {
     }
     helper::serve(config, |line| note!("{line}")).map_err(failed)?;
     note!("listening at {}", args.socket.display());
-    // Has no effect without a service manager.
+    // This notification is a no-op when not running under a service manager.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let waiting = async {
-        // The first process of a container gets no signal that it does not handle.
+        // Handle SIGTERM explicitly, because PID 1 in a container ignores signals that have no handler.
         let mut terminate = SignalListener::new(Signal::TERM)?;
         while args.socket.exists()
             && tokio::time::timeout(Duration::from_secs(5), terminate.recv())

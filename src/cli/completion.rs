@@ -1,7 +1,7 @@
-//! `weft completion`, and Consul's `-autocomplete-install` and `-autocomplete-uninstall`.
+//! `weft completion`, and Consul's `-autocomplete-install` and `-autocomplete-uninstall` flags.
 //!
-//! Owns: the directories in which shells look for a user's completions.
-//! Never: edits a user's files; completions are separate files.
+//! Completions are installed as separate files in each shell's per-user completion directory. The user's shell
+//! configuration is never modified.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ pub(crate) struct CompletionArgs {
     shell: CompletionShell,
 }
 
-/// Shells with completions.
+/// Shells for which completions can be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CompletionShell {
     Bash,
@@ -138,7 +138,7 @@ fn write(path: &Path, script: &[u8]) -> CliResult {
         .map_err(|error| failed("write", path, &error))
 }
 
-/// Returns whether the file existed.
+/// Removes a file. Returns `true` if the file existed.
 fn remove(path: &Path) -> Result<bool, CliFailure> {
     match std::fs::remove_file(path) {
         Ok(()) => Ok(true),
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_is_completed_in_every_shell() {
+    fn completion_scripts_include_all_top_level_commands() {
         for shell in SHELLS {
             let script = String::from_utf8(script(shell)).unwrap();
             for verb in super::super::command().get_subcommands() {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn files_go_where_shells_look() {
+    fn completion_paths_follow_xdg_directories() {
         let homes = UserDirectories::of(&|name| match name {
             "HOME" => Some("/h".into()),
             "XDG_CONFIG_HOME" => Some("/c".into()),
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn consuls_flags_stand_alone() {
+    fn autocomplete_flags_are_recognized_only_as_sole_argument() {
         let query = |line: &str| {
             let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             AutocompleteAction::from_argv(&argv)

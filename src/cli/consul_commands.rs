@@ -1,13 +1,13 @@
-//! Consul's commands that weft does not have, with alternatives.
+//! Consul commands that weft does not implement, and their alternatives.
 //!
-//! Source: Consul docs, "Consul commands (CLI)".
+//! See Consul docs, "Consul commands (CLI)".
 
 use clap::Command;
 use weft_cli::failure::{CliExit, CliFailure};
 
 const ENTERPRISE: &str = "this is a command of Consul Enterprise";
 
-/// A command with its parents, why weft does not have it, and the alternative.
+/// An unsupported command: `(full command path, reason, alternative)`.
 type MissingCommand = (&'static str, &'static str, &'static str);
 
 const MISSING: &[MissingCommand] = &[
@@ -63,7 +63,7 @@ const MISSING: &[MissingCommand] = &[
     ),
 ];
 
-/// The error for a command that Consul has and weft does not; `None` for all other commands.
+/// Returns an explanatory error if `argv` is a Consul command that weft does not implement.
 pub(crate) fn missing_command(root: &Command, argv: &[String]) -> Option<CliFailure> {
     let mut command = root;
     let mut path = Vec::new();
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_command_is_both_here_and_missing() {
+    fn commands_listed_as_missing_are_not_implemented() {
         let root = super::super::built_command();
         for (missing, ..) in MISSING {
             let argv: Vec<String> = ["weft"]
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_of_consul_is_here_or_explained() {
+    fn every_consul_command_is_implemented_or_listed_as_missing() {
         let root = super::super::built_command();
         for line in CONSUL.lines() {
             let (parent, children) = line.split_once(':').unwrap_or((line, ""));
@@ -124,7 +124,7 @@ mod tests {
         }
     }
 
-    /// Consul's commands, as its documentation lists them.
+    /// All commands listed in Consul's documentation.
     const CONSUL: &str =
         "acl: auth-method binding-rule bootstrap policy role set-agent-token templated-policy token
 agent

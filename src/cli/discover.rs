@@ -1,6 +1,6 @@
-//! `weft discover`: the addresses that an entry of `retry_join` finds in a cloud.
+//! `weft discover`: lists the addresses that a cloud auto-join entry in `retry_join` resolves to.
 //!
-//! Source: `discover addrs` of hashicorp/go-discover.
+//! Modeled on `discover addrs` from hashicorp/go-discover.
 
 use serde_json::json;
 use weft_agent::cloud_join::{DiscoveryError, discover};

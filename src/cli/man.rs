@@ -1,4 +1,4 @@
-//! `weft man`: manual pages of all commands, generated from their clap definitions.
+//! `weft man`: generates manual pages for all commands from their clap definitions.
 
 use std::path::PathBuf;
 

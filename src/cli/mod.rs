@@ -1,8 +1,10 @@
-//! The command line: the tree of all commands, and those that need the agent's crates.
+//! Defines the command tree and parses the command line.
 //!
-//! This module parses the arguments, and has one file for each command that starts a process of weft's or uses a crate of the
-//! agent's. All other commands are in `weft_cli`. `agent` only passes its configuration to the run loop.
-//! Source: Consul docs, "Consul commands (CLI)".
+//! This module also implements the commands that start a weft process or depend on the agent's crates, with one file
+//! per command. All other commands are in `weft_cli`. The `agent` command only builds the configuration and passes it
+//! to the run loop.
+//!
+//! See Consul docs, "Consul commands (CLI)".
 
 pub(crate) mod agent;
 mod capture;
@@ -38,11 +40,11 @@ use weft_cli::{
 
 use version::ProgramName;
 
-/// What `main` does after the command line was parsed.
+/// The action that `main` takes after the command line is parsed.
 pub(crate) enum Invocation {
     /// Run an agent with this configuration.
     RunAgent(Box<agent::AgentStart>),
-    /// Exit: the command has run, or has printed its error.
+    /// Exit with this code. The command has already run or printed its error.
     Finished(ExitCode),
 }
 
@@ -61,8 +63,8 @@ struct CommandLine<C: Subcommand> {
     command: C,
 }
 
-// The branches of `TopLevelCommand` whose processes run for long. The whole tree takes 3 MiB, and the pages that it has
-// used would stay resident.
+// The subset of `TopLevelCommand` that starts long-running processes. These commands are parsed separately, because
+// building the full command tree uses 3 MiB of memory that would remain resident.
 #[derive(Subcommand)]
 enum LastingCommand {
     Agent(agent::AgentArgs),
@@ -138,7 +140,8 @@ enum TopLevelCommand {
 }
 
 fn command() -> clap::Command {
-    // In `debug`, Consul uses -output for the bundle's path, so the output format only has its other names.
+    // Consul's `debug` command uses `-output` for the bundle path, so the output format is available only as `-o` and
+    // `-format` there.
     let own_format = |debug: clap::Command| {
         debug.mut_arg("output", |form| form.visible_alias(None).long("format"))
     };
@@ -146,7 +149,7 @@ fn command() -> clap::Command {
 }
 
 fn root<C: Subcommand>() -> clap::Command {
-    // clap's version flag is `-V`; Consul's is `-v`.
+    // Use `-v` for the version flag, as Consul does, and keep clap's `-V` as an alias.
     let version = clap::Arg::new("version")
         .long("version")
         .short('v')
@@ -156,7 +159,8 @@ fn root<C: Subcommand>() -> clap::Command {
     CommandLine::<C>::command().arg(version)
 }
 
-/// Parses the command line and runs the command, except for starting an agent.
+/// Parses the command line and runs the command. For `weft agent`, returns the configuration instead of starting the
+/// agent.
 pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation {
     let argv: Vec<String> = argv
         .map(|word| word.to_string_lossy().into_owned())
@@ -172,7 +176,8 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
         return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
     }
     let (mut command, argv) = prepare_parsing(argv);
-    // These hold few files, and would pass the limit on to a program that may not expect it.
+    // Do not raise the open file limit for `lock`, `watch` and `run`. They need few files, and their child process
+    // would inherit a limit that it may not expect.
     if !matches!(
         argv.get(1).map(String::as_str),
         Some("lock" | "watch" | "run")
@@ -198,7 +203,7 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
             Invocation::Finished(exit_code(output::text(program.as_text()), format))
         }
         Err(error) if !error.use_stderr() => {
-            // Help and version go to standard output.
+            // clap reports help and version output as errors. Print them to standard output.
             Invocation::Finished(exit_code(
                 output::bytes(error.to_string().as_bytes()),
                 format,
@@ -208,11 +213,11 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     }
 }
 
-/// The tree of commands that `argv` needs, and `argv` in the syntax that clap parses.
+/// Builds the command tree needed for `argv`, and rewrites `argv` into the syntax that clap expects.
 fn prepare_parsing(argv: Vec<String>) -> (clap::Command, Vec<String>) {
     let mut command = command_for(&argv);
     let argv = shorthands::expand(&command, argv);
-    // clap would list all commands alphabetically.
+    // Override the top-level help, because clap would list all commands alphabetically.
     if argv.get(1).is_none_or(|word| word.starts_with('-')) {
         command = command.override_help(help::overview());
     }
@@ -220,7 +225,7 @@ fn prepare_parsing(argv: Vec<String>) -> (clap::Command, Vec<String>) {
     (command, argv)
 }
 
-/// Prints the error of an invalid command line.
+/// Prints the error for an invalid command line.
 fn print_usage_error(
     error: &clap::Error,
     root: &clap::Command,
@@ -242,7 +247,7 @@ fn print_usage_error(
     .report(format)
 }
 
-/// As much of the tree as `argv` needs.
+/// Builds the command tree for `argv`. Long-running commands use a reduced tree to save memory.
 fn command_for(argv: &[String]) -> clap::Command {
     let is_lasting = |name: &String| LastingCommand::has_subcommand(name);
     if !argv.get(1).is_some_and(is_lasting) {
@@ -259,8 +264,8 @@ fn built_command() -> clap::Command {
     command
 }
 
-/// The value of `-o`, which also applies to errors of the command line itself. Ignores everything after `--`, which
-/// belongs to a child command or is data.
+/// Extracts the value of `-o` before parsing, so that usage errors are printed in that format too. Arguments after `--`
+/// are ignored, because they are data or belong to a child command.
 fn requested_style(argv: &[String]) -> OutputStyle {
     let ours = argv.split(|word| word == "--").next().unwrap_or_default();
     let value_at = |position: usize| {

@@ -1,4 +1,5 @@
-//! `weft proxy status` and `weft proxy config`; and `weft proxy run`, with which agents start the proxy process.
+//! `weft proxy status`, `weft proxy config` and `weft proxy run`. Agents use `weft proxy run` to start the proxy
+//! process.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +109,7 @@ async fn config(client: AgentHttpClient, args: &ProxyConfigArgs) -> CliResult {
     }
 }
 
-/// One line per removed (`-`) or added (`+`) value, with its path.
+/// Diffs two JSON values. Returns one line per removed (`-`) or added (`+`) value, including its path.
 fn difference(before: &Value, now: &Value) -> Vec<String> {
     let mut old = BTreeMap::new();
     let mut new = BTreeMap::new();
@@ -147,8 +148,8 @@ fn flatten(value: &Value, place: String, into: &mut BTreeMap<String, String>) {
     }
 }
 
-/// The arguments if the command line starts the proxy process. It is checked before the tree of commands is built, which keeps
-/// that process small.
+/// Returns the arguments if `argv` is a `weft proxy run` invocation. This is checked before the clap command tree is
+/// built, to reduce the proxy process's memory usage.
 pub(super) fn proxy_process_args(argv: &[String]) -> Option<ProxyRunArgs> {
     let words: Vec<&str> = argv.iter().map(String::as_str).collect();
     let (socket, take_over) = match words[..] {
@@ -182,8 +183,8 @@ async fn status(client: AgentHttpClient) -> CliResult {
     }
     let proxies: Vec<AgentProxyEntry> = decode(&response)?;
     print_agent_proxies(&client, &proxies)?;
-    // Config entries that concern no proxy of this agent. Skip them without a server, because the proxies are known
-    // anyway.
+    // Also warn about config entries that no local proxy reports on. If the entries cannot be fetched, skip this step,
+    // because the proxy list is already printed.
     let Ok(entries) = client.get_in_all_namespaces("/v1/config/", &[]).await else {
         return Ok(());
     };
@@ -204,9 +205,9 @@ async fn status(client: AgentHttpClient) -> CliResult {
     ignored.into_iter().try_for_each(output::line)
 }
 
-/// Warnings that do not appear among the proxies' problems.
+/// Returns the warnings that no proxy already reports as a problem.
 fn warnings_without_proxy(proxies: &[AgentProxyEntry], warnings: BTreeSet<String>) -> Vec<String> {
-    // A proxy's problem may contain more details, such as the upstream.
+    // Match by substring, because a proxy's message may include extra details such as the upstream.
     let is_shown = |warning: &String| {
         let mut problems = proxies.iter().flat_map(|proxy| &proxy.problems);
         problems.any(|problem| problem.detail.contains(warning))
@@ -222,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_what_went_and_what_came() {
+    fn config_diff_lists_removed_and_added_values() {
         let before = serde_json::json!({"A": {"B": [1, 2]}, "C": "x", "D": []});
         let now = serde_json::json!({"A": {"B": [1]}, "C": "y", "D": []});
         assert_eq!(
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_that_a_proxy_reports_is_not_repeated() {
+    fn warning_already_reported_by_proxy_is_omitted() {
         let proxies = serde_json::json!([{"Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]}]);
         let proxies: Vec<AgentProxyEntry> = decode(&proxies).unwrap();
         let entries = ["tcp-route r has no effect: x", "no server"].map(str::to_owned);

@@ -1,7 +1,7 @@
-//! `weft recover`: continues a cluster with one surviving server after all others are permanently lost.
+//! `weft recover`: recovers a cluster from one surviving server after all other servers are permanently lost.
 //!
-//! Owns: the report that an operator sees before anything changes, and the reasons to refuse.
-//! Never: changes anything without -yes; `weft_server::recover` does the work.
+//! This module builds the report that the operator reviews first, and runs the safety checks. Nothing is modified
+//! without `-yes`. The recovery itself is implemented in `weft_server::recover`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -133,7 +133,7 @@ fn open(config: &RuntimeConfig, clock: &Arc<dyn Clock>) -> Result<SurvivingServe
     })
 }
 
-/// An error with its causes.
+/// Formats an error together with its chain of causes.
 fn recovery_error_text(cause: &dyn std::error::Error) -> String {
     let mut text = cause.to_string();
     let mut next = cause.source();
@@ -144,7 +144,7 @@ fn recovery_error_text(cause: &dyn std::error::Error) -> String {
     text
 }
 
-/// A member and its state.
+/// A Raft member and its observed state.
 struct RecoveryMember {
     name: String,
     id: String,
@@ -220,7 +220,7 @@ fn identify_recovery_members(
     Ok(shown.collect())
 }
 
-/// End of a surviving server's log.
+/// The last log position of a surviving server.
 struct SurvivorLog {
     node: String,
     cluster: String,
@@ -230,7 +230,7 @@ struct SurvivorLog {
 }
 
 impl SurvivorLog {
-    /// Sort key: the higher of two logs is the newer one.
+    /// Returns a sort key that is greater for a more recent log.
     const fn rank(&self) -> (u64, u64, u64) {
         (self.recoveries, self.last_term, self.last_index)
     }
@@ -264,7 +264,7 @@ fn read_survivor_reports(files: &[PathBuf]) -> Result<Vec<SurvivorLog>, CliFailu
     files.iter().map(read).collect()
 }
 
-/// Facts about this server and its data.
+/// Information about this server and its data directory.
 struct RecoverySite {
     node: String,
     data_dir: String,
@@ -305,7 +305,8 @@ struct RecoveryReport {
 }
 
 impl RecoveryReport {
-    /// Why this server must not be recovered alone, with the alternative.
+    /// Returns an error message if it is unsafe or unnecessary to recover from this server. The message includes what
+    /// to do instead.
     fn refusal(&self) -> Option<String> {
         let me = self.members.iter().find(|m| m.state == "this server");
         if me.is_none() {
@@ -349,7 +350,7 @@ impl RecoveryReport {
         })
     }
 
-    /// Why another surviving server must be used instead of this one.
+    /// Returns an error message if another surviving server has a newer log or belongs to a different cluster.
     fn newer_survivor(&self) -> Option<String> {
         let place = &self.place;
         if let Some(other) = self.others.iter().find(|o| o.cluster != place.cluster) {
@@ -373,7 +374,8 @@ impl RecoveryReport {
         })
     }
 
-    /// Prints the report. `done` is the new Raft id; `refused` is the reason why nothing was done.
+    /// Prints the report. `done` is the new Raft ID after a successful recovery. `refused` is the reason if the
+    /// recovery was rejected.
     fn show(&self, format: OutputFormat, done: Option<&str>, refused: Option<&str>) -> CliResult {
         match format {
             OutputFormat::Json => output::json(&self.object(done, refused)),

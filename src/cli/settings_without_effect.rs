@@ -1,3 +1,3 @@
-//! Settings without effect in all config entries, for `weft proxy status`.
+//! Finds config entry settings that have no effect, for `weft proxy status`.
 
 pub(super) use weft_diagnostics::settings_without_effect;

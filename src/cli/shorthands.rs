@@ -1,24 +1,25 @@
-//! Rewrites the forms that users guess from other tools into the forms that clap parses.
+//! Rewrites command forms that users commonly carry over from other tools into the forms that clap accepts.
 //!
-//! Every rule applies only to a command line that would otherwise be an error.
+//! The rules apply only to command lines that would otherwise be invalid.
 
 use clap::{Args as _, Command};
 use weft_cli::argv::{flag_takes_value, is_joined_output_flag};
 use weft_cli::client::ClientArgs;
 
-/// The words of a command line after the program's name.
+/// The command-line arguments after the program name.
 struct CommandWords<'a> {
-    /// The innermost command that `path` names.
+    /// The subcommand that `path` resolves to.
     command: &'a Command,
     path: Vec<String>,
-    /// Flags that all commands share, and that were written before the command's name.
+    /// Shared client flags that appeared before the command name.
     leading_flags: Vec<String>,
-    /// `help` was written before the command's name.
+    /// True if `help` appeared before the command name.
     wants_help: bool,
     rest: Vec<String>,
 }
 
-/// Expands `weft -o json members`, `weft help kv put`, `weft explain web db` and `weft nodes list`.
+/// Expands shorthand forms such as `weft -o json members`, `weft help kv put`, `weft explain web db` and `weft nodes
+/// list`.
 pub(super) fn expand(root: &Command, argv: Vec<String>) -> Vec<String> {
     let Some((program, words)) = argv.split_first() else {
         return argv;
@@ -38,7 +39,8 @@ pub(super) fn expand(root: &Command, argv: Vec<String>) -> Vec<String> {
     {
         words.rest.remove(0);
     }
-    // Without a command that takes the flags, the error is about the missing or unknown command.
+    // If the subcommand is missing or unknown, move the flags to the end, so that clap reports the subcommand rather
+    // than the flags.
     if words.command.is_subcommand_required_set() {
         words.rest.append(&mut words.leading_flags);
     }
@@ -86,7 +88,7 @@ impl<'a> CommandWords<'a> {
     }
 
     fn request_help(&mut self) {
-        // The error about an unknown command has the suggestions.
+        // Do not rewrite an unknown command, so that the user sees the usual error with suggestions.
         let names_unknown_command = self.command.is_subcommand_required_set()
             && self.rest.first().is_some_and(|word| !word.starts_with('-'));
         if names_unknown_command {
@@ -101,7 +103,8 @@ impl<'a> CommandWords<'a> {
     }
 }
 
-/// The number of words of a shared flag with its value; `None` if `word` is not such a flag.
+/// Returns the number of arguments that a shared client flag occupies, including its value. Returns `None` if `word` is
+/// not a shared flag.
 fn shared_flag_length(word: &str) -> Option<usize> {
     if !word.starts_with('-') {
         return None;
@@ -122,8 +125,8 @@ fn flag_length(command: &Command, word: &str) -> Option<usize> {
     }
 }
 
-/// The subcommand of `weft explain` that the arguments imply. A single name is a reason id or a service, which the command
-/// itself distinguishes.
+/// Infers the `weft explain` subcommand from the arguments. Returns `None` for a single plain name, which `weft
+/// explain` itself resolves as a reason ID or a service.
 fn explain_subcommand(explain: &Command, words: &[String]) -> Option<&'static str> {
     let mut arguments = Vec::new();
     let mut position = 0;
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn natural_guesses_are_expanded() {
+    fn shorthand_command_lines_are_expanded() {
         let root = built_command();
         for (line, expected) in [
             ("weft -o json members", "weft members -o json"),

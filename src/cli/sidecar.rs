@@ -1,7 +1,10 @@
-//! The command line of the program when it is called `envoy`: weft's proxy as the sidecar task of a Nomad job.
+//! Command-line handling when the binary is invoked as `envoy`, which runs weft's proxy as the sidecar task of a Nomad
+//! job.
 //!
-//! Owns: which of Envoy's options count. Others are accepted, because jobs have them.
-//! Source: Envoy docs, "Command line options".
+//! Only some of Envoy's options take effect. The remaining options are accepted and ignored, because existing jobs pass
+//! them.
+//!
+//! See Envoy docs, "Command line options".
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -14,7 +17,7 @@ use weft_cli::{WEFT_VERSION, output};
 use weft_config::runtime::{LogConfig, MinimumLogLevel};
 use weft_proto::clock::SystemClock;
 
-/// Less than the 5 s after which Nomad kills a task by default.
+/// Default drain time. It is shorter than Nomad's default kill timeout of 5 s.
 const DRAIN_TIME: Duration = Duration::from_secs(4);
 const USAGE: &str = "weft's proxy in the place of Envoy, as the sidecar task of a Nomad job
 
@@ -112,7 +115,7 @@ fn parse(
                         .into(),
                 )
             }
-            // With this, Envoy would check its file and end.
+            // Reject other modes, in which Envoy would validate its configuration and exit.
             "--mode" if value != "serve" => return Err(invalid("serve")),
             "--disable-hot-restart" | "--mode" => {}
             _ => ignored.push(option.to_owned()),
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_options_of_envoy_are_accepted() {
+    fn envoy_options_are_parsed_or_ignored() {
         let command = parsed(
             "-c a.json --base-id 7 -l warning --concurrency=3 --disable-hot-restart",
             false,
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_of_nomad_needs_no_options() {
+    fn bootstrap_path_defaults_to_nomad_secrets_dir() {
         assert_eq!(
             parsed("", true).unwrap().options.bootstrap,
             Path::new("NOMAD_SECRETS_DIR/envoy_bootstrap.json")

@@ -23,11 +23,11 @@ use weft_server::{
     verify_restorable,
 };
 
-/// Size of the pieces that are read from a file.
+/// Chunk size for reading an archive file.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Default number of slash-separated parts that group keys (`-kvdepth`).
+/// Default for `-kvdepth`: the number of path segments by which keys are grouped.
 const KEY_DEPTH: usize = 2;
-/// Stands for standard input or output in place of a path.
+/// Path argument that selects standard input or standard output.
 const STANDARD_STREAM: &str = "-";
 /// Maximum size of an archive on standard input.
 const INPUT_BYTES_MAX: u64 = 16 << 30;
@@ -136,8 +136,8 @@ fn failed(what: &str, path: &Path, error: &dyn std::fmt::Display) -> CliFailure 
     ))
 }
 
-/// Points to `weft migrate import` if the archive is intact, but weft did not write the state in it. The text is compared
-/// because the error of a restore comes from the server.
+/// Adds a hint about `weft migrate import` if the archive is intact but was not written by weft. The error is matched
+/// by its message, because restore errors are returned by the server as strings.
 fn with_import_hint(failure: CliFailure) -> CliFailure {
     if failure
         .to_string()
@@ -149,12 +149,12 @@ fn with_import_hint(failure: CliFailure) -> CliFailure {
     failure
 }
 
-/// An archive that can be read several times, unlike a pipe.
+/// A snapshot archive backed by a file, so that it can be read more than once.
 struct ArchiveFile {
     path: PathBuf,
-    /// Its name in messages.
+    /// Name shown in messages.
     shown: PathBuf,
-    /// Keeps a temporary copy in existence.
+    /// Open handle that keeps an unnamed temporary file alive.
     copy: Option<File>,
 }
 
@@ -167,7 +167,7 @@ impl ArchiveFile {
         }
     }
 
-    /// The file has no name, so an interrupted command leaves no secrets behind.
+    /// Wraps an unnamed temporary file. Because the file is unlinked, an interrupted command leaves no secrets on disk.
     fn temporary(copy: File, shown: &str) -> Self {
         Self {
             path: platform::path_of_open_file(&copy),
@@ -176,17 +176,17 @@ impl ArchiveFile {
         }
     }
 
-    /// The path to open for the next pass over the archive.
+    /// Rewinds the archive and returns the path to open for the next read.
     fn rewound_path(&self) -> &Path {
-        // On macOS, opening the path of an open file continues at that file's position. After an error here, the reader
-        // reports a damaged archive.
+        // On macOS, reopening an open file by path shares its offset, so rewind first. If rewinding fails, the reader
+        // reports a corrupt archive.
         if let Some(mut copy) = self.copy.as_ref() {
             let _ = copy.rewind();
         }
         &self.path
     }
 
-    /// The file that an argument names, or a copy of standard input.
+    /// Returns the archive for a path argument. For `-`, copies standard input to a temporary file.
     fn of_argument(file: &Path) -> Result<Self, CliFailure> {
         if file.as_os_str() != STANDARD_STREAM {
             return Ok(Self::at(file));
@@ -213,10 +213,10 @@ impl ArchiveFile {
     }
 }
 
-/// Prefix and suffix of file names that `save` chooses.
+/// Prefix and suffix of the file names that `save` generates.
 const GENERATED_NAME_PARTS: (&str, &str) = ("weft-", ".snap");
 
-/// Writes the archive to `<file>.unverified`, verifies it, and then renames it.
+/// Downloads a snapshot to a temporary `.unverified` file, verifies it, and then renames it to the final path.
 async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
     let is_stream = args.file.as_os_str() == STANDARD_STREAM;
     let folder = !is_stream && args.file.is_dir();
@@ -230,14 +230,15 @@ async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
         return save_to_output(&client, args.verify).await;
     }
     let file = if folder {
-        // Without colons, which cause problems in file names. The names sort by time.
+        // Replace colons, which cause problems in file names. The resulting names still sort chronologically.
         let now = rfc3339(SystemClock::new().wall()).replace([':', '.'], "-");
         args.file
             .join([GENERATED_NAME_PARTS.0, &now, GENERATED_NAME_PARTS.1].concat())
     } else {
         args.file.clone()
     };
-    // All downloads to a directory use the same temporary name, so interrupted ones are overwritten and do not pile up.
+    // Use a fixed temporary name within a directory, so that interrupted downloads are overwritten instead of
+    // accumulating.
     let aside = if folder {
         args.file.join("weft.unverified")
     } else {
@@ -262,7 +263,7 @@ async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
     )
 }
 
-/// Writes nothing before the whole archive is verified.
+/// Saves a snapshot to standard output. Nothing is written until the whole archive has been verified.
 async fn save_to_output(client: &AgentHttpClient, must_restore: bool) -> CliResult {
     if io::stdout().is_terminal() {
         return Err(CliFailure::usage(
@@ -275,7 +276,7 @@ async fn save_to_output(client: &AgentHttpClient, must_restore: bool) -> CliResu
     let archive = ArchiveFile::temporary(copy.try_clone().map_err(uncreated)?, shown);
     let meta = download(client, &archive, must_restore).await?;
     let mut out = io::stdout().lock();
-    // Unlike for other output, a closed pipe is an error: the backup is incomplete.
+    // Treat a closed pipe as an error here, because the backup would be incomplete.
     copy.rewind()
         .and_then(|()| io::copy(&mut copy, &mut out))
         .and_then(|_| io::Write::flush(&mut out))
@@ -284,7 +285,8 @@ async fn save_to_output(client: &AgentHttpClient, must_restore: bool) -> CliResu
     Ok(())
 }
 
-/// Writes a snapshot to `archive`, and verifies it. `must_restore`: also tests that it can be restored.
+/// Downloads a snapshot to `archive` and verifies it. If `must_restore` is set, also tests that the snapshot can be
+/// restored.
 async fn download(
     client: &AgentHttpClient,
     archive: &ArchiveFile,
@@ -302,7 +304,7 @@ async fn download(
     }
 }
 
-/// Keeps the `keep` newest archives with names chosen by `save`, and removes the others.
+/// Deletes all but the `keep` newest archives in `folder`. Only files with names generated by `save` are considered.
 fn remove_older(folder: &Path, keep: usize) -> Result<Vec<PathBuf>, CliFailure> {
     let unread = |error| failed("reading", folder, &error);
     let mut all = Vec::new();
@@ -360,7 +362,7 @@ fn verify(args: &SnapshotVerifyArgs) -> CliResult {
     output::table(&rows)
 }
 
-/// Like [`verify_archive`], and also builds the whole state as a server would.
+/// Like [`verify_archive`], but also restores the full state in memory, as a server would.
 fn verify_restorable_archive(
     archive: &ArchiveFile,
 ) -> Result<(ArchiveMeta, weft_catalog::RowCounts), CliFailure> {
@@ -371,7 +373,7 @@ fn verify_restorable_archive(
 async fn receive(archive: &ArchiveFile, body: &mut hyper::body::Incoming) -> CliResult {
     use tokio::io::AsyncWriteExt;
     let aside = &archive.shown;
-    // The archive contains secrets of the cluster and its users.
+    // Create the file with owner-only permissions, because the archive contains secrets.
     let mut out = tokio::fs::OpenOptions::from(platform::private_file())
         .write(true)
         .create(true)
@@ -402,7 +404,7 @@ async fn receive(archive: &ArchiveFile, body: &mut hyper::body::Incoming) -> Cli
 
 async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> CliResult {
     let archive = ArchiveFile::of_argument(file)?;
-    // Finds a damaged archive before anything is sent.
+    // Verify the archive first, so that a corrupt archive is never uploaded.
     verify_archive(&archive)?;
     let size = std::fs::metadata(archive.rewound_path())
         .map_err(|error| failed("reading", file, &error))?
@@ -436,7 +438,7 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
         .open(Method::PUT, "/v1/snapshot", &query, body)
         .await
         .map_err(with_import_hint)?;
-    // The response has no body unless something could not be restored.
+    // The response body is empty unless there are warnings about data that could not be restored.
     let answer = answer
         .collect()
         .await

@@ -3,7 +3,7 @@ use weft_base::ShellCommand;
 use super::*;
 
 #[test]
-fn the_command_tree_is_sound() {
+fn command_tree_passes_clap_debug_asserts() {
     command().debug_assert();
 }
 
@@ -13,7 +13,7 @@ fn parsed(line: &str) -> Result<TopLevelCommand, String> {
 }
 
 #[test]
-fn consuls_own_lines_are_understood() {
+fn valid_consul_command_lines_parse_and_invalid_lines_fail() {
     for line in [
         "weft agent -dev",
         "consul agent -dev -client 0.0.0.0 -log-level=err",
@@ -105,7 +105,7 @@ fn consuls_own_lines_are_understood() {
 }
 
 #[test]
-fn agent_flags_become_settings_in_order() {
+fn agent_flags_map_to_settings_in_command_line_order() {
     let line = "weft agent -config-dir=1 -config-file 2 -config-dir 3 -retry-join=a -retry-join b -http-port -1 -server=false -dev -encrypt -x";
     let Ok(TopLevelCommand::Agent(args)) = parsed(line) else {
         panic!("{line}")
@@ -127,7 +127,7 @@ fn agent_flags_become_settings_in_order() {
 }
 
 #[test]
-fn every_agent_flag_sets_a_known_key() {
+fn every_agent_flag_sets_known_config_key() {
     let argv = |extra: &[String]| {
         ["weft", "agent"]
             .iter()
@@ -158,7 +158,7 @@ fn every_agent_flag_sets_a_known_key() {
     }
 }
 
-/// The path of every command, without `weft`.
+/// Calls `visit` for every subcommand, passing its path without the leading `weft`.
 fn each_command(visit: &mut dyn FnMut(&clap::Command, &str)) {
     fn walk(command: &clap::Command, path: &str, visit: &mut dyn FnMut(&clap::Command, &str)) {
         for sub in command.get_subcommands() {
@@ -180,7 +180,7 @@ fn examples(command: &clap::Command) -> Vec<String> {
         .collect()
 }
 
-/// The words of each command in a shell line, without redirections.
+/// Splits a shell line into commands and their arguments, dropping redirections.
 fn simple_commands(line: &str) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     let mut words = Vec::new();
@@ -221,7 +221,7 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn lines_are_divided_as_a_shell_does() {
+fn shell_line_is_split_into_commands_and_arguments() {
     let divided = simple_commands(r#"echo 'a "b"' | weft x "$(weft y -z)" < in > out && weft w"#);
     let expected: [&[&str]; 4] = [
         &["echo", "a \"b\""],
@@ -233,7 +233,7 @@ fn lines_are_divided_as_a_shell_does() {
 }
 
 #[test]
-fn each_command_has_two_examples_and_all_are_understood() {
+fn every_command_has_at_least_two_valid_examples() {
     each_command(&mut |command, path| {
         let examples = examples(command);
         assert!(
@@ -258,7 +258,7 @@ fn each_command_has_two_examples_and_all_are_understood() {
 }
 
 #[test]
-fn usage_errors_are_json_if_weft_parses_the_line() {
+fn json_output_flag_is_detected_only_in_weft_arguments() {
     let wants = |line: &str| {
         let argv = line.split_whitespace().map(str::to_owned).collect();
         requested_style(&argv::normalize_flags(&built_command(), argv)) == OutputStyle::Json
@@ -283,7 +283,7 @@ fn usage_errors_are_json_if_weft_parses_the_line() {
 }
 
 #[test]
-fn each_command_supports_json() {
+fn commands_support_output_flag_with_known_exceptions() {
     let mut without = Vec::new();
     each_command(&mut |command, path| {
         let form = command
@@ -300,7 +300,7 @@ fn each_command_supports_json() {
 }
 
 #[test]
-fn a_flag_is_not_taken_for_a_missing_value() {
+fn flag_in_place_of_missing_value_is_rejected() {
     for line in [
         "weft kv put k -stale",
         "weft kv put k -flags=3",
@@ -329,7 +329,8 @@ fn a_flag_is_not_taken_for_a_missing_value() {
     }
 }
 
-/// The values of the arguments `ids`, after bash has split a suggested command and weft has parsed it.
+/// Runs a suggested command through bash and then through weft's parser, and returns the parsed values of the arguments
+/// `ids`.
 fn values_after_the_shell(suggested: &ShellCommand, ids: &[&str]) -> Vec<String> {
     let script = format!("weft() {{ printf '%s\\0' weft \"$@\"; }}\n{suggested}");
     let output = std::process::Command::new("bash")
@@ -354,7 +355,7 @@ fn values_after_the_shell(suggested: &ShellCommand, ids: &[&str]) -> Vec<String>
 }
 
 #[test]
-fn suggested_commands_pass_any_name_to_the_parser() {
+fn special_names_in_suggested_commands_survive_shell_and_parser() {
     for name in [
         "db",
         "-rfm",

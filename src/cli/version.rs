@@ -1,4 +1,4 @@
-//! `weft version`, and Consul's version output if the binary is called `consul`.
+//! `weft version`. Prints Consul-compatible output if the binary is invoked as `consul`.
 
 use serde_json::json;
 use weft_agent::CONSUL_VERSION;
@@ -23,16 +23,17 @@ pub(crate) fn run(args: VersionArgs, program: ProgramName) -> CliResult {
     }
 }
 
-/// Name under which the binary was called.
+/// Name under which the binary was invoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProgramName {
     Weft,
-    /// Scripts and test suites for Consul check its version first.
+    /// Invoked as `consul`. A Consul version is reported, because scripts and test suites written for Consul check the
+    /// version first.
     Consul,
 }
 
 impl ProgramName {
-    /// Determines the name from the first argument.
+    /// Determines the program name from `argv[0]`.
     pub(crate) fn of(argv: &[String]) -> Self {
         let path = argv.first().map(std::path::Path::new);
         match path.and_then(std::path::Path::file_name) {
@@ -45,7 +46,7 @@ impl ProgramName {
         match self {
             Self::Weft if REVISION.is_empty() => format!("weft v{WEFT_VERSION}\nRevision unknown"),
             Self::Weft => format!("weft v{WEFT_VERSION}\nRevision {REVISION}"),
-            // Tools parse the first line, older ones the last.
+            // Match Consul's output format. Current tools parse the first line, and older tools parse the last line.
             Self::Consul => format!(
                 "Consul v{CONSUL_VERSION}\nRevision weft-{WEFT_VERSION}\nProtocol 2 spoken by default, understands 2 to 3 (agent will automatically use protocol >2 when speaking to compatible agents)"
             ),

@@ -1,4 +1,5 @@
-//! The findings of `weft check` as users read them: each cause with its remedy, and its consequences below it.
+//! Formats the findings of `weft check`. Each root cause is printed with its suggested fix, followed by its
+//! consequences.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,10 @@ use weft_cli::status::OpenFinding;
 use weft_diagnostics::{CheckGroupReport, NodeFinding};
 use weft_explain::{CauseGroup, group_by_cause};
 
-/// Without `-v`: the causes that are shown for one check, and the consequences for one cause.
+/// Display limits without `-v`: the number of causes per check, and the number of consequences per cause.
 const CAUSES_SHOWN: usize = 10;
 const CONSEQUENCES_SHOWN: usize = 5;
-/// Nodes that are named for one finding.
+/// Maximum number of nodes listed by name for one finding.
 const NODES_SHOWN: usize = 3;
 
 pub(super) struct GroupedFindings {
@@ -44,7 +45,8 @@ impl GroupedFindings {
         Self { findings, groups }
     }
 
-    /// Number of causes that are failures, or that are warnings.
+    /// Returns the number of failures if `is_critical` is true, or the number of warnings otherwise. Only root causes
+    /// are counted.
     pub(super) fn count(&self, is_critical: bool) -> usize {
         self.groups
             .iter()
@@ -52,7 +54,7 @@ impl GroupedFindings {
             .count()
     }
 
-    /// The causes without their consequences.
+    /// Returns the root causes, without their consequences.
     pub(super) fn causes(&self) -> Vec<OpenFinding> {
         let cause = |group: &CauseGroup| {
             let found = &self.findings[group.cause];
@@ -143,7 +145,8 @@ impl GroupedFindings {
     }
 }
 
-/// The text of a finding, after the nodes that report it unless it names its node itself.
+/// Formats a finding, prefixed with the nodes that reported it. The prefix is omitted if the message already includes
+/// the node name.
 fn headline(NodeFinding { finding, nodes }: &NodeFinding) -> String {
     let detail = &finding.detail;
     let node = finding
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_is_the_first_line_and_the_only_failure() {
+    fn root_cause_is_listed_first_and_counted_as_single_failure() {
         let list = GroupedFindings::new([
             found("warning", "agent.secrets", "secrets are not sealed", None),
             found("critical", "calls.failing", "calls to db fail", None),

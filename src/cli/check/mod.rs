@@ -1,7 +1,8 @@
-//! `weft check`: finds problems of an agent, its servers and its mesh, and suggests remedies.
+//! `weft check`: diagnoses problems with an agent, its servers and its mesh, and suggests fixes. The command is
+//! read-only.
 //!
-//! Owns: arguments, output and exit code, and the checks before an agent starts ([`preflight`]).
-//! Never: changes anything. The checks of a running agent are in [`weft_diagnostics`].
+//! This module handles the arguments, output and exit code. The checks that run before an agent starts are in
+//! [`preflight`], and the checks for a running agent are in [`weft_diagnostics`].
 
 mod finding_list;
 mod preflight;
@@ -58,16 +59,16 @@ pub(crate) struct HealthCheckArgs {
     client: ClientArgs,
 }
 
-/// Heading of the checks of `-pre`.
+/// Heading shown above the `-pre` checks.
 const PREFLIGHT_HEADING: &str = "Before starting an agent on this machine";
 
-/// Pause before failing checks are repeated.
+/// Delay before failing checks are retried.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which failing checks are repeated without `-wait`: a cluster that has just formed, or elects a leader, is
-/// not broken.
+/// Minimum time to retry failing checks, even without `-wait`. This avoids false alarms while a cluster is forming or
+/// electing a leader.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// The agent that the command line names.
+/// The agent selected on the command line.
 struct QueriedAgent(AgentHttpClient);
 
 #[async_trait]
@@ -116,13 +117,13 @@ pub(crate) fn run(args: HealthCheckArgs) -> CliResult {
     })
 }
 
-/// The causes that all checks find, failures first; for `weft status`.
+/// Runs all checks and returns the root causes, failures first. Used by `weft status`.
 pub(super) async fn open_findings(client: &AgentHttpClient) -> Vec<OpenFinding> {
     let reports = run_until_settled(client, &|_| true, Duration::ZERO).await;
     finding_list::GroupedFindings::of(&reports).causes()
 }
 
-/// Runs the checks, and repeats them while any fails, for `wait` or for [`SETTLE_TIME`].
+/// Runs the checks, retrying while any check fails. Gives up after `wait` or [`SETTLE_TIME`], whichever is longer.
 async fn run_until_settled(
     client: &AgentHttpClient,
     is_wanted: &(dyn Fn(&str) -> bool + Sync),
@@ -134,7 +135,7 @@ async fn run_until_settled(
         let reports = weft_diagnostics::run_checks(&agent, &clock, is_wanted).await;
         let give_up_at = match report::first_failure(&reports) {
             None => return reports,
-            // If there is no agent, nothing changes soon.
+            // Skip the settle time if the agent is unreachable, because that is unlikely to resolve within seconds.
             Some(AGENT_ANSWERS) => wait,
             Some(_) => wait.max(SETTLE_TIME),
         };
@@ -145,7 +146,8 @@ async fn run_until_settled(
     }
 }
 
-/// The checks of a running agent, and those of `-pre`.
+/// Returns the check descriptions. `running` includes the checks for a running agent, and `before` includes the `-pre`
+/// checks.
 fn descriptions(before: bool, running: bool) -> Vec<CheckDescription> {
     let of_running = weft_diagnostics::check_descriptions().filter(|_| running);
     let of_before = preflight::CHECKS.iter().filter(|_| before);
@@ -173,13 +175,13 @@ fn print_reports(
     match tally.failed {
         0 if is_json => Ok(()),
         0 => output::line(tally.summary()),
-        // The JSON output contains everything that a program needs.
+        // Exit without an error message, because the JSON output already describes the failures.
         _ if is_json => Err(CliFailure::exit_with(CliExit::Negative as u8)),
         _ => Err(CliFailure::new(CliExit::Negative, tally.summary())),
     }
 }
 
-/// Lists checks. The guide's page is generated from this output.
+/// Prints the list of checks. The check reference in the user guide is generated from this output.
 fn list<'a>(format: OutputFormat, checks: impl Iterator<Item = &'a CheckDescription>) -> CliResult {
     if format == OutputFormat::Json {
         let row = |check: &CheckDescription| json!({"ID": check.id, "Group": check.group, "What": check.condition, "Hint": check.hint});

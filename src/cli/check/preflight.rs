@@ -1,7 +1,7 @@
 //! `weft check -pre`: checks whether an agent can start on this machine.
 //!
-//! Owns: reading the configuration as an agent does, and testing its ports, directories and addresses.
-//! Never: leaves anything behind; ports are released, and the test file is removed.
+//! Loads the configuration in the same way as an agent, and tests the configured ports, directories and join addresses.
+//! The tests have no lasting side effects: ports are released and the probe file is removed.
 
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -12,25 +12,25 @@ use weft_config::runtime::{BootstrapSetting, ListenAddr};
 use weft_config::{AgentConfigProblem, ConfigSources, RuntimeConfig};
 use weft_diagnostics::{CheckResult, CheckVerdict, DiagnosticCheck, pass_if_empty};
 
-/// Configuration directory of the packages.
+/// Configuration directory used by the OS packages.
 const CONFIG_DIR: &str = "/etc/weft.d";
-/// Configuration that is checked if there is none.
+/// Fallback configuration, used when no configuration files are found.
 const NO_CONFIG: &str = "data_dir = \"/var/lib/weft\" bind_addr = \"127.0.0.1\"";
 /// Gossip port for addresses in `retry_join` without a port.
 const SERF_PORT: u16 = 8301;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum free space for the data directory.
 const DISK_MIN_BYTES: u64 = 1 << 30;
-/// Minimum limit of open files. Every connection of an agent, a blocking query or a proxy is one.
+/// Minimum open file limit. Every agent connection, blocking query and proxied connection uses a file descriptor.
 const FILES_MIN: u64 = 4_096;
 
-/// A test, described by its failure, and the error if it failed.
+/// Result of a preflight test: the message to show on failure, and the error if the test failed.
 type PreflightTest = (String, Option<String>);
 
 /// Facts about this machine and its configuration.
 #[derive(Clone, Default)]
 pub(super) struct PreflightFacts {
-    /// Problems of the configuration; `None` if there is none.
+    /// Result of loading the configuration, or `None` if no configuration was found.
     pub(super) config: Option<Result<(), String>>,
     pub(super) duplicate_keys: Vec<String>,
     pub(super) exposed: Vec<String>,
@@ -38,12 +38,12 @@ pub(super) struct PreflightFacts {
     pub(super) data_dir: Option<PreflightTest>,
     /// Free space of `data_dir` in bytes.
     pub(super) free_bytes: Option<u64>,
-    /// Limit of open files per process; `None` without a limit.
+    /// Per-process open file limit, or `None` if unlimited.
     pub(super) files_max: Option<u64>,
     pub(super) joins: Vec<PreflightTest>,
-    /// A cloud is to name addresses, too. It is not called here.
+    /// True if `retry_join` also uses cloud auto-join. The cloud provider is not queried by this check.
     pub(super) joins_by_cloud: bool,
-    /// This server waits for others to form a new cluster, so they may not be running yet.
+    /// True if this server is bootstrapping a new cluster, in which case the other servers may not be running yet.
     pub(super) forms_cluster: bool,
 }
 
@@ -128,7 +128,7 @@ fn failures(tried: &[PreflightTest]) -> Vec<String> {
     failed.collect()
 }
 
-/// A single address that answers is enough to join.
+/// Evaluates the `pre.join` check. One reachable address is enough to join a cluster.
 fn join(facts: &PreflightFacts) -> CheckResult {
     if facts.joins.is_empty() {
         return Err(CheckVerdict::skipped(if facts.joins_by_cloud {
@@ -146,7 +146,7 @@ fn join(facts: &PreflightFacts) -> CheckResult {
 }
 
 impl PreflightFacts {
-    /// Fails with the `wrong` items; skipped if the configuration is invalid.
+    /// Fails the check if `wrong` is not empty. Skips the check if the configuration is invalid.
     fn fail_if_any(&self, wrong: &[String]) -> CheckResult {
         match self.config {
             Some(Err(_)) => Err(CheckVerdict::skipped("the configuration is invalid")),
@@ -232,9 +232,9 @@ fn ports(config: &RuntimeConfig) -> Vec<PreflightTest> {
         .collect()
 }
 
-/// The nearest existing parent directory; the agent creates the missing ones.
+/// Returns `path` or its nearest existing ancestor directory. The agent creates any missing directories itself.
 fn nearest_existing_dir(path: &Path) -> Option<&Path> {
-    // The last ancestor of a relative path is the empty path.
+    // The last ancestor of a relative path is the empty path, so treat that as the current directory.
     let here = Path::new(".");
     path.ancestors()
         .map(|path| if path == Path::new("") { here } else { path })
@@ -259,7 +259,7 @@ fn free_bytes(path: &Path) -> Option<u64> {
     Some(space.available_bytes)
 }
 
-/// Connects to an address of `retry_join`: `host`, `host:port` or `[v6]:port`.
+/// Connects to a `retry_join` address of the form `host`, `host:port` or `[v6]:port`.
 fn try_connect(at: &str) -> Result<(), String> {
     let is_whole = at.parse::<SocketAddr>().is_ok() || (at.matches(':').count() == 1);
     let bare = at.trim_start_matches('[').trim_end_matches(']');

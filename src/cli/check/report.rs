@@ -1,16 +1,14 @@
-//! Output of `weft check`.
-//!
-//! Owns: what users and programs see of the reports, and the summary.
+//! Text and JSON output of `weft check`, including the summary line.
 
 use serde_json::{Value, json};
 use weft_diagnostics::{CheckGroupReport, CheckOutcome, CheckVerdict};
 
 use super::finding_list::GroupedFindings;
 
-/// Number of checks, and of the causes that they have found.
+/// Counts of evaluated checks, failures and warnings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CheckTally {
-    /// Without the skipped ones.
+    /// Number of checks that ran, excluding skipped checks.
     evaluated: usize,
     pub(super) failed: usize,
     warnings: usize,
@@ -28,7 +26,7 @@ impl CheckTally {
         }
     }
 
-    /// The last line of the output.
+    /// Returns the summary line printed at the end of the output.
     pub(super) fn summary(self) -> String {
         let checks = match self.evaluated {
             1 => "1 check".to_owned(),
@@ -48,7 +46,7 @@ impl CheckTally {
     }
 }
 
-/// Id of the first check that failed.
+/// Returns the ID of the first failed check.
 pub(super) fn first_failure(reports: &[CheckGroupReport]) -> Option<&'static str> {
     let failure = outcomes(reports).find(|outcome| is_failure(outcome));
     failure.map(|outcome| outcome.id)
@@ -66,7 +64,8 @@ fn is_warning(outcome: &CheckOutcome) -> bool {
     matches!(outcome.verdict, CheckVerdict::Warning(_))
 }
 
-/// The problems with their remedies, failures first. With `is_verbose`, the checks that passed follow.
+/// Formats the problems and their suggested fixes, failures first. If `is_verbose` is set, also lists the checks that
+/// passed.
 pub(super) fn text(reports: &[CheckGroupReport], is_verbose: bool) -> String {
     let mut lines = GroupedFindings::of(reports).lines(is_verbose);
     if is_verbose {
@@ -76,7 +75,7 @@ pub(super) fn text(reports: &[CheckGroupReport], is_verbose: bool) -> String {
     lines.join("\n")
 }
 
-/// The checks of a group that passed, below its heading.
+/// Formats a group's heading followed by its passing checks.
 fn passed_lines(report: &CheckGroupReport) -> Vec<String> {
     let passed = report.outcomes.iter().filter_map(|outcome| {
         let CheckVerdict::Passed(detail) = &outcome.verdict else {
@@ -95,7 +94,7 @@ fn passed_lines(report: &CheckGroupReport) -> Vec<String> {
     lines
 }
 
-/// The output for programs: also what passed or was skipped.
+/// Builds the JSON output, which also includes passed and skipped checks.
 pub(super) fn as_json(reports: &[CheckGroupReport]) -> Value {
     let [failed, warnings] = [is_failure, is_warning].map(|is_counted| {
         outcomes(reports)
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_come_first_and_the_worst_of_them_at_the_top() {
+    fn report_lists_failures_before_warnings() {
         let two = vec!["db is down".to_owned(), "web is down".to_owned()];
         let reports = [
             report(
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_is_a_sentence() {
+    fn summary_line_pluralizes_counts() {
         for (evaluated, failed, warnings, expected) in [
             (62, 0, 1, "62 checks, nothing has failed, 1 warning."),
             (1, 0, 0, "1 check, nothing has failed."),

@@ -1,9 +1,9 @@
-//! Each fault of a machine makes exactly the intended check of `-pre` fail.
+//! Tests that each simulated fault triggers exactly the corresponding `-pre` check.
 
 use super::preflight;
 
 #[test]
-fn each_fault_of_a_start_is_named_by_its_check() {
+fn each_preflight_fault_triggers_only_matching_check() {
     type Fault = (&'static str, fn(&mut preflight::PreflightFacts));
     let well = preflight::PreflightFacts {
         config: Some(Ok(())),

@@ -1,8 +1,10 @@
 //! Blocking queries that keep the proxy's data up to date.
 //!
-//! Owns: one task per topic, with its current index or hash. Works with every agent that has Consul's API.
-//! Never: interprets the responses.
-//! Source: Consul HTTP API, "Blocking queries". Before Consul 1.9, the match of intentions does not support them.
+//! Runs one task per topic, which tracks the topic's current index or hash. Works with any agent that implements
+//! Consul's API. Responses are passed on without being interpreted.
+//!
+//! See Consul HTTP API, "Blocking queries". Before Consul 1.9, the intention match endpoint does not support blocking
+//! queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,44 +22,45 @@ use weft_config::watch::QUERY_TIMEOUT;
 
 /// Maximum wait time of a blocking query.
 const WAIT: &str = "5m";
-/// Pauses between retries while the agent does not answer.
+/// Backoff between retries while the agent is unreachable.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
-/// Interval for data that does not support blocking queries.
+/// Polling interval for endpoints that do not support blocking queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of updates that wait to be processed.
+/// Capacity of the update channel.
 const UPDATES_WAITING_MAX: usize = 64;
 
-/// Data that the proxy needs.
+/// A piece of data that the proxy watches on the agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FeedTopic {
-    /// The whole plan of this proxy, which only agents of weft have.
+    /// The fully compiled configuration of the given proxy. Only weft agents provide it.
     Plan(String),
-    /// Registration of this proxy.
+    /// Registration of the given proxy.
     Registration(String),
     /// Root certificates of the mesh.
     Roots,
-    /// Leaf certificate of this service.
+    /// Leaf certificate of the given service.
     Leaf(String),
-    /// Intentions for callers of this service.
+    /// Intentions that have the given service as their destination.
     Intentions(String),
-    /// The agent's services beside this one that match this filter: the application behind the proxy.
+    /// Local services in the given service's namespace that match the filter. Used to find the application behind the
+    /// proxy.
     Application(String, String),
-    /// Proxies of this upstream service.
+    /// Proxy endpoints of the given upstream service.
     Endpoints(String),
-    /// Instances of this upstream service, which have its named ports.
+    /// Instances of the given upstream service, used to look up its named ports.
     Instances(String),
-    /// Discovery chain of this upstream service.
+    /// Discovery chain of the given upstream service.
     Chain(String),
 }
 
-/// A response that differs from the previous one.
+/// A changed response for a topic.
 pub(super) struct FeedUpdate {
     pub(super) topic: FeedTopic,
     pub(super) answer: Value,
     pub(super) index: u64,
 }
 
-/// The running queries.
+/// The set of running watch tasks, one per topic.
 pub(super) struct AgentFeed {
     client: Arc<AgentHttpClient>,
     updates: mpsc::Sender<FeedUpdate>,
@@ -75,7 +78,7 @@ impl AgentFeed {
         (feed, updates)
     }
 
-    /// Follows exactly these topics.
+    /// Sets the watched topics, starting tasks for new topics and aborting the tasks of removed topics.
     pub(super) fn follow_topic(&mut self, topics: impl IntoIterator<Item = FeedTopic>) {
         let mut before = std::mem::take(&mut self.tasks);
         for topic in topics {
@@ -91,20 +94,21 @@ impl AgentFeed {
         }
     }
 
-    /// Whether the topic is still followed: an update may arrive after it was dropped.
+    /// Returns `true` if `topic` is still being watched. A queued update may arrive after its topic was removed.
     pub(super) fn follows(&self, topic: &FeedTopic) -> bool {
         self.tasks.contains_key(topic)
     }
 }
 
-/// Position at which the next query continues.
+/// The index or hash from which the next blocking query resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum FeedPosition {
     #[default]
     Start,
     Index(u64),
     Hash(String),
-    /// The topic does not support blocking queries. They are made for all intentions instead, at this index.
+    /// The topic does not support blocking queries, so the task blocks on the full intention list at this index
+    /// instead.
     IntentionsIndex(u64),
 }
 
@@ -125,7 +129,7 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                     FeedPosition::Index(index) => index,
                     _ => 0,
                 };
-                // A lower index means that the state was reset: start again.
+                // If the index decreased, the server state was reset, so restart from the beginning.
                 at = match (&at, next) {
                     (FeedPosition::Index(before), FeedPosition::Index(now)) if now < *before => {
                         FeedPosition::Start
@@ -151,8 +155,8 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                     tracing::warn!(topic = ?topic, error = %text, "the agent does not answer; the proxy keeps its current configuration");
                     last_error = text;
                 }
-                // The agent may have been restarted with a different state.
-                // With the hash of its plan, the proxy gets no older one.
+                // Reset the position, because the agent may have restarted with different state. Keep the hash for a
+                // plan, so that the proxy is not sent an older plan.
                 if !matches!(topic, FeedTopic::Plan(_)) {
                     at = FeedPosition::Start;
                     last = None;
@@ -169,7 +173,7 @@ async fn next_response(
     at: &FeedPosition,
 ) -> Result<(Value, FeedPosition), CliFailure> {
     if matches!(topic, FeedTopic::Application(..)) {
-        // The list of an agent's services does not support blocking queries.
+        // Poll, because the agent's service list does not support blocking queries.
         if *at != FeedPosition::Start {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -185,7 +189,8 @@ async fn next_response(
     Ok((answer.json()?, next))
 }
 
-/// Waits for a change of any intention if the agent supports that, and otherwise for a fixed time.
+/// Blocks until any intention changes. If the agent does not support blocking on intentions, sleeps for the polling
+/// interval instead.
 async fn wait_for_intentions(client: &AgentHttpClient, index: u64) -> Result<u64, CliFailure> {
     let index = index.to_string();
     let mut query = vec![("index", index.as_str()), ("wait", WAIT)];
@@ -246,7 +251,7 @@ fn header<'a>(answer: &'a AgentResponse, name: &str) -> Option<&'a str> {
 }
 
 impl FeedTopic {
-    /// The key of the service or proxy in whose namespace the data is.
+    /// Returns the key of the service or proxy that determines the topic's namespace.
     fn key(&self) -> &str {
         match self {
             Self::Roots => "",

@@ -1,8 +1,10 @@
-//! `weft connect envoy` for the sidecar of a service: prints the configuration of an Envoy, starts that Envoy, or runs
-//! weft's own proxy.
+//! `weft connect envoy` for a sidecar: prints an Envoy bootstrap configuration, starts Envoy, or runs weft's built-in
+//! proxy.
 //!
-//! Owns: the flags that concern Envoy, which are Consul's. Never: configures an Envoy beyond its start; the agent does.
-//! Source: Consul docs, "Commands: Connect Envoy".
+//! The Envoy flags match Consul's. This command provides only the bootstrap configuration. The agent configures Envoy
+//! after startup.
+//!
+//! See Consul docs, "Commands: Connect Envoy".
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,12 +26,13 @@ use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget, GrpcTrust};
 use super::envoy_settings;
 use super::proxy::{self, ConnectProxyArgs};
 
-/// Address of Envoy's admin API by default, as in Consul.
+/// Default address of Envoy's admin API, as in Consul.
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 19_000);
-/// The agent's gRPC ports by convention, with their names in `/v1/agent/self`.
+/// Conventional gRPC ports of the agent, each with its field name in `/v1/agent/self`.
 const USUAL_PORT: (&str, u16) = ("Plaintext", 8502);
 const USUAL_TLS_PORT: (&str, u16) = ("TLS", 8503);
-/// Arguments with which a user wants hot restarts. They need shared memory, so Envoy starts without them otherwise.
+/// Envoy arguments that imply hot restart. Hot restart needs shared memory, so it is disabled unless one of these
+/// arguments is given.
 const HOT_RESTART: [&str; 4] = [
     "--restart-epoch",
     "--hot-restart-version",
@@ -37,7 +40,7 @@ const HOT_RESTART: [&str; 4] = [
     "--parent-shutdown-time-s",
 ];
 
-/// Flags for an Envoy.
+/// Envoy-related flags.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Envoy")]
 pub(super) struct EnvoySidecarArgs {
@@ -74,12 +77,12 @@ pub(super) struct EnvoySidecarArgs {
 }
 
 impl EnvoySidecarArgs {
-    /// Whether the command is about an Envoy, not about weft's own proxy.
+    /// Returns `true` if the flags select Envoy rather than weft's built-in proxy.
     pub(super) const fn has_envoy(&self) -> bool {
         self.bootstrap || self.envoy_binary.is_some()
     }
 
-    /// Names of the flags that concern only Envoy, with whether they were given.
+    /// Returns the name of each Envoy-only flag and whether the flag was given.
     pub(super) fn given(&self) -> [(&'static str, bool); 8] {
         [
             ("-envoy-binary", self.envoy_binary.is_some()),
@@ -103,7 +106,7 @@ impl EnvoySidecarArgs {
     }
 }
 
-/// Runs the sidecar of a service. `arguments`: for Envoy.
+/// Runs the sidecar of a service. `arguments` are passed through to Envoy.
 pub(super) fn run(
     args: &EnvoySidecarArgs,
     proxy_id: Option<String>,
@@ -128,8 +131,8 @@ pub(super) fn run(
     })
 }
 
-/// Prints the configuration of an Envoy for the registered proxy or gateway `id`, or replaces this process by that Envoy.
-/// `ready`: the default address of /ready; a flag overrides it.
+/// Prints the Envoy bootstrap configuration for the registered proxy or gateway `id`, or replaces this process with
+/// Envoy. `ready` is the default address of the `/ready` endpoint, which a flag can override.
 pub(super) async fn run_envoy(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
@@ -208,7 +211,7 @@ async fn configuration(
     Ok(json)
 }
 
-/// `Config` of `proxy-defaults`, which every token may read.
+/// Fetches the `Config` map of the `proxy-defaults` entry, which any token can read.
 async fn central_config(client: &AgentHttpClient) -> Result<Map<String, Value>, CliFailure> {
     let answer = client
         .send(
@@ -228,7 +231,8 @@ async fn central_config(client: &AgentHttpClient) -> Result<Map<String, Value>, 
     }
 }
 
-/// Where Envoy reaches the agent: as configured, or at the port that the agent reports.
+/// Returns the gRPC address that Envoy uses to reach the agent. Uses the configured address, falling back to the port
+/// that the agent reports.
 async fn agent_address(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
@@ -238,7 +242,8 @@ async fn agent_address(
         return GrpcTarget::parse(&address, roots);
     }
     if client.is_behind_reverse_proxy() {
-        // The same port of the reverse proxy's host could belong to another cluster, which would get the token.
+        // Do not guess the address. The same port on the reverse proxy's host could belong to another cluster, which
+        // would then receive the token.
         let text = "the agent's HTTP address has a path, so its gRPC address is unknown";
         return Err(CliFailure::usage(text).hint("set -grpc-addr or CONSUL_GRPC_ADDR"));
     }
@@ -262,7 +267,7 @@ async fn agent_address(
     }
 }
 
-/// What verifies the agent's certificate; `None`: no CA is configured.
+/// Returns the CAs that Envoy uses to verify the agent's certificate, or `None` if no CA is configured.
 fn agent_trust(args: &EnvoySidecarArgs) -> Result<Option<GrpcTrust>, CliFailure> {
     let file = args.grpc_ca_file.clone();
     let file = file.or_else(|| variable("GRPC_CACERT").map(PathBuf::from));
@@ -299,7 +304,7 @@ fn agent_trust(args: &EnvoySidecarArgs) -> Result<Option<GrpcTrust>, CliFailure>
         }
         return Ok(Some(GrpcTrust::AgentFile(path.display().to_string())));
     }
-    // A directory of CAs often has their keys, too.
+    // Keep only certificates, because a CA directory often contains private keys too.
     texts.retain(|text| text.contains("BEGIN CERTIFICATE"));
     Ok((!texts.is_empty()).then(|| GrpcTrust::Roots(texts.join("\n"))))
 }
@@ -308,7 +313,7 @@ fn unreadable(path: &Path, error: &impl std::fmt::Display) -> CliFailure {
     CliFailure::usage(format!("cannot read {}: {error}", path.display()))
 }
 
-/// An environment variable with weft's or Consul's prefix.
+/// Reads the environment variable `WEFT_<name>`, falling back to `CONSUL_<name>`.
 fn variable(name: &str) -> Option<String> {
     let found = ["WEFT_", "CONSUL_"].into_iter();
     let mut found = found.filter_map(|prefix| std::env::var_os(format!("{prefix}{name}")));
@@ -316,7 +321,8 @@ fn variable(name: &str) -> Option<String> {
     Some(value.to_string_lossy().into_owned())
 }
 
-/// The gRPC ports that the agent reports. The token of a service may not read them: then the usual one, as in Consul.
+/// Returns the gRPC ports that the agent reports. If the token lacks permission to read them, falls back to the
+/// conventional port, as Consul does.
 async fn grpc_ports(client: &AgentHttpClient, has_tls: bool) -> Result<Value, CliFailure> {
     let about = client.send(Method::GET, "/v1/agent/self", &[], Bytes::new());
     let about = about.await?;
@@ -341,7 +347,8 @@ fn admin_address(text: &str) -> Result<SocketAddr, CliFailure> {
     })
 }
 
-/// Replaces this process by Envoy. Returns only if that fails. The configuration has a token, so it is never in a file.
+/// Replaces this process with Envoy, and returns only on failure. The configuration contains a token, so it is passed
+/// through an anonymous file that has no name on disk.
 fn start(program: &Path, configuration: &Value, arguments: &[String]) -> CliFailure {
     let failed = |error: std::io::Error| {
         let text = format!("cannot start {}: {error}", program.display());

@@ -1,7 +1,7 @@
-//! The first configuration of an Envoy: who it is, and where it gets everything else.
+//! Builds Envoy's bootstrap JSON, which contains the proxy's identity and the address of the agent that serves the
+//! remaining configuration. This module does not contact the agent.
 //!
-//! Owns: the JSON. Never: calls an agent.
-//! Source: Envoy docs, "Bootstrap"; Consul docs, "Commands: Connect Envoy".
+//! See Envoy docs, "Bootstrap", and Consul docs, "Commands: Connect Envoy".
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -10,30 +10,31 @@ use weft_agent::ENVOY_CA_SECRET;
 use weft_base::address::{AddressScheme, HttpAddress};
 use weft_cli::failure::CliFailure;
 
-/// Name of the cluster with the agent, as in Consul.
+/// Name of the Envoy cluster that points to the agent, as in Consul.
 const AGENT: &str = "local_agent";
 
-/// What an Envoy has to know before it connects to the agent.
+/// The settings that Envoy needs before it connects to the agent.
 pub(super) struct EnvoyBootstrap<'a> {
-    /// Key of the proxy's registration. An older agent, which ignores `namespace`, has no such proxy.
+    /// Namespace-qualified ID of the proxy. An older agent that ignores `namespace` therefore finds no proxy instead of
+    /// the wrong proxy.
     pub(super) proxy_id: &'a str,
     pub(super) namespace: &'a str,
     /// Name of the service that the proxy represents.
     pub(super) service: &'a str,
     pub(super) agent: &'a GrpcTarget,
-    /// Secret of the ACL token; empty: none.
+    /// ACL token secret, or an empty string if there is no token.
     pub(super) token: &'a str,
     /// Address of Envoy's admin API.
     pub(super) admin: SocketAddr,
-    /// Log of Envoy's own API; `None`: no log.
+    /// Path of the access log for Envoy's admin API. `None` disables the log.
     pub(super) admin_log: Option<&'a str>,
 }
 
-/// Where the agent accepts Envoys.
+/// The agent's gRPC endpoint, to which Envoy connects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GrpcTarget {
     pub(super) address: GrpcTargetAddress,
-    /// `None`: without TLS.
+    /// CAs used to verify the agent, or `None` for a plaintext connection.
     pub(super) tls: Option<GrpcTrust>,
 }
 
@@ -44,12 +45,12 @@ pub(super) enum GrpcTargetAddress {
     Unix(String),
 }
 
-/// What verifies the agent's certificate.
+/// Source of the CAs that verify the agent's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum GrpcTrust {
-    /// PEM of the CAs.
+    /// PEM-encoded CA certificates.
     Roots(String),
-    /// Absolute path of the file in which the agent keeps its CAs. Envoy reads it again when it changes.
+    /// Absolute path of the CA file that the agent maintains. Envoy reloads the file when it changes.
     AgentFile(String),
 }
 
@@ -68,12 +69,14 @@ impl GrpcTrust {
 }
 
 impl GrpcTarget {
-    /// Parses `host:port`, `http://…`, `https://…` or `unix:///path`. With `roots`, the agent is called with TLS.
+    /// Parses `host:port`, `http://…`, `https://…` or `unix:///path`. If `roots` is set, TLS is used unless the scheme
+    /// is `http`.
     pub(super) fn parse(text: &str, roots: Option<GrpcTrust>) -> Result<Self, CliFailure> {
         if let Some(path) = text.strip_prefix("unix://") {
             return Ok(Self {
                 address: GrpcTargetAddress::Unix(path.to_owned()),
-                // Nomad's socket passes the bytes on to the agent's port.
+                // TLS may apply to a Unix socket too, because Nomad's socket forwards the raw bytes to the agent's
+                // port.
                 tls: roots,
             });
         }
@@ -90,7 +93,8 @@ impl GrpcTarget {
             .scheme
             .map_or(roots.is_some(), |scheme| scheme == AddressScheme::Https);
         let address = match parsed.host.as_str() {
-            // The name can stand for an address at which the agent does not listen.
+            // Use 127.0.0.1 explicitly, because `localhost` may resolve to an address on which the agent does not
+            // listen.
             "" | "localhost" => GrpcTargetAddress::Ip((Ipv4Addr::LOCALHOST, port).into()),
             host => match host.parse::<IpAddr>() {
                 Ok(ip) => GrpcTargetAddress::Ip(SocketAddr::new(ip, port)),
@@ -101,7 +105,8 @@ impl GrpcTarget {
             },
         };
         if is_secure && roots.is_none() {
-            // Envoy has no default: it would send its token to anybody, and accept keys and routes from there.
+            // Envoy has no default trust store. Without a CA, it would send its token to any server and accept keys and
+            // routes from that server.
             let failure =
                 CliFailure::usage(format!("Envoy needs a CA to verify the agent at {text}"));
             return Err(
@@ -191,7 +196,7 @@ impl EnvoyBootstrap<'_> {
                 },
             },
             "static_resources": {"clusters": [self.agent.cluster()]},
-            // Patterns of intentions and routes can be larger than Envoy allows by default.
+            // Raise the regex size limit, because patterns in intentions and routes can exceed Envoy's default.
             "layered_runtime": {"layers": [{
                 "name": "base",
                 "static_layer": {"re2.max_program_size.error_level": 1_048_576},
@@ -205,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_agents_address_has_the_forms_of_consuls_flag() {
+    fn grpc_address_accepts_same_formats_as_consul() {
         let ip = |text: &str| GrpcTargetAddress::Ip(text.parse().unwrap());
         for (text, roots, address, has_tls) in [
             ("127.0.0.1:8502", None, ip("127.0.0.1:8502"), false),
@@ -256,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_is_sent_only_if_there_is_one() {
+    fn token_metadata_is_omitted_when_token_is_empty() {
         let agent = GrpcTarget::parse("127.0.0.1:8502", None).unwrap();
         let bootstrap = |token| {
             let bootstrap = EnvoyBootstrap {

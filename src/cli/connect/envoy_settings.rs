@@ -1,7 +1,7 @@
-//! The `envoy_*` keys of a proxy's `Config` that belong into Envoy's bootstrap configuration: metrics, tracing, and further
-//! clusters and listeners.
+//! Applies the `envoy_*` keys of a proxy's `Config` to Envoy's bootstrap configuration: metrics, tracing, and
+//! additional clusters and listeners.
 //!
-//! Source: Consul docs, "Envoy proxy configuration", "Bootstrap configuration".
+//! See Consul docs, "Envoy proxy configuration", "Bootstrap configuration".
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use weft_cli::failure::CliFailure;
 use weft_proto::service_name::ServiceName;
 
-/// Name of the cluster with Envoy's own API, as in Consul.
+/// Name of the Envoy cluster that points to Envoy's admin API, as in Consul.
 const ADMIN: &str = "self_admin";
 const TYPES: &str = "type.googleapis.com/envoy";
 
@@ -29,7 +29,7 @@ pub(super) fn apply(
         let failure = CliFailure::usage("weft does not fill the template envoy_bootstrap_json_tpl");
         return Err(failure.hint("remove it, and edit the output of -bootstrap"));
     }
-    // Several objects stand side by side, separated by commas.
+    // These settings hold comma-separated JSON objects, so wrap them in brackets to parse them as an array.
     let objects = |key: &str| -> Result<Vec<Value>, CliFailure> {
         serde_json::from_str(&format!("[{}]", text(key).unwrap_or_default()))
             .map_err(|why| invalid(key, &format!("it is not JSON: {why}")))
@@ -99,7 +99,8 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Tags of all metrics: those of `envoy_stats_tags`, and Consul's for the service.
+/// Builds Envoy's `stats_config`. All metrics are tagged with `envoy_stats_tags` and with Consul's standard service
+/// tags.
 fn stats_config(config: &Map<String, Value>, service: ServiceName<'_>) -> Value {
     let written = config
         .get("envoy_stats_tags")
@@ -122,7 +123,8 @@ fn stats_config(config: &Map<String, Value>, service: ServiceName<'_>) -> Value 
     json!({"stats_tags": tags, "use_all_default_tags": true})
 }
 
-/// `udp://IP:PORT`, `unix://PATH`, or `$NAME` for an environment variable with one of these.
+/// Parses a stats sink address: `udp://IP:PORT`, `unix://PATH`, or `$NAME` to read the address from an environment
+/// variable.
 fn sink_address(key: &str, url: &str) -> Result<Value, CliFailure> {
     let variable = |name: &str| {
         std::env::var(name)
@@ -152,7 +154,7 @@ fn socket(key: &str, text: &str) -> Result<Value, CliFailure> {
     )
 }
 
-/// A port at which one path of Envoy's own API is open to others.
+/// Builds a listener that exposes a single route of Envoy's admin API.
 fn admin_listener(name: &str, address: &Value, route: &Value) -> Value {
     let manager = json!({
         "@type": format!("{TYPES}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"),

@@ -1,7 +1,7 @@
-//! Flags of `weft connect proxy` that describe a proxy without a registration.
+//! Parses the `weft connect proxy` flags that define an unregistered proxy, including addresses and upstreams. This
+//! module does not contact the agent.
 //!
-//! Owns: the syntax of addresses and upstreams. Never: calls an agent.
-//! Source: Consul docs, "Commands: Connect Proxy".
+//! See Consul docs, "Commands: Connect Proxy".
 
 use serde_json::{Value, json};
 use weft_cli::failure::CliFailure;
@@ -37,7 +37,7 @@ impl std::str::FromStr for UpstreamFlag {
     }
 }
 
-/// A proxy that is described by flags instead of a registration.
+/// A proxy that is defined by flags instead of a registration.
 pub(super) struct DescribedProxy<'a> {
     pub(super) namespace: &'a str,
     pub(super) service: &'a str,
@@ -46,12 +46,12 @@ pub(super) struct DescribedProxy<'a> {
     /// Address on which the proxy accepts connections.
     pub(super) listen: Option<&'a str>,
     pub(super) upstreams: &'a [UpstreamFlag],
-    /// Distinguishes several proxies of one service.
+    /// ID suffix that distinguishes multiple proxies of the same service.
     pub(super) suffix: &'a str,
 }
 
 impl DescribedProxy<'_> {
-    /// Id of the proxy, with Consul's naming scheme, so that checks and scripts find it.
+    /// Returns the proxy ID. It follows Consul's naming scheme, so that existing checks and scripts keep working.
     pub(super) fn id(&self) -> String {
         match self.suffix {
             "" => format!("{}-proxy", self.service),
@@ -59,7 +59,7 @@ impl DescribedProxy<'_> {
         }
     }
 
-    /// The proxy as a registration in the agent's format.
+    /// Converts the flags to a service registration in the format that the agent returns.
     pub(super) fn registration(&self) -> Result<Value, CliFailure> {
         let mut proxy =
             json!({"DestinationServiceName": self.service, "Upstreams": self.upstreams()});
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstreams_are_read() {
+    fn parses_upstream_flag() {
         let read = |text: &str| text.parse::<UpstreamFlag>().ok();
         let is = |name: &str, address: &str, port| {
             Some(UpstreamFlag {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_description_is_a_registration() {
+    fn proxy_flags_convert_to_registration() {
         let upstreams = ["db:8181".parse().unwrap()];
         let mut described = DescribedProxy {
             namespace: "",

@@ -1,9 +1,10 @@
-//! `weft connect envoy`: with `-gateway`, registers a gateway, and keeps it registered while the command runs. The sidecars
-//! of services are in [`super::envoy`].
+//! `weft connect envoy -gateway`: registers a gateway and keeps it registered while the command runs. See
+//! [`super::envoy`] for sidecars.
 //!
-//! Owns: the flags, which are Consul's, and messages about where the gateway listens.
-//! Never: runs a proxy. The agent does for each registered gateway, unless an Envoy connects for it.
-//! Source: Consul docs, "Commands: Connect Envoy".
+//! The flags match Consul's. The command reports where the gateway listens, but does not run the proxy itself. The
+//! agent runs a proxy for each registered gateway, unless an Envoy connects for that gateway.
+//!
+//! See Consul docs, "Commands: Connect Envoy".
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -24,9 +25,9 @@ use weft_proto::service_name::ServiceName;
 use super::envoy::{self, EnvoySidecarArgs};
 use super::register::{ProxyRegistrationKeeper, in_namespace_of};
 
-/// Port of an -address without one, as in Consul.
+/// Default port if `-address` does not specify a port, as in Consul.
 const DEFAULT_PORT: u16 = 443;
-/// Time between two looks at the state of the gateway.
+/// Interval for polling the gateway's status.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run the sidecar of a service or a gateway, until Ctrl-C
@@ -78,7 +79,7 @@ pub(crate) struct ConnectEnvoyArgs {
     client: ClientArgs,
 }
 
-/// Flags and arguments of Consul's command that have no effect, except for the arguments of Envoy.
+/// Consul flags that are accepted but ignored, and the trailing arguments that are passed to Envoy.
 #[derive(clap::Args)]
 #[command(next_help_heading = None)]
 struct EnvoyOnlyArgs {
@@ -110,7 +111,7 @@ struct EnvoyOnlyArgs {
 }
 
 impl EnvoyOnlyArgs {
-    /// Names of the flags and arguments that were given, after those in `others`.
+    /// Returns the names of the flags and arguments that were given, starting with the given flags in `others`.
     fn given(&self, others: &[(&'static str, bool)]) -> Vec<&'static str> {
         let texts = [
             ("-envoy-version", &self.envoy_version),
@@ -197,12 +198,13 @@ async fn run_gateway(
     ended
 }
 
-/// Registers the gateway if that is wanted, and continues as for a sidecar. The registration outlasts the command, as in Consul.
+/// Registers the gateway if `-register` is set, then bootstraps or runs Envoy as for a sidecar. As in Consul, the
+/// registration remains after the command exits.
 async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: &str) -> CliResult {
     let id = if args.register {
         let mut registration = args.registration(kind, client.namespace())?;
         registration["Proxy"]["Config"]["builtin_proxy"] = false.into();
-        // An ingress gateway listens only at the ports of its config entry.
+        // Skip the TCP check for an ingress gateway, which listens only on the ports in its config entry.
         if kind != "ingress-gateway" {
             let host = registration["Address"].as_str().unwrap_or_default();
             let ip = host.parse().unwrap_or(IpAddr::from([127, 0, 0, 1]));
@@ -229,7 +231,7 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
     } else {
         args.registered(&client, kind).await?
     };
-    // Nomad checks the ingress gateway that it has registered at this address.
+    // Serve `/ready` at `-address`, because Nomad health-checks its ingress gateways at that address.
     let ready = match &args.address {
         Some(text) if kind == "ingress-gateway" && !args.register => {
             let (host, port) = parse_address("-address", text)?;
@@ -255,7 +257,7 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
     let mut last = String::new();
     let mut known = BTreeSet::new();
     loop {
-        // Without a response, the last state is the best guess.
+        // If the request fails, assume that the status is unchanged.
         if let Ok(proxies) = client
             .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
             .await
@@ -287,7 +289,7 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
 }
 
 impl ConnectEnvoyArgs {
-    /// The service kind of the gateway.
+    /// Returns the service kind selected by `-gateway`.
     fn kind(&self) -> Result<&'static str, CliFailure> {
         if self.sidecar.has_envoy() && self.gateway.as_deref() == Some("api") {
             let text =
@@ -311,7 +313,8 @@ impl ConnectEnvoyArgs {
         }
     }
 
-    /// The registration of the gateway, in the agent's input format. `own`: the namespace, unless `-service` has one.
+    /// Builds the gateway's registration request. `own` is the namespace to use if `-service` does not specify a
+    /// namespace.
     fn registration(&self, kind: &str, own: &str) -> Result<Value, CliFailure> {
         let service = ServiceName::parse_in(own, self.service.as_deref().unwrap_or(kind));
         let name = weft_cli::require_path_segment(service.name())?;
@@ -331,7 +334,7 @@ impl ConnectEnvoyArgs {
         let mut config = Map::new();
         if let Some(text) = &self.wan_address {
             let (wan, port) = parse_address("-wan-address", text)?;
-            // An address of this machine, rather than one that a router translates.
+            // Bind the WAN address only if it is local to this machine, rather than a NAT address.
             let is_here = std::net::UdpSocket::bind((wan.as_str(), 0)).is_ok();
             if is_here && self.bind_address.is_empty() {
                 let setting = "envoy_gateway_bind_tagged_addresses";
@@ -359,7 +362,7 @@ impl ConnectEnvoyArgs {
         Ok(registration)
     }
 
-    /// Id of the gateway that is registered with the agent.
+    /// Returns the ID of the registered gateway that matches the flags.
     async fn registered(&self, client: &AgentHttpClient, kind: &str) -> Result<String, CliFailure> {
         let named = self.service.as_deref().or(self.proxy_id.as_deref());
         let own = ServiceName::parse_in(client.namespace(), named.unwrap_or_default());
@@ -412,7 +415,7 @@ impl ConnectEnvoyArgs {
     }
 }
 
-/// Parses an IP address, perhaps with a port. It may contain templates such as `{{ GetInterfaceIP "eth0" }}`.
+/// Parses an IP address with an optional port. The input may contain templates such as `{{ GetInterfaceIP "eth0" }}`.
 fn parse_address(flag: &str, text: &str) -> Result<(String, u16), CliFailure> {
     let expanded = if text.contains("{{") {
         platform::network_interfaces()
@@ -468,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_is_registered_as_consuls_command_does() {
+    fn gateway_registration_matches_consul_cli() {
         for (line, name, address, port, config) in [
             ("", "api-gateway", "", 443, json!({})),
             (
@@ -499,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_gateway_has_an_address_for_other_clusters() {
+    fn mesh_gateway_registers_lan_and_wan_addresses() {
         let line = "--gateway mesh --register --address 10.0.0.5:8443 --wan-address 198.51.100.5:443 --expose-servers";
         let args = parse(line);
         let made = args.registration(args.kind().unwrap(), "").unwrap();
@@ -513,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_gateway_flags_are_explained() {
+    fn unsupported_gateway_flags_are_rejected_or_reported() {
         for (line, expected) in [
             ("--gateway api --bootstrap", "does not configure Envoy"),
             (

@@ -1,4 +1,4 @@
-//! `weft connect`: mesh commands with Consul's names.
+//! `weft connect`: service mesh commands, named as in Consul.
 
 mod agent_feed;
 mod envoy;

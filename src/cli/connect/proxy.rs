@@ -1,9 +1,9 @@
-//! `weft connect proxy`: runs one proxy in its own process.
+//! `weft connect proxy`: runs a single proxy in its own process.
 //!
-//! Owns: the flags, and the loop that applies the agent's data to the proxy.
-//! Never: authorizes or forwards a connection; the data plane does. The current configuration stays in effect while the
-//! agent is unreachable.
-//! Source: Consul docs, "Commands: Connect Proxy".
+//! This module parses the flags and applies updates from the agent to the data plane, which authorizes and forwards
+//! connections. The current configuration remains in effect while the agent is unreachable.
+//!
+//! See Consul docs, "Commands: Connect Proxy".
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,9 +33,9 @@ use super::register::ProxyRegistrationKeeper;
 
 /// Time for open connections to finish when the proxy stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time to collect updates that arrive together.
+/// Delay for batching updates that arrive close together.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Pause before failed requests are repeated.
+/// Delay before failed requests are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run a service's proxy in its own process, until Ctrl-C
@@ -126,24 +126,25 @@ async fn run_proxy(
     proxy.until_stopped(signals).await
 }
 
-/// The running proxy, with its claim and registration at the agent.
+/// The running proxy, including its claim and its registration with the agent.
 struct ForegroundProxy {
     client: Arc<AgentHttpClient>,
     proxy: StandaloneProxy,
-    /// Id of the registration; `None` if the proxy is described by flags.
+    /// ID of the proxy's registration, or `None` if the proxy is defined by flags.
     id: Option<String>,
     claim: Option<AgentProxyClaim>,
     registered: Option<ProxyRegistrationKeeper>,
     plane: DataPlane,
     applied: Option<(ProxySnapshot, Vec<SnapshotFault>)>,
     problems: Vec<(&'static str, String)>,
-    /// Intentions that wait for the default policy.
+    /// Intentions that were received but cannot be applied until the default policy is known.
     pending_intentions: Option<Value>,
-    /// The last plan that the agent has compiled, and its problems; `None`: `proxy` builds it from Consul's API.
+    /// The latest plan compiled by the agent, and its problems. If `None`, `proxy` builds the configuration from
+    /// Consul's API instead.
     compiled: Option<(ProxySnapshot, Vec<(&'static str, String)>)>,
     records: StandaloneRecords,
     clock: Arc<SystemClock>,
-    /// When the proxy began to wait for its first data, on the monotonic clock.
+    /// Monotonic time at which the proxy started waiting for its initial data.
     warming_since: Option<Duration>,
 }
 
@@ -250,7 +251,7 @@ impl ForegroundProxy {
                 }
             }
         };
-        // Release the ports first, for the next process; open connections may continue for a while.
+        // Close the listeners first, so that the next process can bind the ports while open connections drain.
         self.plane.apply(&ProxySnapshot::default()).await;
         if let Some(registered) = &registered {
             registered.deregister().await;
@@ -322,8 +323,8 @@ impl ForegroundProxy {
         }
     }
 
-    /// Applies the intentions once the default policy is known. The agent reveals it only by authorizing a concrete
-    /// caller.
+    /// Applies the pending intentions once the default policy is known. The policy is inferred by sending an
+    /// authorization request for a caller that matches no intention.
     async fn apply_intentions(&mut self) {
         if !self.proxy.is_ready() {
             return;
@@ -362,8 +363,8 @@ impl ForegroundProxy {
         })
     }
 
-    /// Whether the proxy must not listen yet, because calls would fail for lack of data. The plans of an agent do this
-    /// themselves.
+    /// Returns `true` if the proxy is still waiting for its initial data and must not listen yet. Always `false` for
+    /// agent-compiled plans, which handle warm-up themselves.
     fn is_warming(&mut self) -> bool {
         if self.compiled.is_some() || self.applied.is_some() || self.proxy.is_warm() {
             return false;
@@ -423,7 +424,7 @@ impl ForegroundProxy {
     }
 }
 
-/// Whether the agent compiles the plans of claimed proxies. Earlier versions do not know the path.
+/// Returns `true` if the agent can compile plans for claimed proxies. Older agents do not have this endpoint.
 async fn has_plans(client: &AgentHttpClient, id: &str) -> bool {
     let answer = client
         .send(Method::GET, &plan_path(id), &[], Bytes::new())
@@ -432,7 +433,7 @@ async fn has_plans(client: &AgentHttpClient, id: &str) -> bool {
 }
 
 impl ConnectProxyArgs {
-    /// The arguments for a registered proxy.
+    /// Builds the arguments for running an already registered proxy.
     pub(super) fn registered(
         proxy_id: Option<String>,
         sidecar_for: Option<String>,
@@ -453,7 +454,7 @@ impl ConnectProxyArgs {
         }
     }
 
-    /// Id of the proxy's registration; `None` if flags describe it.
+    /// Returns the ID of the proxy's registration, or `None` if the proxy is defined by flags.
     async fn registration(&self, client: &AgentHttpClient) -> Result<Option<String>, CliFailure> {
         if self.service.is_some() {
             return Ok(None);
@@ -464,7 +465,7 @@ impl ConnectProxyArgs {
         found.map(Some)
     }
 
-    /// `key`: that of `-service`.
+    /// Builds the proxy definition from the flags. `key` is the namespace-qualified value of `-service`.
     fn described<'a>(&'a self, key: &'a str) -> Result<DescribedProxy<'a>, CliFailure> {
         let service = ServiceName::parse(key);
         Ok(DescribedProxy {
@@ -478,7 +479,7 @@ impl ConnectProxyArgs {
     }
 }
 
-/// Id of the registered proxy that flags or the environment select.
+/// Returns the ID of the registered proxy selected by flags or environment variables.
 pub(super) async fn registered_proxy(
     client: &AgentHttpClient,
     proxy_id: Option<String>,

@@ -1,6 +1,6 @@
-//! Claims a proxy for this process, so that the agent does not run it, too.
+//! Claims a proxy for this process, so that the agent does not also run it.
 //!
-//! Owns: renewing and releasing the claim. Consul's agents have no such claims, and run no proxies.
+//! This module acquires, renews and releases the claim. Consul agents do not run proxies and do not support claims.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,36 +11,37 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_cli::client::AgentHttpClient;
 
-/// Time after which an unrenewed claim expires and the agent takes over. It is short, because nothing accepts
-/// connections between the death of this process and then. An agent that takes over too early finds the ports in use,
-/// and releases them at the next renewal.
+/// Time after which an unrenewed claim expires and the agent takes over the proxy.
+///
+/// The TTL is short because no connections are accepted between a crash of this process and the takeover. A premature
+/// takeover is harmless: the agent cannot bind the ports, and gives up the proxy at the next renewal.
 const TTL: &str = "1s";
 const RENEW_EVERY: Duration = Duration::from_millis(300);
 
-/// A claimed proxy.
+/// This process's claim on a proxy.
 pub(super) struct AgentProxyClaim {
     client: Arc<AgentHttpClient>,
     path: String,
     holder: String,
 }
 
-/// What an agent sends to the process that has claimed a proxy.
+/// Settings that the agent returns to the process that claims a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AgentProxyDefaults {
     /// Default bind address for proxies.
     pub(super) bind: Option<IpAddr>,
-    /// Region and zone of the agent's node; null: it has none.
+    /// Region and zone of the agent's node, or null if not configured.
     pub(super) locality: Value,
 }
 
 /// State of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClaimState {
-    /// This process has the claim.
+    /// This process holds the claim.
     Claimed(AgentProxyDefaults),
-    /// Another process has claimed the proxy since.
+    /// Another process has taken over the claim.
     TakenOver,
-    /// The agent does not support claims, or does not answer.
+    /// The agent does not support claims, or is unreachable.
     Unsupported,
 }
 
@@ -53,12 +54,12 @@ impl AgentProxyClaim {
         }
     }
 
-    /// Claims the proxy, even if another process has it.
+    /// Claims the proxy, even if another process currently holds the claim.
     pub(super) async fn claim(&self) -> ClaimState {
         self.send_claim(false).await
     }
 
-    /// Renews the claim until another process takes it.
+    /// Renews the claim periodically. Returns when another process takes over the claim.
     pub(super) async fn renew_until_taken(&self) {
         loop {
             tokio::time::sleep(RENEW_EVERY).await;
@@ -83,7 +84,7 @@ impl AgentProxyClaim {
                 })
             }
             Ok(answer) if answer.status == StatusCode::CONFLICT => ClaimState::TakenOver,
-            // The feed reports problems with the agent.
+            // Do not log here, because `AgentFeed` already reports when the agent is unreachable.
             _ => ClaimState::Unsupported,
         }
     }
@@ -91,7 +92,7 @@ impl AgentProxyClaim {
     /// Releases the claim, so that the agent runs the proxy again.
     pub(super) async fn release(&self) {
         let query = [("holder", self.holder.as_str())];
-        // Without this request, the claim expires.
+        // Best effort: if this request fails, the claim expires after its TTL.
         let _ = self
             .client
             .send(Method::DELETE, &self.path, &query, Bytes::new())

@@ -1,7 +1,7 @@
-//! `-register`: registers a proxy or gateway that is described by flags while the command runs.
+//! `-register`: keeps a proxy or gateway that is defined by flags registered while the command runs, and sends
+//! heartbeats for its TTL check.
 //!
-//! Owns: the registration, and the heartbeat of its TTL check.
-//! Source: Consul docs, "Commands: Connect Proxy" and "Commands: Connect Envoy", `-register`.
+//! See `-register` in Consul docs, "Commands: Connect Proxy" and "Commands: Connect Envoy".
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 use weft_cli::client::AgentHttpClient;
 use weft_cli::failure::CliFailure;
 
-/// Time without a heartbeat after which the check becomes critical.
+/// TTL of the heartbeat check. The check becomes critical if no heartbeat arrives within this time.
 const TTL: &str = "30s";
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A registration that this process maintains.
 pub(super) struct ProxyRegistrationKeeper {
     client: AgentHttpClient,
-    /// Without the namespace, which is that of the client.
+    /// Service ID without the namespace. The namespace is set on `client`.
     id: String,
     body: String,
 }
 
 impl ProxyRegistrationKeeper {
-    /// Converts a registration from the agent's output format to its input format.
+    /// Creates a keeper for a proxy, converting `registration` from the agent's response format to its request format.
     pub(super) fn new(client: &AgentHttpClient, registration: &Value) -> Self {
         let id = registration["ID"].as_str().unwrap_or_default().to_owned();
         let client = in_namespace_of(client, registration);
         let mut proxy = registration["Proxy"].clone();
-        // The agent must not run a proxy for it, because this process does.
+        // Disable the agent's built-in proxy, because this process runs the proxy.
         proxy["Config"] = json!({"builtin_proxy": false});
         let body = json!({
             "Kind": registration["Kind"],
@@ -46,8 +46,8 @@ impl ProxyRegistrationKeeper {
         }
     }
 
-    /// Keeps a gateway, which the agent runs. `deregister_after`: how long its registration stays if this process was
-    /// killed.
+    /// Creates a keeper for a gateway that is run by the agent. `deregister_after` is how long the registration remains
+    /// if this process is killed.
     pub(super) fn of_gateway(
         client: &AgentHttpClient,
         registration: &Value,
@@ -79,7 +79,7 @@ impl ProxyRegistrationKeeper {
             if self.client.put(&path, &[], Bytes::new()).await.is_ok() {
                 continue;
             }
-            // An agent that lost the registration or was unreachable gets it again.
+            // Register again, because the agent may have lost the registration or been unreachable.
             if let Err(failure) = self.register().await {
                 tracing::warn!(proxy.id = %self.id, error = %failure, "the registration could not be renewed");
             }
@@ -94,12 +94,13 @@ impl ProxyRegistrationKeeper {
     }
 }
 
-/// The client that registers a service. An older agent refuses its namespace, instead of registering in `default`.
+/// Returns a client scoped to the registration's namespace. An older agent then rejects the request instead of
+/// registering the service in `default`.
 pub(super) fn in_namespace_of(client: &AgentHttpClient, registration: &Value) -> AgentHttpClient {
     client.in_namespace(registration["Namespace"].as_str().unwrap_or_default())
 }
 
-/// The check that is critical when `command` has not sent a heartbeat in time.
+/// Builds a TTL check that becomes critical if `command` stops sending heartbeats.
 fn heartbeat_check(id: &str, name: &str, command: &str) -> Value {
     json!({
         "CheckID": format!("{id}-ttl"),

@@ -1,4 +1,5 @@
-//! Suggests a flag for an unknown flag, by meaning and by spelling, and examples for an unexpected argument.
+//! Suggests a replacement for an unknown flag, based on synonyms and spelling. For an unexpected argument, suggests
+//! usage examples.
 
 use clap::Command;
 use clap::builder::StyledStr;
@@ -8,7 +9,7 @@ use weft_cli::output::abbreviated_list;
 
 const FLAGS_SHOWN: usize = 8;
 
-/// Flags of other tools, with the flags that weft has instead. The first flag that the command has is suggested.
+/// Maps flags from other tools to their weft equivalents. The first equivalent that the command supports is suggested.
 const MEANINGS: &[(&[&str], &[&str])] = &[
     (&["json"], &["-o json"]),
     (&["yaml"], &["-o yaml"]),
@@ -34,10 +35,10 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
     (&["diff", "plan", "check"], &["-dry-run"]),
     (&["timeout"], &["-wait"]),
 ];
-/// Flags of other tools for what weft takes as an argument.
+/// Flags that other tools use for input files, which weft accepts as positional arguments.
 const FILE_FLAGS: [&str; 3] = ["f", "file", "filename"];
 
-/// Replaces clap's tips in an error about an unknown flag or an unexpected argument, if a better tip is known.
+/// Replaces clap's suggestion in an unknown-flag or unexpected-argument error, if a better suggestion is available.
 pub(in crate::cli) fn add_flag_suggestion(
     error: &mut clap::Error,
     root: &Command,
@@ -50,7 +51,8 @@ pub(in crate::cli) fn add_flag_suggestion(
     for word in argv.iter().skip(1) {
         command = command.find_subcommand(word).unwrap_or(command);
     }
-    // After an argument, clap reads `-jsno` as a group of short flags, and reports only `-j`.
+    // Recover the full flag from `argv`. After a positional argument, clap parses `-jsno` as a group of short flags and
+    // reports only `-j`.
     let written = argv
         .iter()
         .filter_map(|word| word.split('=').next())
@@ -84,7 +86,7 @@ pub(in crate::cli) fn add_flag_suggestion(
     }
 }
 
-/// The examples at the end of the command's help.
+/// Returns the examples from the end of the command's help text.
 fn examples(command: &Command) -> Vec<String> {
     let help = command
         .get_after_help()
@@ -124,7 +126,7 @@ fn tip_for(command: &Command, name: &str) -> Option<String> {
     ))
 }
 
-/// The command's flags. Its own flags come before those that select the agent.
+/// Returns a tip that lists the command's flags, with command-specific flags before the shared connection flags.
 fn flag_list(command: &Command) -> String {
     let mut visible: Vec<&clap::Arg> = command
         .get_arguments()
@@ -150,7 +152,7 @@ fn flag_list(command: &Command) -> String {
     }
 }
 
-/// Whether the command has the flag with which `text` begins.
+/// Returns `true` if `text` starts with a flag that the command supports.
 fn has_flag(command: &Command, text: &str) -> bool {
     let name = text
         .trim_start_matches('-')
@@ -170,7 +172,7 @@ mod tests {
     use crate::cli::parse;
 
     #[test]
-    fn an_unknown_flag_gets_a_suggestion() {
+    fn unknown_flag_error_includes_suggestion() {
         for (line, expected) in [
             ("weft members --json", "did you mean -o json?"),
             ("weft services list -n shop", "did you mean -namespace?"),

@@ -5,7 +5,7 @@ pub(super) struct CommandGroup {
     pub(super) heading: &'static str,
     /// The commands that `weft --help` shows, each with a summary that fits in 80 columns.
     pub(super) common: &'static [(&'static str, &'static str)],
-    /// The commands that only `weft help --all` shows.
+    /// Commands that are listed only by `weft help --all`.
     pub(super) other: &'static [&'static str],
 }
 

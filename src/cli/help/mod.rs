@@ -37,7 +37,7 @@ pub(super) struct HelpArgs {
     command: Vec<String>,
 }
 
-/// Runs `weft help` without a command. `weft help COMMAND` was rewritten to `weft COMMAND --help` before parsing.
+/// Runs `weft help` when no command is given. `weft help COMMAND` is rewritten to `weft COMMAND --help` before parsing.
 pub(super) fn run(args: &HelpArgs, root: &Command) -> CliResult {
     let text = if args.all {
         all_commands(root)
@@ -47,7 +47,7 @@ pub(super) fn run(args: &HelpArgs, root: &Command) -> CliResult {
     output::bytes(text.as_bytes())
 }
 
-/// The text of `weft --help`: the common commands, on one screen.
+/// Returns the text of `weft --help`, which lists the common commands on one screen.
 pub(super) fn overview() -> String {
     let mut text = INTRODUCTION.to_owned();
     for group in GROUPS.iter().filter(|group| !group.common.is_empty()) {
@@ -94,7 +94,7 @@ mod tests {
     use crate::cli::built_command;
 
     #[test]
-    fn every_command_is_in_exactly_one_group() {
+    fn every_command_is_in_exactly_one_help_group() {
         let root = built_command();
         let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
         let mut grouped: Vec<&str> = GROUPS
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_overview_fits_on_one_screen() {
+    fn help_overview_fits_on_one_screen() {
         let text = overview();
         assert!(text.lines().count() <= 35, "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");

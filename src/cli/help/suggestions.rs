@@ -1,4 +1,4 @@
-//! Suggests commands for an unknown command, by meaning and by spelling.
+//! Suggests replacements for an unknown command, based on synonyms and spelling.
 
 use clap::Command;
 use weft_base::{likely_edits, nearest_name};
@@ -7,7 +7,7 @@ use super::summary_of;
 
 const SUGGESTIONS_MAX: usize = 4;
 
-/// Words from other tools and from everyday use, with the commands that do what they mean. Plurals also match.
+/// Maps common terms and commands from other tools to the equivalent weft commands. Plural forms also match.
 const MEANINGS: &[(&[&str], &[&str])] = &[
     (
         &["health", "healthcheck"],
@@ -103,7 +103,7 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
     ),
 ];
 
-/// Verbs with the same meaning. A subcommand has one of them as its name; earlier verbs are suggested first.
+/// Groups of synonymous subcommand verbs. Within a group, earlier verbs are suggested first.
 const VERBS: &[&[&str]] = &[
     &["list", "ls", "list-peers", "status"],
     &[
@@ -130,7 +130,7 @@ const VERBS: &[&[&str]] = &[
     &["abort", "rollback", "cancel", "stop", "undo"],
 ];
 
-/// A command, with the names that lead to it from the root.
+/// A command and its path from the root of the command tree.
 #[derive(Clone)]
 struct CommandPath<'a> {
     names: Vec<&'a str>,
@@ -154,7 +154,7 @@ impl<'a> CommandPath<'a> {
             .find(|child| child.command.get_name() == name)
     }
 
-    /// Breadth first, so that the shortest paths come first.
+    /// Returns all visible descendants in breadth-first order, so that shorter paths come first.
     fn descendants(&self) -> Vec<Self> {
         let mut found: Vec<Self> = self.children().collect();
         let mut next = 0;
@@ -170,7 +170,7 @@ impl<'a> CommandPath<'a> {
         singular(self.command.get_name()) == singular(word)
     }
 
-    /// The subcommands whose verb has the meaning of `word`.
+    /// Returns the subcommands that are named by a synonym of `word`.
     fn children_by_verb(&self, word: &str) -> Vec<Self> {
         let synonyms = VERBS
             .iter()
@@ -179,7 +179,7 @@ impl<'a> CommandPath<'a> {
         synonyms.filter_map(|verb| self.child(verb)).collect()
     }
 
-    /// Follows the remaining words for as long as they name subcommands.
+    /// Extends the path with each of `words` in turn, stopping at the first word that matches no subcommand.
     fn extended(self, words: &[&str]) -> Self {
         let Some((word, rest)) = words.split_first() else {
             return self;
@@ -203,7 +203,7 @@ fn singular(word: &str) -> String {
     }
 }
 
-/// The error for a command line that has an unknown command.
+/// Returns the error message for an unknown command, including suggestions.
 pub(in crate::cli) fn unknown_command_message(root: &Command, argv: &[String]) -> String {
     let words: Vec<&str> = argv
         .iter()
@@ -257,7 +257,7 @@ pub(in crate::cli) fn unknown_command_message(root: &Command, argv: &[String]) -
     }
 }
 
-/// `words` begins with the unknown subcommand of `parent`.
+/// Returns the suggested commands. The first element of `words` is the unknown subcommand of `parent`.
 fn suggest<'a>(
     root: &CommandPath<'a>,
     parent: &CommandPath<'a>,
@@ -266,7 +266,7 @@ fn suggest<'a>(
     let lowercase: Vec<String> = words.iter().map(|word| word.to_lowercase()).collect();
     let words: Vec<&str> = lowercase.iter().map(String::as_str).collect();
     let mut found = match words[..] {
-        // kubectl's order, as in `get nodes` and `delete intention`.
+        // Handle kubectl's verb-noun order, as in `get nodes` and `delete intention`.
         [verb, noun, ..] if VERBS.iter().any(|verbs| verbs.contains(&verb)) => {
             let lists = verb == "get" && noun.ends_with('s');
             let verb = if lists { "list" } else { verb };
@@ -282,7 +282,7 @@ fn suggest<'a>(
         if found.is_empty() {
             found = by_spelling(root, parent, word);
         }
-        // The word may be a name, as in `weft services orders`.
+        // The unknown word may be an argument for `list`, as in `weft services orders`.
         if found.is_empty() {
             found.extend(
                 parent
@@ -298,7 +298,7 @@ fn suggest<'a>(
     found
 }
 
-/// The best matches of the first rule that has any.
+/// Finds commands by name or synonym. Tries the matching rules in order and returns the first non-empty result.
 fn by_meaning<'a>(
     root: &CommandPath<'a>,
     parent: &CommandPath<'a>,
@@ -371,7 +371,7 @@ fn by_spelling<'a>(
     let descendants = parent.descendants();
     let known_words = MEANINGS.iter().flat_map(|(words, _)| *words).copied();
     let known_words = known_words.chain(descendants.iter().map(|path| path.command.get_name()));
-    // Among so many words, a short word would always resemble some word.
+    // Allow fewer edits here, because with so many candidates any short word would match something.
     let corrected = nearest_name(
         word,
         known_words.map(|known| (known, known)),
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_suggestion_is_the_intended_command() {
+    fn intended_command_is_suggested_first() {
         let root = built_command();
         for (line, expected) in [
             ("weft logs", "monitor"),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unrelated_word_leads_to_the_list_of_commands() {
+    fn unknown_subcommand_without_match_lists_available_subcommands() {
         let root = built_command();
         assert!(suggestions_for(&root, "weft xylophone").is_empty());
         let argv = ["weft", "kv", "xylophone"].map(str::to_owned);
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_meanings_names_existing_commands() {
+    fn synonym_table_refers_only_to_existing_commands() {
         let root = built_command();
         for (words, commands) in MEANINGS {
             assert!(
