@@ -12,7 +12,7 @@ pub(super) fn denied_calls(plan: &ConfigChangeResponse) -> Vec<String> {
     plan.decisions
         .iter()
         .filter(|decision| decision.requests_per_minute > 0.0 && decision.after == "deny")
-        .map(decided)
+        .map(describe_decision)
         .collect()
 }
 
@@ -32,7 +32,7 @@ pub(super) fn effects(plan: &ConfigChangeResponse) -> Vec<String> {
         lines.extend(added.map(|route| format!("    + {route}")));
     }
     for decision in &plan.decisions {
-        lines.push(format!("  {}", decided(decision)));
+        lines.push(format!("  {}", describe_decision(decision)));
     }
     lines.iter().map(|line| printable_line(line)).collect()
 }
@@ -92,7 +92,7 @@ fn share(share: &ChainShareSummary) -> String {
 }
 
 /// Formats a changed authorization decision, for example `web => db would be denied (31 requests a minute)`.
-fn decided(decision: &PlannedDecisionChange) -> String {
+fn describe_decision(decision: &PlannedDecisionChange) -> String {
     let rate = match decision.requests_per_minute {
         rate if rate <= 0.0 => "no requests lately".to_owned(),
         rate if rate < 1.0 => "less than one request a minute".to_owned(),

@@ -11,7 +11,7 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use weft_proto::clock::{Clock, SystemClock};
 
 /// Interval between progress lines when standard error is not a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Progress of a transfer in bytes.
 pub struct TransferProgress {
@@ -33,7 +33,7 @@ impl TransferProgress {
             done: 0,
             bar,
             clock: SystemClock::new(),
-            next_line: LINE_EVERY,
+            next_line: LOG_INTERVAL,
         }
     }
 
@@ -46,7 +46,7 @@ impl TransferProgress {
         }
         let now = self.clock.monotonic();
         if now >= self.next_line {
-            self.next_line = now + LINE_EVERY;
+            self.next_line = now + LOG_INTERVAL;
             let rate = self.done as f64 / now.as_secs_f64().max(0.001);
             let of = self
                 .total
@@ -103,7 +103,7 @@ impl TimedProgress {
             what,
             total,
             bar,
-            next_line: LINE_EVERY,
+            next_line: LOG_INTERVAL,
         }
     }
 
@@ -115,7 +115,7 @@ impl TimedProgress {
             return;
         }
         if elapsed >= self.next_line {
-            self.next_line = elapsed + LINE_EVERY;
+            self.next_line = elapsed + LOG_INTERVAL;
             let elapsed = elapsed.as_secs();
             let total = self.total.as_secs();
             note!("{}: {elapsed} of {total} s, {}", self.what, done());

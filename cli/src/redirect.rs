@@ -21,7 +21,7 @@ use super::child::ForwardedSignals;
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
-use egress::{EgressMode, OutsideTargets};
+use egress::{EgressMode, EgressRuleInputs};
 use weft_base::platform::PlatformFeature;
 
 /// CIDR range of the virtual service addresses.
@@ -95,8 +95,8 @@ fn cidr(text: &str) -> Result<String, String> {
     let address: IpAddr = address
         .parse()
         .map_err(|_| format!("{text:?} is not an IP network"))?;
-    let most = if address.is_ipv4() { 32 } else { 128 };
-    let is_length = bits.is_empty() || bits.parse::<u8>().is_ok_and(|bits| bits <= most);
+    let max_prefix_len = if address.is_ipv4() { 32 } else { 128 };
+    let is_length = bits.is_empty() || bits.parse::<u8>().is_ok_and(|bits| bits <= max_prefix_len);
     if !is_length {
         return Err(format!(
             "{text:?} is not an IP network: /{bits} is too long"
@@ -136,7 +136,7 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
         return output::line("The rules of this proxy were removed.");
     }
     let (id, ports) = read_redirect_ports(&client, id, args).await?;
-    let outside = OutsideTargets::read(&client, args, ports.outbound).await?;
+    let outside = EgressRuleInputs::read(&client, args, ports.outbound).await?;
     let rules = rules(&id, args, &ports, &outside);
     if args.print {
         return output::bytes(rules.as_bytes());
@@ -333,7 +333,12 @@ fn application_ports(inbound: &RedirectInboundPlan) -> BTreeSet<u16> {
 const OPEN_CONNECTIONS_RULE: &str = "tcp flags & (syn | ack) != syn return";
 
 /// Builds the complete nftables script, which atomically replaces the proxy's previous rules.
-fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &OutsideTargets) -> String {
+fn rules(
+    id: &str,
+    args: &RedirectArgs,
+    ports: &RedirectPorts,
+    outside: &EgressRuleInputs,
+) -> String {
     let table = table_name(id);
     let mut calls = vec![OPEN_CONNECTIONS_RULE.to_owned()];
     if let Some(port) = args.consul_dns_port {
@@ -496,7 +501,7 @@ mod tests {
             inbound: 21_000,
             services: [8_080].into(),
         };
-        let outside = OutsideTargets::default();
+        let outside = EgressRuleInputs::default();
         let plain = rules("web-sidecar-proxy", &args(&[]), &ports, &outside);
         assert_eq!(
             plain,
@@ -551,7 +556,7 @@ mod tests {
             observed: 15_257,
             ..RedirectPorts::default()
         };
-        let outside = OutsideTargets {
+        let outside = EgressRuleInputs {
             proxy_uid: Some(9),
             destinations: ["192.0.2.10:5432".parse().unwrap()].into(),
             resolvers: ["192.0.2.53".parse().unwrap()].into(),

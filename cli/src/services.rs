@@ -150,7 +150,7 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
     };
     let mut done: Vec<String> = Vec::new();
     for service in services {
-        let (service, in_namespace) = placed(&client, service).await;
+        let (service, in_namespace) = resolve_namespace(&client, service).await;
         let sent = in_namespace.put(
             "/v1/agent/service/register",
             &[],
@@ -171,7 +171,7 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
 ///
 /// The client sends the namespace as a query parameter, so an older agent rejects the request instead of registering
 /// the service in `default`.
-async fn placed(
+async fn resolve_namespace(
     client: &AgentHttpClient,
     mut service: FileService,
 ) -> (FileService, AgentHttpClient) {
@@ -230,7 +230,7 @@ async fn deregister(client: AgentHttpClient, args: &ServiceDeregisterArgs) -> Cl
             let services = from_files(&client, &args.files)?;
             let mut located = Vec::new();
             for service in services {
-                let (service, client) = placed(&client, service).await;
+                let (service, client) = resolve_namespace(&client, service).await;
                 located.push((client, service.id));
             }
             located

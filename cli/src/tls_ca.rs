@@ -20,7 +20,7 @@ use super::output::{self, OutputFormat, note, row};
 const PATH: &str = "/v1/operator/tls/ca";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of machine names to list in a message.
-const NAMED_MAX: usize = 10;
+const NAMES_SHOWN_MAX: usize = 10;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum ClusterCaSubcommand {
@@ -298,7 +298,7 @@ fn awaited(status: &ClusterCaResponse) -> Option<String> {
 }
 
 fn names(nodes: &[String]) -> String {
-    match nodes.split_at_checked(NAMED_MAX) {
+    match nodes.split_at_checked(NAMES_SHOWN_MAX) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => nodes.join(", "),
     }

@@ -74,7 +74,7 @@ pub fn run(
         }
     })?;
     let refusals = weft_config::exposed_after_join(&config, gets_keys(&config));
-    let verdict = check_start(&config);
+    let startup_check = check_start(&config);
     if args.format.output == OutputFormat::Json {
         let exposed: Vec<_> = refusals
             .iter()
@@ -85,7 +85,9 @@ pub fn run(
             .iter()
             .map(|w| json!({"code": w.code.id(), "message": w.message, "position": w.position()}))
             .collect();
-        output::json(&json!({"valid": verdict.is_ok(), "warnings": warnings, "exposed": exposed}))?;
+        output::json(
+            &json!({"valid": startup_check.is_ok(), "warnings": warnings, "exposed": exposed}),
+        )?;
     } else {
         for problem in config
             .warnings
@@ -95,7 +97,7 @@ pub fn run(
             weft_config::stderr::note!("{problem}");
         }
     }
-    verdict.map_err(refuse)?;
+    startup_check.map_err(refuse)?;
     if args.quiet || args.format.output == OutputFormat::Json {
         Ok(())
     } else {

@@ -106,7 +106,7 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
     let mut signals = ForwardedSignals::listen();
     let mut follower = ChangeDetector::new(plan);
     let mut backoff = WatchBackoff::new(u64::from(std::process::id()));
-    let mut answered = false;
+    let mut has_succeeded = false;
     loop {
         let result = tokio::select! {
             result = poll_watch(&client, &mut follower) => result,
@@ -114,7 +114,7 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
         };
         match result {
             Ok(update) => {
-                answered = true;
+                has_succeeded = true;
                 backoff.reset();
                 if let Some(update) = update
                     && handle_change(args, &update, &mut signals).await? == AfterHandler::Stop
@@ -124,7 +124,7 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
             }
             // Do not retry a permanent error before the first successful response, because the command line is probably
             // wrong.
-            Err((failure, passing)) if !answered && !passing => return Err(failure),
+            Err((failure, can_retry)) if !has_succeeded && !can_retry => return Err(failure),
             Err((failure, _)) => {
                 follower.failed();
                 let pause = backoff.pause();
@@ -144,13 +144,13 @@ async fn poll_watch(
     client: &AgentHttpClient,
     follower: &mut ChangeDetector,
 ) -> Result<Option<WatchUpdate>, (CliFailure, bool)> {
-    let question = follower.next_query();
-    let query = question
+    let next_request = follower.next_query();
+    let query = next_request
         .query
         .iter()
         .map(|(name, value)| (*name, value.as_str()));
     let query: Vec<(&str, &str)> = query.collect();
-    let request = client.send(Method::GET, &question.path, &query, bytes::Bytes::new());
+    let request = client.send(Method::GET, &next_request.path, &query, bytes::Bytes::new());
     let answer = match tokio::time::timeout(QUERY_TIMEOUT, request).await {
         Ok(answer) => answer.map_err(|failure| (failure, false))?,
         Err(_) => {
@@ -176,7 +176,7 @@ async fn poll_watch(
 
 #[derive(PartialEq, Eq)]
 enum AfterHandler {
-    GoOn,
+    Continue,
     Stop,
 }
 
@@ -198,7 +198,7 @@ async fn handle_change(
     })?;
     match child.run(signals).await? {
         (_, true) => Ok(AfterHandler::Stop),
-        (0, false) => Ok(AfterHandler::GoOn),
+        (0, false) => Ok(AfterHandler::Continue),
         (code, false) => Err(CliFailure::new(
             CliExit::Negative,
             format!("Error executing handler: exit status {code}"),

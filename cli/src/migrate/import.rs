@@ -91,7 +91,7 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
         if let Some(consul) = args.source.client(&args.client)? {
             gossip_keys::copy(&consul, &weft).await?;
         }
-        report.note_rest(&omitted, &archive);
+        report.report_remaining_records(&omitted, &archive);
         report.print(weft.format())
     })
 }
@@ -165,12 +165,12 @@ fn take_records(
         let mut by_id = kind.by_id(&rows);
         for (id, _) in by_id.iter().filter(|(_, row)| row.has_session()) {
             match kind {
-                RecordKind::Key => report.leave_out(
+                RecordKind::Key => report.add_omitted(
                     "lock",
                     id,
                     "the key is copied; the lock comes with `weft migrate bridge -finish`",
                 ),
-                _ => report.leave_out(kind.plural(), id, "it belongs to a session"),
+                _ => report.add_omitted(kind.plural(), id, "it belongs to a session"),
             }
         }
         by_id.retain(|_, row| kind == RecordKind::Key || !row.has_session());
@@ -346,7 +346,7 @@ impl ImportReport {
         };
         for (id, record) in wanted {
             let mut stored = stored.remove(id);
-            if kind.is_listed_in_part() && kind != RecordKind::Token {
+            if kind.has_partial_listing() && kind != RecordKind::Token {
                 stored = kind.read(weft, id).await?;
             }
             // Exclude secret fields from the comparison, because weft does not return them.
@@ -362,7 +362,7 @@ impl ImportReport {
                 (None, None) if kind != RecordKind::Token => "weft does not have it".to_owned(),
                 (None, stored) => {
                     if stored.is_none() {
-                        self.leave_out(
+                        self.add_omitted(
                             "accessor id",
                             id,
                             "weft has a token with this secret already, which stays as it is",
@@ -407,7 +407,7 @@ impl ImportReport {
             .values()
             .filter(|node| node.has_agent() && !node.services.is_empty())
         {
-            self.leave_out(
+            self.add_omitted(
                 "host",
                 &node.name(),
                 &format!(
@@ -445,9 +445,9 @@ impl ImportReport {
         Ok(())
     }
 
-    fn note_rest(&mut self, omitted: &[OmittedRecord], archive: &ConsulArchive) {
+    fn report_remaining_records(&mut self, omitted: &[OmittedRecord], archive: &ConsulArchive) {
         for record in omitted {
-            self.leave_out(record.kind, &record.name, record.why);
+            self.add_omitted(record.kind, &record.name, record.why);
         }
         for (number, count) in archive.remaining() {
             self.add_missing(

@@ -101,7 +101,7 @@ impl ArchivedCa {
             ("consul", None) => {
                 let why =
                     "this is a secondary datacenter, which gets its CA from weft's primary one";
-                report.leave_out(KIND, "", why);
+                report.add_omitted(KIND, "", why);
                 return Ok(());
             }
             ("vault", _) => {

@@ -59,7 +59,7 @@ impl ImportReport {
         self.missing.push(ImportRemark::new(kind, name, why));
     }
 
-    pub(super) fn leave_out(&mut self, kind: &str, name: &str, why: &str) {
+    pub(super) fn add_omitted(&mut self, kind: &str, name: &str, why: &str) {
         self.left_out.push(ImportRemark::new(kind, name, why));
     }
 

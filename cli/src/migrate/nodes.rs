@@ -118,7 +118,7 @@ impl CatalogNode {
     }
 
     /// Returns `true` if both nodes have the same node ID, and are therefore the same machine.
-    pub(super) fn has_id_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_id(&self, other: &Self) -> bool {
         self.record.id.is_some() && self.record.id == other.record.id
     }
 

@@ -28,7 +28,7 @@ const OPAQUE: [&str; 9] = [
     "Header",
 ];
 /// Fields where 0 differs from the default, and so must not be pruned.
-const ZERO_COUNTS: [&str; 2] = ["EnforcingConsecutive5xx", "MaxEjectionPercent"];
+const ZERO_IS_SIGNIFICANT: [&str; 2] = ["EnforcingConsecutive5xx", "MaxEjectionPercent"];
 
 /// Returns a copy of `value` with computed and empty fields removed.
 pub(super) fn pruned(value: &Value) -> Value {
@@ -40,7 +40,7 @@ pub(super) fn pruned(value: &Value) -> Value {
                 // Drop the default namespace. Consul's community edition fills it in automatically and supports no
                 // other namespace.
                 Value::String(text) if text == "default" && name == "Namespace" => false,
-                _ => !is_empty(value) || (value.is_number() && ZERO_COUNTS.contains(&name)),
+                _ => !is_empty(value) || (value.is_number() && ZERO_IS_SIGNIFICANT.contains(&name)),
             };
             let kept = members
                 .iter()

@@ -13,7 +13,7 @@ use weft_proto::migration::CONSUL_ENTRY_KINDS;
 use super::api::{change, get, parse, send};
 use super::portable::{pruned, selected};
 use super::responses::or_default;
-use super::state::OWN_KEYS;
+use super::state::INTERNAL_KEY_PREFIX;
 use crate::acl::record::is_built_in;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
@@ -221,7 +221,7 @@ impl RecordKind {
         let is_own = |id: &str| match self {
             Self::Policy => is_built_in(id),
             Self::ConfigEntry => id.starts_with("bound-api-gateway/"),
-            _ => id.starts_with(OWN_KEYS),
+            _ => id.starts_with(INTERNAL_KEY_PREFIX),
         };
         with_id.filter(|(id, _)| !is_own(id)).collect()
     }
@@ -274,7 +274,7 @@ impl RecordKind {
     }
 
     /// Returns `true` if the list endpoint returns only partial records of this kind.
-    pub(super) const fn is_listed_in_part(self) -> bool {
+    pub(super) const fn has_partial_listing(self) -> bool {
         matches!(self, Self::Policy | Self::AuthMethod | Self::Token)
     }
 

@@ -224,9 +224,9 @@ fn print_findings(format: OutputFormat, findings: &[MigrationFinding]) -> CliRes
 /// Returns the findings for the responses, most severe first.
 fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFinding>, CliFailure> {
     let mut found = Vec::new();
-    let mut report = |fate, what: String, how: &str| {
+    let mut report = |effect_kind, what: String, how: &str| {
         found.push(MigrationFinding {
-            effect: fate,
+            effect: effect_kind,
             what,
             how: how.to_owned(),
         });
@@ -295,7 +295,7 @@ fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFindin
         &mut report,
     );
     let nodes: Vec<CatalogNodeEntry> = responses.read("/v1/catalog/nodes")?;
-    other_editions(&about, &nodes, &mut report);
+    check_editions(&about, &nodes, &mut report);
     let local: BTreeMap<String, ScannedObject> = responses.read("/v1/agent/services")?;
     if local
         .values()
@@ -307,7 +307,7 @@ fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFindin
             "weft runs them itself: remove `consul connect envoy`, keep the registrations",
         );
     }
-    for (path, what, how) in MOVED_DATA {
+    for (path, what, how) in MIGRATABLE_DATA {
         if count(path) > 0 {
             report(
                 MigrationEffect::Same,
@@ -367,7 +367,7 @@ fn certificate_authority(
 }
 
 /// Reports use of Consul Enterprise or consul-dataplane.
-fn other_editions(
+fn check_editions(
     agent: &AgentDescription,
     nodes: &[CatalogNodeEntry],
     report: &mut impl FnMut(MigrationEffect, String, &str),
@@ -398,7 +398,7 @@ fn other_editions(
 }
 
 /// The kinds of data that can be migrated, as `(list endpoint, display name, migration instructions)`.
-const MOVED_DATA: [(&str, &str, &str); 10] = [
+const MIGRATABLE_DATA: [(&str, &str, &str); 10] = [
     (KEYS, "keys", "weft migrate import"),
     ("/v1/acl/policies", "policies", "weft migrate import"),
     ("/v1/acl/roles", "roles", "weft migrate import"),
@@ -560,8 +560,8 @@ mod tests {
                 json!([{"Kind": "proxy-defaults", "Name": "global", "Config": {"envoy_dogstatsd_url": "x"}}]),
             ),
         ]);
-        let named = |fate| -> Vec<&str> {
-            let named = all.iter().filter(|(of, _)| *of == fate);
+        let named = |effect_kind| -> Vec<&str> {
+            let named = all.iter().filter(|(of, _)| *of == effect_kind);
             named.map(|(_, what)| what.as_str()).collect()
         };
         assert_eq!(
@@ -593,6 +593,6 @@ mod tests {
                 "prepared queries: 2"
             ]
         );
-        assert!(all.is_sorted_by_key(|(fate, _)| *fate));
+        assert!(all.is_sorted_by_key(|(effect_kind, _)| *effect_kind));
     }
 }

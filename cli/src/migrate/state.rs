@@ -16,7 +16,7 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 
 const PATH: &str = "/v1/internal/migration";
 /// Prefix of the migration's internal keys in both clusters.
-pub(super) const OWN_KEYS: &str = "weft/migrate/";
+pub(super) const INTERNAL_KEY_PREFIX: &str = "weft/migrate/";
 /// Key that stores the bridge's status report in weft, and the [`BridgeAnnouncement`] in Consul.
 pub(super) const BRIDGE_KEY: &str = "weft/migrate/bridge";
 const PHASE_KEY: &str = "weft/migrate/phase";

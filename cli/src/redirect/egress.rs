@@ -31,7 +31,7 @@ pub(super) enum EgressMode {
 
 /// Inputs for generating the egress rules.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct OutsideTargets {
+pub(super) struct EgressRuleInputs {
     /// UID of the user that runs the proxy, if known.
     pub(super) proxy_uid: Option<u32>,
     /// Service destinations that are specified as IP addresses rather than host names.
@@ -40,7 +40,7 @@ pub(super) struct OutsideTargets {
     pub(super) resolvers: BTreeSet<IpAddr>,
 }
 
-impl OutsideTargets {
+impl EgressRuleInputs {
     pub(super) async fn read(
         client: &AgentHttpClient,
         args: &RedirectArgs,
@@ -174,16 +174,16 @@ impl OutsideTargets {
     /// Returns a human-readable summary of the egress rules.
     pub(super) fn summary(&self, args: &RedirectArgs) -> Option<String> {
         let mode = args.egress?;
-        let whose = match args.only_uid {
+        let users = match args.only_uid {
             Some(uid) => format!("of user {uid}"),
             None => "of all users except the proxy's user".to_owned(),
         };
         Some(match mode {
             EgressMode::Observe => {
-                format!("All other TCP connections {whose} pass, and are listed.")
+                format!("All other TCP connections {users} pass, and are listed.")
             }
             EgressMode::Block => format!(
-                "All other connections {whose} are denied, unless a service has the host as Destination."
+                "All other connections {users} are denied, unless a service has the host as Destination."
             ),
         })
     }

@@ -255,16 +255,16 @@ impl<'a> RunningProgram<'a> {
             }
             for process in recipients {
                 // The terminal already delivers signals such as Ctrl-C to foreground processes.
-                let has_it =
+                let delivered_by_terminal =
                     is_interactive && is_terminal_signal(signal) && process.is_in_foreground;
                 // Do not forward a terminal resize to daemons. nginx, for example, treats SIGWINCH as a command to stop
                 // its workers.
-                let is_not_meant = is_resize && !process.has_terminal;
+                let skip_resize = is_resize && !process.has_terminal;
                 let is_main = process.pid == *main && !self.is_daemon;
                 if signal == Signal::INT && ignores(process, signal) && !is_main {
                     // Send SIGTERM instead, because shell scripts start background commands with SIGINT ignored.
                     send(process.pid, Signal::TERM);
-                } else if !has_it && !is_not_meant {
+                } else if !delivered_by_terminal && !skip_resize {
                     send(process.pid, signal);
                 }
                 if matches!(signal, Signal::TERM | Signal::INT)

@@ -30,7 +30,7 @@ use crate::output::note;
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace period at startup during which no progress messages are printed.
-pub(super) const QUIET_START: Duration = Duration::from_secs(3);
+pub(super) const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 pub(super) struct ServiceRegistration<'a> {
     client: AgentHttpClient,
@@ -123,7 +123,7 @@ impl<'a> ServiceRegistration<'a> {
     /// Registers the service and waits until its proxy is listening. Updates `progress` with the current reason for
     /// waiting.
     pub(super) async fn start(&self, progress: &mut String) -> CliResult {
-        let mut report_at = Some(Instant::now() + QUIET_START);
+        let mut report_at = Some(Instant::now() + STARTUP_GRACE_PERIOD);
         let mut wait = async |text: String| {
             if report_at.take_if(|at| *at <= Instant::now()).is_some() {
                 note!("weft run: waiting to start the program: {text}");
@@ -198,7 +198,7 @@ impl<'a> ServiceRegistration<'a> {
         // Start anyway if an upstream has a persistent problem, such as an unknown peer. That upstream has no listener,
         // but the other upstreams may work, so it is only a warning.
         if has_started
-            && running_since.get_or_insert_with(Instant::now).elapsed() > QUIET_START
+            && running_since.get_or_insert_with(Instant::now).elapsed() > STARTUP_GRACE_PERIOD
             && !proxy.problems.is_empty()
         {
             return None;

@@ -15,7 +15,7 @@ use weft_config::definition::supervised::{HeartbeatResponse, RUN_CHECK, STARTING
 use super::listeners;
 use super::process_tree::ProcessTree;
 use super::registration::{
-    CheckState, HEARTBEAT_INTERVAL, QUIET_START, ServiceRegistration, require_success,
+    CheckState, HEARTBEAT_INTERVAL, STARTUP_GRACE_PERIOD, ServiceRegistration, require_success,
 };
 use crate::failure::CliFailure;
 use crate::output::note;
@@ -77,7 +77,7 @@ impl<'a> MeshStatusReporter<'a> {
             Ok(None) => return,
             Err(why) => MeshStatus::Unknown(why.to_string()),
         };
-        let is_starting = self.reported.is_none() && self.started.elapsed() < QUIET_START;
+        let is_starting = self.reported.is_none() && self.started.elapsed() < STARTUP_GRACE_PERIOD;
         // Debounce the status, because a starting service is briefly unavailable until its check passes and is synced
         // to the servers.
         let before = self.observed.replace(status.clone());

@@ -217,7 +217,7 @@ impl InstalledFiles {
 
 /// Loads the configuration that the service will use after setup: the installed files, plus any new files from the
 /// server directory.
-pub(super) fn future_config(
+pub(super) fn effective_config(
     root: &Path,
     installed: &InstalledFiles,
     source: &SetupSource,

@@ -63,7 +63,7 @@ pub fn run(args: SetupArgs) -> CliResult {
     let source = SetupSource::read(args.directory.as_deref(), args.join_token_file.as_deref())?;
     let host = machine::inspect_host(&source, args.dns)?;
     let installed = InstalledFiles::read(root)?;
-    let config = machine::future_config(root, &installed, &source)?;
+    let config = machine::effective_config(root, &installed, &source)?;
     let plan = SetupPlan::new(&source, &config, &installed, &host)?;
     if host.service.is_stopped() {
         machine::require_free_ports(&config)?;

@@ -298,12 +298,14 @@ fn check_server(
 ) -> CliResult {
     let has_token = config.enrolment.token.is_some() || config.enrolment.token_file.is_some();
     if has_token || !config.server || installed.has(layout::AGENT_CA_FILE) {
-        return Err(occupied("this machine is already a client agent"));
+        return Err(existing_agent_error(
+            "this machine is already a client agent",
+        ));
     }
     let new_cas = certificates(server.files.get(&server.ca_file).map(Vec::as_slice));
     match installed.get(&server.ca_file) {
         Some(pem) if !shares_certificate(pem, &new_cas) => {
-            return Err(occupied(
+            return Err(existing_agent_error(
                 "this machine is already a server of another cluster",
             ));
         }
@@ -311,14 +313,14 @@ fn check_server(
         None if installed
             .has(Path::new(CONFIG_DIRECTORY).join(weft_identity::cluster::CONFIG_FILE)) =>
         {
-            return Err(occupied(&format!(
+            return Err(existing_agent_error(&format!(
                 "{CONFIG_DIRECTORY} already has the configuration of another agent"
             )));
         }
         _ => {}
     }
     if config.node.name != server.config.node.name {
-        return Err(occupied(&format!(
+        return Err(existing_agent_error(&format!(
             "this machine is already configured as {}, but the directory is for {}",
             config.node.name, server.config.node.name
         )));
@@ -333,14 +335,14 @@ fn check_client(
     host: &SetupHost,
 ) -> CliResult {
     if config.server || installed.has(layout::RAFT_ID_FILE) {
-        return Err(occupied(
+        return Err(existing_agent_error(
             "this machine is already a server, and join tokens are for client agents",
         ));
     }
     let ticket = input.token.ticket();
     match installed.get(layout::AGENT_CA_FILE) {
         Some(pem) if !shares_certificate(pem, &ticket.ca_der) => {
-            return Err(occupied(
+            return Err(existing_agent_error(
                 "this machine has already joined a cluster with another CA than the token's",
             ));
         }
@@ -398,12 +400,12 @@ fn shares_certificate(pem: &[u8], others: &[impl AsRef<[u8]>]) -> bool {
 }
 
 fn unknown_data() -> CliFailure {
-    occupied(&format!(
+    existing_agent_error(&format!(
         "{DATA_DIRECTORY} contains the data of an agent that may belong to another cluster"
     ))
 }
 
-fn occupied(message: &str) -> CliFailure {
+fn existing_agent_error(message: &str) -> CliFailure {
     refusal(message).hint(format!(
         "nothing was changed. To replace that agent, run `weft leave` and `systemctl stop weft`, and move {CONFIG_DIRECTORY} and {DATA_DIRECTORY} away"
     ))

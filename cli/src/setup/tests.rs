@@ -13,7 +13,7 @@ use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::v1;
 
 use super::layout::{self, RESOLVER_FILE, SEALING_KEY_FILE, SEALING_SETTING_FILE, TOKEN_FILE};
-use super::machine::{InstalledFiles, SetupHost, future_config, program_problem};
+use super::machine::{InstalledFiles, SetupHost, effective_config, program_problem};
 use super::plan::{FileAction, ServiceAction, SetupPlan};
 use super::readiness::{SetupOutcome, host_of};
 use super::source::SetupSource;
@@ -76,7 +76,7 @@ impl TestMachine {
     fn set_up(&self, source: &SetupSource) -> Result<SetupPlan, CliFailure> {
         let root = self.directory.path();
         let installed = InstalledFiles::read(root)?;
-        let config = future_config(root, &installed, source)?;
+        let config = effective_config(root, &installed, source)?;
         let plan = SetupPlan::new(source, &config, &installed, &self.host)?;
         write_files(root, &plan.files)?;
         Ok(plan)
@@ -151,7 +151,7 @@ fn server_config_paths_point_to_installed_files() {
 
     let root = machine.directory.path();
     let installed = InstalledFiles::read(root).unwrap();
-    let config = future_config(root, &installed, &SetupSource::Installed).unwrap();
+    let config = effective_config(root, &installed, &SetupSource::Installed).unwrap();
     let tls = config.tls.internal_rpc;
     let signer = config.enrolment.signer.unwrap();
     let files = [

@@ -145,7 +145,7 @@ impl StatusReport {
             has_token: client.token().is_some(),
             ..Self::default()
         };
-        if is_own_datacenter(&agent).await {
+        if is_local_datacenter(&agent).await {
             // Run the checks before reading the other data, because the checks wait for a cluster that is starting or
             // electing a leader.
             report.findings = Some(run_checks(&agent).await);
@@ -328,7 +328,7 @@ impl StatusReport {
 }
 
 /// Returns `true` if the selected datacenter is known to be the agent's local datacenter.
-async fn is_own_datacenter(client: &AgentHttpClient) -> bool {
+async fn is_local_datacenter(client: &AgentHttpClient) -> bool {
     let Some(selected) = client.datacenter() else {
         return true;
     };

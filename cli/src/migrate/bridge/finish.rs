@@ -18,7 +18,7 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::migrate::api::{get, has_all_rights, refusal, require_none, write};
 use crate::migrate::nodes::{self, CatalogNode};
 use crate::migrate::responses::ListedMember;
-use crate::migrate::state::{self, OWN_KEYS, take_step};
+use crate::migrate::state::{self, INTERNAL_KEY_PREFIX, take_step};
 use crate::output;
 
 pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> CliResult {
@@ -157,7 +157,7 @@ async fn clean_up(
             removed += remove_mirrors(&bridge.consul).await?;
         }
     }
-    remove_own_keys(weft).await?;
+    remove_internal_keys(weft).await?;
     Ok(removed)
 }
 
@@ -187,7 +187,7 @@ async fn abort(
     let mut removed = 0;
     for cluster in consul.iter().chain([weft]) {
         removed += remove_mirrors(cluster).await?;
-        remove_own_keys(cluster).await?;
+        remove_internal_keys(cluster).await?;
     }
     let text = format!(
         "The migration is aborted; removed copies of nodes: {removed}. weft's keys are an outdated copy of Consul's."
@@ -208,11 +208,11 @@ async fn remove_mirrors(cluster: &AgentHttpClient) -> Result<usize, CliFailure> 
     }
 }
 
-async fn remove_own_keys(cluster: &AgentHttpClient) -> CliResult {
+async fn remove_internal_keys(cluster: &AgentHttpClient) -> CliResult {
     write(
         cluster,
         Method::DELETE,
-        &format!("/v1/kv/{OWN_KEYS}"),
+        &format!("/v1/kv/{INTERNAL_KEY_PREFIX}"),
         &[("recurse", "")],
         &Value::Null,
     )

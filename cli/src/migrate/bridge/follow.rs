@@ -183,7 +183,7 @@ impl<'b> RecordFollower<'b> {
 
     /// Returns a message for each prepared query that is bound to a session. The copy of such a query in weft would
     /// outlive the session.
-    pub(super) fn queries_of_sessions(&self) -> impl Iterator<Item = String> {
+    pub(super) fn session_bound_queries(&self) -> impl Iterator<Item = String> {
         let queries = self
             .kinds
             .get(&RecordKind::Query)
@@ -261,7 +261,7 @@ impl FollowedKind {
                 // Strip the session, which does not exist in weft. When the session ends, Consul deletes the query, and
                 // the bridge then deletes the copy.
                 RecordKind::Query => Some(kind.portable(row).without_session()),
-                _ if kind.is_listed_in_part() => kind.read(&bridge.consul, id).await?,
+                _ if kind.has_partial_listing() => kind.read(&bridge.consul, id).await?,
                 _ => Some(kind.portable(row)),
             };
             wanted.extend(record.map(|record| (id.clone(), record)));
@@ -271,18 +271,18 @@ impl FollowedKind {
         } else {
             kind.list(&bridge.weft).await?
         };
-        let gone: Vec<_> = self
+        let deleted_ids: Vec<_> = self
             .ledger
             .ids()
             .filter(|id| !rows.contains_key(*id))
             .cloned()
             .collect();
         let mut refusals = BTreeMap::new();
-        if !gone.is_empty() {
-            bridge.check_ends().await?;
+        if !deleted_ids.is_empty() {
+            bridge.verify_clusters().await?;
         }
         // Apply deletions first, because a new record may reuse the name of a deleted record.
-        for id in gone {
+        for id in deleted_ids {
             match kind.delete(&bridge.weft, &id).await? {
                 Some(why) => drop(refusals.insert(id, why)),
                 None => self.ledger.set(&id, None),

@@ -121,7 +121,7 @@ impl DataHandover<'_> {
         let ClusterBridge { consul, weft, .. } = self.bridge;
         let wanted = KeyListing::read(consul).await?;
         // Recheck the token, because a token that lost permissions would silently receive an incomplete key list.
-        self.bridge.check_ends().await?;
+        self.bridge.verify_clusters().await?;
         check_names(consul, &wanted).await?;
         forwarding::update(self.bridge).await?;
         let batches = self.copied.changes_to(&wanted);
@@ -261,7 +261,7 @@ fn remaining_hosts(
 async fn copy_records(bridge: &ClusterBridge) -> CliResult {
     let (mut follower, _) = RecordFollower::load(bridge).await?;
     let mut missing = follower.copy_changes(None).await?;
-    missing.extend(follower.queries_of_sessions());
+    missing.extend(follower.session_bound_queries());
     missing.extend(
         NodeMirror::load(bridge)
             .await?

@@ -9,7 +9,7 @@ use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::migrate::api::get_with_index;
 use crate::migrate::responses::ListedKey;
-use crate::migrate::state::OWN_KEYS;
+use crate::migrate::state::INTERNAL_KEY_PREFIX;
 
 /// Maximum size of a batch of key changes. Each batch becomes one log entry.
 const BATCH_BYTES: usize = 512 << 10;
@@ -32,7 +32,7 @@ impl KeyListing {
     pub(super) fn new(keys: Vec<ListedKey>, index: u64) -> Self {
         let keys = keys
             .into_iter()
-            .filter(|key| !key.key.starts_with(OWN_KEYS));
+            .filter(|key| !key.key.starts_with(INTERNAL_KEY_PREFIX));
         Self {
             keys: keys.map(|key| (key.key.clone(), key)).collect(),
             index,

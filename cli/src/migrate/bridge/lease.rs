@@ -20,7 +20,7 @@ use crate::migrate::state::BRIDGE_KEY;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of polls without a heartbeat after which a bridge is considered stopped.
-const SILENT_POLLS: u32 = 15;
+const MISSED_POLLS_MAX: u32 = 15;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -72,7 +72,7 @@ async fn next_heartbeat(
 ) -> Result<Option<ObservedBridge>, CliFailure> {
     // Poll instead of using a blocking query, because the response index may be higher than the key's modify index.
     let mut after = None;
-    for _ in 0..SILENT_POLLS {
+    for _ in 0..MISSED_POLLS_MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
         after = read(weft).await?;
         if after.as_ref().is_none_or(|(_, index)| *index != before) {
@@ -113,7 +113,7 @@ impl<'a> BridgeLease<'a> {
         };
         let other = match seen.filter(|seen| seen.is_running) {
             Some(seen) => Some(seen.report.host),
-            None => lease.beat(BridgeReport::default()).await?,
+            None => lease.send_heartbeat(BridgeReport::default()).await?,
         };
         other.map_or(Ok(lease), |host| {
             Err(CliFailure::new(
@@ -128,7 +128,7 @@ impl<'a> BridgeLease<'a> {
         loop {
             let current = report.borrow().clone();
             // Ignore request errors here. The other bridge tasks report when weft is unreachable.
-            if let Ok(Some(host)) = self.beat(current).await {
+            if let Ok(Some(host)) = self.send_heartbeat(current).await {
                 return CliFailure::new(
                     CliExit::Conflict,
                     format!(
@@ -141,7 +141,7 @@ impl<'a> BridgeLease<'a> {
     }
 
     /// Writes one heartbeat. If another bridge holds the lease, returns the host name of that bridge.
-    async fn beat(&mut self, report: BridgeReport) -> Result<Option<String>, CliFailure> {
+    async fn send_heartbeat(&mut self, report: BridgeReport) -> Result<Option<String>, CliFailure> {
         self.heartbeat += 1;
         let host = platform::host_name();
         let report = BridgeReport {

@@ -13,7 +13,7 @@ use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::migrate::api::{change, get};
 use crate::migrate::responses::ListedKey;
-use crate::migrate::state::OWN_KEYS;
+use crate::migrate::state::INTERNAL_KEY_PREFIX;
 
 pub(super) struct CopyLedger {
     path: String,
@@ -24,7 +24,10 @@ pub(super) struct CopyLedger {
 
 impl CopyLedger {
     pub(super) async fn load(weft: &AgentHttpClient, name: &str) -> Result<Self, CliFailure> {
-        let path = format!("/v1/kv/{OWN_KEYS}copied/{}/", name.replace(' ', "-"));
+        let path = format!(
+            "/v1/kv/{INTERNAL_KEY_PREFIX}copied/{}/",
+            name.replace(' ', "-")
+        );
         let mut ledger = Self {
             parts: BTreeMap::new(),
             unsaved: BTreeSet::new(),

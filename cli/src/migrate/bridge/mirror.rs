@@ -103,10 +103,10 @@ impl<'b> NodeMirror<'b> {
         let members: Vec<ListedMember> = get(consul, ListedMember::PATH, &[]).await?;
         let read_time = clock.monotonic().saturating_sub(begun);
         let mut other_problems = Vec::new();
-        let mut remains = remains_in_consul(&members, &theirs, &ours);
-        remains.extend(returned_members(&members, &theirs).map(NodeRequest::mark_alive));
+        let mut remains = consul_cleanup_requests(&members, &theirs, &ours);
+        remains.extend(members_missing_agent_check(&members, &theirs).map(NodeRequest::mark_alive));
         if !remains.is_empty() {
-            self.bridge.check_ends().await?;
+            self.bridge.verify_clusters().await?;
             other_problems.extend(
                 send_all(consul, &remains)
                     .await?
@@ -145,7 +145,7 @@ impl<'b> NodeMirror<'b> {
                 .chain(&requests.weft)
                 .any(|request| !matches!(request, NodeRequest::Register(_)));
             if removes && !are_ends_checked {
-                self.bridge.check_ends().await?;
+                self.bridge.verify_clusters().await?;
                 are_ends_checked = true;
             }
             let refusal = send_all(consul, &requests.consul).await?;
@@ -172,7 +172,7 @@ impl<'b> NodeMirror<'b> {
 }
 
 /// Returns the requests that remove migrated hosts from Consul, so that mirror nodes can replace them.
-fn remains_in_consul(
+fn consul_cleanup_requests(
     members: &[ListedMember],
     theirs: &NodesByName,
     ours: &NodesByName,
@@ -194,7 +194,7 @@ fn remains_in_consul(
         // node now.
         let outdated = theirs
             .get(name)
-            .filter(|their| their.has_agent() && their.has_id_of(our) && our.is_alive());
+            .filter(|their| their.has_agent() && their.has_same_id(our) && our.is_alive());
         requests.extend(outdated.map(CatalogNode::removal));
     }
     requests
@@ -202,7 +202,7 @@ fn remains_in_consul(
 
 /// Returns the live members that have no agent check in the catalog. Their nodes would be mistaken for mirrors or
 /// agentless nodes.
-fn returned_members<'m>(
+fn members_missing_agent_check<'m>(
     members: &'m [ListedMember],
     theirs: &NodesByName,
 ) -> impl Iterator<Item = &'m ListedMember> {
@@ -246,10 +246,10 @@ fn requests(
         (None, None) => (removal(their), removal(our)),
         (None, Some(node)) => (
             node.mirror(consul_ports).requests(their),
-            leftovers(node, None),
+            stale_data_cleanup(node, None),
         ),
         (Some(node), None) if node.has_agent() => (
-            leftovers(node, None),
+            stale_data_cleanup(node, None),
             node.mirror(NamedPortSupport::AllServices).requests(our),
         ),
         (Some(node), None) => (Vec::new(), node.requests(our)),
@@ -257,16 +257,19 @@ fn requests(
         (Some(node), Some(copy)) if !node.has_agent() && !copy.has_agent() => {
             (Vec::new(), node.requests(our))
         }
-        (Some(their), Some(our)) => (leftovers(their, Some(our)), leftovers(our, Some(their))),
+        (Some(their), Some(our)) => (
+            stale_data_cleanup(their, Some(our)),
+            stale_data_cleanup(our, Some(their)),
+        ),
     };
     NodeRequests { consul, weft }
 }
 
 /// Returns the requests that clean up stale catalog data after a host switched clusters. `twin` is the node with the
 /// same name in the other cluster.
-fn leftovers(node: &CatalogNode, twin: Option<&CatalogNode>) -> Vec<NodeRequest> {
+fn stale_data_cleanup(node: &CatalogNode, twin: Option<&CatalogNode>) -> Vec<NodeRequest> {
     let has_moved = twin
-        .is_some_and(|twin| twin.has_id_of(node) && twin.has_agent() && twin.is_alive())
+        .is_some_and(|twin| twin.has_same_id(node) && twin.has_agent() && twin.is_alive())
         && !node.is_alive();
     if has_moved && node.has_agent() {
         // The old agent stopped without leaving. Prune it, or the failed node would shadow the live node for days.
@@ -328,7 +331,7 @@ mod tests {
             });
             let [theirs, ours] = [their, our].map(|node| [("a".to_owned(), node.clone())].into());
             assert_eq!(
-                verbs(&remains_in_consul(listed.as_slice(), &theirs, &ours)),
+                verbs(&consul_cleanup_requests(listed.as_slice(), &theirs, &ours)),
                 expected,
                 "{status:?}"
             );

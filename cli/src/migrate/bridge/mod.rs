@@ -88,7 +88,7 @@ impl ClusterBridge {
             weft,
             report: RefCell::default(),
         };
-        bridge.check_ends().await?;
+        bridge.verify_clusters().await?;
         Ok(bridge)
     }
 
@@ -119,7 +119,7 @@ impl ClusterBridge {
 
     /// Verifies that both addresses still point to the expected clusters and that both tokens have full permissions.
     /// Called before anything is deleted.
-    async fn check_ends(&self) -> CliResult {
+    async fn verify_clusters(&self) -> CliResult {
         let refuse = |why: &str| Err(CliFailure::new(CliExit::Negative, why));
         let consul_has_acls = has_all_rights(&self.consul, "Consul").await?;
         let weft_has_acls = has_all_rights(&self.weft, "weft").await?;
@@ -150,7 +150,7 @@ impl ClusterBridge {
         part: impl AsyncFn() -> Result<Infallible, CliFailure>,
     ) {
         loop {
-            let failure = match self.check_ends().await {
+            let failure = match self.verify_clusters().await {
                 Ok(()) => {
                     let Err(failure) = part().await;
                     failure

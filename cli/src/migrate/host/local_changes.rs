@@ -17,7 +17,7 @@ pub(super) struct AgentContents {
 }
 
 /// A PUT request that replays a change on Consul's agent.
-pub(super) struct RepeatedChange<'c> {
+pub(super) struct ReplayedChange<'c> {
     pub(super) path: String,
     pub(super) query: Vec<(&'static str, &'c str)>,
 }
@@ -43,7 +43,7 @@ impl AgentContents {
     }
 
     /// Returns the maintenance changes and deregistrations that must be replayed on `consul`.
-    pub(super) fn changes_for(&self, consul: &Self) -> Vec<RepeatedChange<'_>> {
+    pub(super) fn changes_for(&self, consul: &Self) -> Vec<ReplayedChange<'_>> {
         let wanted = self.maintenance();
         let present = consul.maintenance();
         let mut changes = Vec::new();
@@ -54,7 +54,7 @@ impl AgentContents {
             .chain(consul.services.keys().rev().map(String::as_str))
         {
             if !id.is_empty() && !self.services.contains_key(id) {
-                changes.push(RepeatedChange {
+                changes.push(ReplayedChange {
                     path: format!("/v1/agent/service/deregister/{id}"),
                     query: Vec::new(),
                 });
@@ -67,7 +67,7 @@ impl AgentContents {
                 let query = wanted.get(id).map_or(vec![("enable", "false")], |reason| {
                     vec![("enable", "true"), ("reason", reason)]
                 });
-                changes.push(RepeatedChange { path, query });
+                changes.push(ReplayedChange { path, query });
             }
         }
         changes

@@ -259,7 +259,7 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
             return Err(failure.hint(format!("see {log}; to roll back, run `{undo}`")));
         }
         note!("the weft agent failed to start; rolling back to Consul");
-        undo::go_back(agent, plan, timeout)
+        undo::roll_back(agent, plan, timeout)
             .await
             .map_err(|second| second.context(&format!("{failure}; the rollback also failed")))?;
         return Err(CliFailure::new(

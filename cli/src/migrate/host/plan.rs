@@ -134,7 +134,7 @@ impl SwitchPlan {
         let mut weft = consul.clone();
         weft.program = std::env::current_exe().map_err(unreadable)?;
         if about.config.server {
-            preflight::check_server_may_go(agent, &node, notice.as_ref()).await?;
+            preflight::check_server_can_migrate(agent, &node, notice.as_ref()).await?;
             weft.arguments = without_bootstrap(weft.arguments);
         }
         let services: BTreeMap<String, ListedService> =

@@ -132,7 +132,7 @@ pub(super) async fn target(
 
 /// Checks that this Consul server can be migrated. All client agents must be migrated first, and one server must keep
 /// serving the data until `-finish`.
-pub(super) async fn check_server_may_go(
+pub(super) async fn check_server_can_migrate(
     agent: &AgentHttpClient,
     node: &str,
     notice: Option<&PhaseNotice>,
@@ -181,7 +181,7 @@ pub(super) fn validate(weft: &ProcessLaunch) -> CliResult {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct CheckedRight {
+struct AuthorizationResult {
     allow: bool,
 }
 
@@ -195,7 +195,7 @@ pub(super) async fn check_sessions(
     is_accepted: bool,
 ) -> CliResult {
     let right = json!([{"Resource": "session", "Segment": node, "Access": "read"}]);
-    let rights = parse::<Vec<CheckedRight>>(
+    let rights = parse::<Vec<AuthorizationResult>>(
         &send(
             agent,
             Method::POST,

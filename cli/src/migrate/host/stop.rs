@@ -40,7 +40,7 @@ pub(super) async fn leave(
         // Ignore other outcomes, because the agent may exit before it responds.
         _ => {}
     }
-    if !have_ended(&running, STOP_TIMEOUT).await {
+    if !wait_for_exit(&running, STOP_TIMEOUT).await {
         end(&running, Signal::INT).await;
     }
     // Stop the unit as well, so that systemd does not restart the agent.
@@ -60,13 +60,13 @@ pub(super) async fn end(processes: &[u32], first: Signal) {
         processes
             .iter()
             .for_each(|pid| process::signal(*pid, signal));
-        if have_ended(processes, STOP_TIMEOUT).await {
+        if wait_for_exit(processes, STOP_TIMEOUT).await {
             return;
         }
     }
 }
 
-async fn have_ended(processes: &[u32], limit: Duration) -> bool {
+async fn wait_for_exit(processes: &[u32], limit: Duration) -> bool {
     let waiting = async {
         while processes.iter().any(|pid| process::is_running(*pid)) {
             tokio::time::sleep(POLL_INTERVAL).await;

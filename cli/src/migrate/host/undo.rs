@@ -76,7 +76,7 @@ pub(super) async fn run(
             return Err(refused);
         }
     }
-    go_back(agent, plan, args.timeout).await?;
+    roll_back(agent, plan, args.timeout).await?;
     let mut lost = BTreeSet::new();
     let mut warnings = Vec::new();
     if let Some(before) = before {
@@ -225,7 +225,7 @@ async fn restore_tags(
     Ok(())
 }
 
-pub(super) async fn go_back(
+pub(super) async fn roll_back(
     agent: &AgentHttpClient,
     plan: &SwitchPlan,
     timeout: Duration,
