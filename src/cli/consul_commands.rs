@@ -98,8 +98,8 @@ mod tests {
                 missing_command(&root, &argv).unwrap_or_else(|| panic!("{missing} is there"));
             assert!(failure.to_string().contains(missing), "{failure}");
         }
-        let nobodys = ["weft", "nonsense"].map(str::to_owned);
-        assert!(missing_command(&root, &nobodys).is_none());
+        let unknown_command = ["weft", "nonsense"].map(str::to_owned);
+        assert!(missing_command(&root, &unknown_command).is_none());
     }
 
     #[test]

@@ -66,7 +66,7 @@ struct CommandLine<C: Subcommand> {
 // The subset of `TopLevelCommand` that starts long-running processes. These commands are parsed separately, because
 // building the full command tree uses 3 MiB of memory that would remain resident.
 #[derive(Subcommand)]
-enum LastingCommand {
+enum LongRunningCommand {
     Agent(agent::AgentArgs),
     Capture(capture::CaptureArgs),
     Connect(Box<connect::ConnectArgs>),
@@ -249,11 +249,11 @@ fn print_usage_error(
 
 /// Builds the command tree for `argv`. Long-running commands use a reduced tree to save memory.
 fn command_for(argv: &[String]) -> clap::Command {
-    let is_lasting = |name: &String| LastingCommand::has_subcommand(name);
-    if !argv.get(1).is_some_and(is_lasting) {
+    let is_long_running = |name: &String| LongRunningCommand::has_subcommand(name);
+    if !argv.get(1).is_some_and(is_long_running) {
         return built_command();
     }
-    let mut command = argv::accept_go_booleans(root::<LastingCommand>());
+    let mut command = argv::accept_go_booleans(root::<LongRunningCommand>());
     command.build();
     command
 }

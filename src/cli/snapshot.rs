@@ -482,12 +482,17 @@ impl SnapshotInspectArgs {
 fn inspect(args: &SnapshotInspectArgs) -> CliResult {
     let grouping = args.grouping()?;
     let archive = ArchiveFile::of_argument(&args.file)?;
-    let census = collect_snapshot_stats(archive.rewound_path(), grouping.as_ref())
+    let snapshot_stats = collect_snapshot_stats(archive.rewound_path(), grouping.as_ref())
         .map_err(|error| failed("verifying snapshot:", &archive.shown, &error))?;
-    let meta = &census.meta;
-    let kinds = by_size(census.kinds.iter().map(|(name, share)| (*name, *share)));
+    let meta = &snapshot_stats.meta;
+    let kinds = by_size(
+        snapshot_stats
+            .kinds
+            .iter()
+            .map(|(name, share)| (*name, *share)),
+    );
     let keys = by_size(
-        census
+        snapshot_stats
             .keys
             .iter()
             .map(|(name, share)| (name.as_str(), *share)),

@@ -160,14 +160,18 @@ fn every_agent_flag_sets_known_config_key() {
 
 /// Calls `visit` for every subcommand, passing its path without the leading `weft`.
 fn each_command(visit: &mut dyn FnMut(&clap::Command, &str)) {
-    fn walk(command: &clap::Command, path: &str, visit: &mut dyn FnMut(&clap::Command, &str)) {
+    fn visit_subcommands(
+        command: &clap::Command,
+        path: &str,
+        visit: &mut dyn FnMut(&clap::Command, &str),
+    ) {
         for sub in command.get_subcommands() {
             let path = format!("{path} {}", sub.get_name());
             visit(sub, path.trim());
-            walk(sub, &path, visit);
+            visit_subcommands(sub, &path, visit);
         }
     }
-    walk(&command(), "", visit);
+    visit_subcommands(&command(), "", visit);
 }
 
 fn examples(command: &clap::Command) -> Vec<String> {

@@ -5,7 +5,7 @@ use super::preflight;
 #[test]
 fn each_preflight_fault_triggers_only_matching_check() {
     type Fault = (&'static str, fn(&mut preflight::PreflightFacts));
-    let well = preflight::PreflightFacts {
+    let healthy = preflight::PreflightFacts {
         config: Some(Ok(())),
         ports: vec![("tcp 127.0.0.1:8500".into(), None)],
         data_dir: Some(("/var/lib/weft".into(), None)),
@@ -14,12 +14,12 @@ fn each_preflight_fault_triggers_only_matching_check() {
         joins: vec![("s1".into(), None)],
         ..preflight::PreflightFacts::default()
     };
-    let speaking = |facts: &preflight::PreflightFacts| -> Vec<&'static str> {
+    let triggered_checks = |facts: &preflight::PreflightFacts| -> Vec<&'static str> {
         let checks = preflight::CHECKS.iter();
-        let speaking = checks.filter(|check| !check.verdict(facts).problems().is_empty());
-        speaking.map(|check| check.id).collect()
+        let triggered_checks = checks.filter(|check| !check.verdict(facts).problems().is_empty());
+        triggered_checks.map(|check| check.id).collect()
     };
-    assert_eq!(speaking(&well), [""; 0]);
+    assert_eq!(triggered_checks(&healthy), [""; 0]);
     let faults: [Fault; 7] = [
         ("pre.config", |facts| facts.config = Some(Err("bad".into()))),
         ("pre.exposed", |facts| facts.exposed.push("gossip".into())),
@@ -34,9 +34,9 @@ fn each_preflight_fault_triggers_only_matching_check() {
         }),
     ];
     assert_eq!(faults.len(), preflight::CHECKS.len());
-    for (id, plant) in faults {
-        let mut facts = well.clone();
-        plant(&mut facts);
-        assert_eq!(speaking(&facts), [id]);
+    for (id, inject_fault) in faults {
+        let mut facts = healthy.clone();
+        inject_fault(&mut facts);
+        assert_eq!(triggered_checks(&facts), [id]);
     }
 }

@@ -27,7 +27,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 /// Polling interval for endpoints that do not support blocking queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Capacity of the update channel.
-const UPDATES_WAITING_MAX: usize = 64;
+const UPDATE_CHANNEL_CAPACITY: usize = 64;
 
 /// A piece of data that the proxy watches on the agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,17 +69,17 @@ pub(super) struct AgentFeed {
 
 impl AgentFeed {
     pub(super) fn new(client: Arc<AgentHttpClient>) -> (Self, mpsc::Receiver<FeedUpdate>) {
-        let (tell, updates) = mpsc::channel(UPDATES_WAITING_MAX);
+        let (update_sender, updates) = mpsc::channel(UPDATE_CHANNEL_CAPACITY);
         let feed = Self {
             client,
-            updates: tell,
+            updates: update_sender,
             tasks: BTreeMap::new(),
         };
         (feed, updates)
     }
 
     /// Sets the watched topics, starting tasks for new topics and aborting the tasks of removed topics.
-    pub(super) fn follow_topic(&mut self, topics: impl IntoIterator<Item = FeedTopic>) {
+    pub(super) fn set_topics(&mut self, topics: impl IntoIterator<Item = FeedTopic>) {
         let mut before = std::mem::take(&mut self.tasks);
         for topic in topics {
             let task = before.remove(&topic).unwrap_or_else(|| {
@@ -112,7 +112,11 @@ enum FeedPosition {
     IntentionsIndex(u64),
 }
 
-async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Sender<FeedUpdate>) {
+async fn follow(
+    client: Arc<AgentHttpClient>,
+    topic: FeedTopic,
+    update_sender: mpsc::Sender<FeedUpdate>,
+) {
     let mut at = FeedPosition::Start;
     let mut last: Option<Value> = None;
     let mut backoff = BACKOFF;
@@ -144,7 +148,7 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                         answer,
                         index,
                     };
-                    if tell.send(update).await.is_err() {
+                    if update_sender.send(update).await.is_err() {
                         return;
                     }
                 }
@@ -241,8 +245,8 @@ async fn send(
     path: &str,
     query: &[(&str, &str)],
 ) -> Result<AgentResponse, CliFailure> {
-    let asking = client.call(Method::GET, path, query, Bytes::new());
-    let answered = tokio::time::timeout(QUERY_TIMEOUT, asking).await;
+    let pending_request = client.call(Method::GET, path, query, Bytes::new());
+    let answered = tokio::time::timeout(QUERY_TIMEOUT, pending_request).await;
     answered.unwrap_or_else(|_| Err(CliFailure::new(CliExit::Timeout, "the request timed out")))
 }
 

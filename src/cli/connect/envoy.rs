@@ -29,8 +29,8 @@ use super::proxy::{self, ConnectProxyArgs};
 /// Default address of Envoy's admin API, as in Consul.
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 19_000);
 /// Conventional gRPC ports of the agent, each with its field name in `/v1/agent/self`.
-const USUAL_PORT: (&str, u16) = ("Plaintext", 8502);
-const USUAL_TLS_PORT: (&str, u16) = ("TLS", 8503);
+const DEFAULT_GRPC_PORT: (&str, u16) = ("Plaintext", 8502);
+const DEFAULT_GRPC_TLS_PORT: (&str, u16) = ("TLS", 8503);
 /// Envoy arguments that imply hot restart. Hot restart needs shared memory, so it is disabled unless one of these
 /// arguments is given.
 const HOT_RESTART: [&str; 4] = [
@@ -327,7 +327,11 @@ async fn grpc_ports(client: &AgentHttpClient, has_tls: bool) -> Result<Value, Cl
     let about = client.send(Method::GET, "/v1/agent/self", &[], Bytes::new());
     let about = about.await?;
     if about.status == StatusCode::FORBIDDEN {
-        let (kind, port) = if has_tls { USUAL_TLS_PORT } else { USUAL_PORT };
+        let (kind, port) = if has_tls {
+            DEFAULT_GRPC_TLS_PORT
+        } else {
+            DEFAULT_GRPC_PORT
+        };
         note!(
             "note: the token lacks the permission to read the agent's gRPC port, so Envoy will use {port}; set -grpc-addr to use a different port"
         );

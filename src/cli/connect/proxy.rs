@@ -225,7 +225,7 @@ impl ForegroundProxy {
         };
         tokio::pin!(kept, registration);
         let ended = loop {
-            feed.follow_topic(self.topics());
+            feed.set_topics(self.topics());
             self.apply_intentions().await;
             self.apply().await;
             let has_faults = |(_, faults): &(ProxySnapshot, Vec<SnapshotFault>)| !faults.is_empty();
@@ -290,7 +290,7 @@ impl ForegroundProxy {
         if !feed.follows(&update.topic) {
             return;
         }
-        let heeded = match &update.topic {
+        let update_result = match &update.topic {
             FeedTopic::Registration(_) => self.proxy.registration(&update.answer),
             FeedTopic::Plan(_) => {
                 compiled_plan(&update.answer).map(|plan| self.compiled = Some(plan))
@@ -318,7 +318,7 @@ impl ForegroundProxy {
                 Ok(())
             }
         };
-        if let Err(why) = heeded {
+        if let Err(why) = update_result {
             tracing::warn!(topic = ?update.topic, error = %why, "invalid response of the agent; keeping the previous data");
         }
     }
@@ -352,10 +352,10 @@ impl ForegroundProxy {
     async fn default_policy_for(&self, caller: &str) -> Result<DefaultPolicy, CliFailure> {
         let body = json!({"Target": self.proxy.service(), "ClientCertURI": caller, "ClientCertSerial": "00"});
         let body = Bytes::from(body.to_string());
-        let asking = self
+        let request = self
             .client
             .call(Method::POST, "/v1/agent/connect/authorize", &[], body);
-        let answer = asking.await?.json()?;
+        let answer = request.await?.json()?;
         Ok(if answer["Authorized"] == Value::Bool(true) {
             DefaultPolicy::Allow
         } else {

@@ -16,7 +16,7 @@ use weft_cli::client::AgentHttpClient;
 /// The TTL is short because no connections are accepted between a crash of this process and the takeover. A premature
 /// takeover is harmless: the agent cannot bind the ports, and gives up the proxy at the next renewal.
 const TTL: &str = "1s";
-const RENEW_EVERY: Duration = Duration::from_millis(300);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// This process's claim on a proxy.
 pub(super) struct AgentProxyClaim {
@@ -62,7 +62,7 @@ impl AgentProxyClaim {
     /// Renews the claim periodically. Returns when another process takes over the claim.
     pub(super) async fn renew_until_taken(&self) {
         loop {
-            tokio::time::sleep(RENEW_EVERY).await;
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
             if self.send_claim(true).await == ClaimState::TakenOver {
                 return;
             }
@@ -71,10 +71,10 @@ impl AgentProxyClaim {
 
     async fn send_claim(&self, renews: bool) -> ClaimState {
         let body = json!({"Holder": self.holder, "TTL": TTL, "Renew": renews});
-        let saying = self
+        let request = self
             .client
             .send(Method::PUT, &self.path, &[], Bytes::from(body.to_string()));
-        match saying.await {
+        match request.await {
             Ok(answer) if answer.status.is_success() => {
                 let answer = answer.json().unwrap_or_default();
                 let bind = answer["BindAddress"].as_str();

@@ -10,7 +10,7 @@ use weft_cli::output::abbreviated_list;
 const FLAGS_SHOWN: usize = 8;
 
 /// Maps flags from other tools to their weft equivalents. The first equivalent that the command supports is suggested.
-const MEANINGS: &[(&[&str], &[&str])] = &[
+const SYNONYMS: &[(&[&str], &[&str])] = &[
     (&["json"], &["-o json"]),
     (&["yaml"], &["-o yaml"]),
     (&["wide", "long", "l"], &["-o wide"]),
@@ -107,7 +107,7 @@ fn tip_for(command: &Command, name: &str) -> Option<String> {
     if takes_files && FILE_FLAGS.contains(&name) {
         return Some("name the file as an argument, without a flag".to_owned());
     }
-    let by_meaning = MEANINGS
+    let by_synonym = SYNONYMS
         .iter()
         .filter(|(names, _)| names.contains(&name))
         .flat_map(|(_, flags)| *flags)
@@ -122,7 +122,7 @@ fn tip_for(command: &Command, name: &str) -> Option<String> {
     let by_spelling = || nearest_name(name, flags, likely_edits(name)).filter(|_| name.len() > 1);
     Some(format!(
         "did you mean {}?",
-        by_meaning.or_else(by_spelling)?
+        by_synonym.or_else(by_spelling)?
     ))
 }
 

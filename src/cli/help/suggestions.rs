@@ -8,7 +8,7 @@ use super::summary_of;
 const SUGGESTIONS_MAX: usize = 4;
 
 /// Maps common terms and commands from other tools to the equivalent weft commands. Plural forms also match.
-const MEANINGS: &[(&[&str], &[&str])] = &[
+const SYNONYMS: &[(&[&str], &[&str])] = &[
     (
         &["health", "healthcheck"],
         &["status", "check", "explain health"],
@@ -270,7 +270,7 @@ fn suggest<'a>(
         [verb, noun, ..] if VERBS.iter().any(|verbs| verbs.contains(&verb)) => {
             let lists = verb == "get" && noun.ends_with('s');
             let verb = if lists { "list" } else { verb };
-            by_meaning(root, parent, noun)
+            by_synonym(root, parent, noun)
                 .into_iter()
                 .map(|path| path.extended(&[verb]))
                 .collect()
@@ -278,7 +278,7 @@ fn suggest<'a>(
         _ => Vec::new(),
     };
     if let (true, Some((word, rest))) = (found.is_empty(), words.split_first()) {
-        found = by_meaning(root, parent, word);
+        found = by_synonym(root, parent, word);
         if found.is_empty() {
             found = by_spelling(root, parent, word);
         }
@@ -299,13 +299,13 @@ fn suggest<'a>(
 }
 
 /// Finds commands by name or synonym. Tries the matching rules in order and returns the first non-empty result.
-fn by_meaning<'a>(
+fn by_synonym<'a>(
     root: &CommandPath<'a>,
     parent: &CommandPath<'a>,
     word: &str,
 ) -> Vec<CommandPath<'a>> {
     let from_table = || {
-        let rows = MEANINGS
+        let rows = SYNONYMS
             .iter()
             .filter(|(words, _)| words.iter().any(|known| singular(known) == singular(word)));
         let commands = rows.flat_map(|(_, commands)| *commands);
@@ -369,7 +369,7 @@ fn by_spelling<'a>(
         return abbreviated;
     }
     let descendants = parent.descendants();
-    let known_words = MEANINGS.iter().flat_map(|(words, _)| *words).copied();
+    let known_words = SYNONYMS.iter().flat_map(|(words, _)| *words).copied();
     let known_words = known_words.chain(descendants.iter().map(|path| path.command.get_name()));
     // Allow fewer edits here, because with so many candidates any short word would match something.
     let corrected = nearest_name(
@@ -378,7 +378,7 @@ fn by_spelling<'a>(
         word.len() / 5,
     );
     corrected
-        .map(|corrected| by_meaning(root, parent, corrected))
+        .map(|corrected| by_synonym(root, parent, corrected))
         .unwrap_or_default()
 }
 
@@ -458,7 +458,7 @@ mod tests {
     #[test]
     fn synonym_table_refers_only_to_existing_commands() {
         let root = built_command();
-        for (words, commands) in MEANINGS {
+        for (words, commands) in SYNONYMS {
             assert!(
                 words
                     .iter()
