@@ -1,7 +1,8 @@
-//! [`AccessControl`]: what the parts of an agent use to check tokens and to send their own.
+//! [`AccessControl`] resolves the ACL tokens of incoming requests and provides the tokens for the agent's outgoing
+//! requests.
 //!
-//! Owns: the two cases of disabled and enabled ACLs, and the permissions of the agent's recovery token.
-//! Never: refuses a request; callers do, with the [`Authorizer`] that they get here.
+//! It works with ACLs enabled or disabled, and defines the permissions of the agent's recovery token. It does not deny
+//! requests itself: callers enforce permissions with the returned [`Authorizer`].
 
 use std::io;
 use std::net::IpAddr;
@@ -27,24 +28,24 @@ use super::resolver::{ResolverSettings, TokenResolver};
 use super::token_error::TokenError;
 use crate::stored_tokens;
 
-/// Pause between two checks whether the stored tokens are up to date.
+/// Interval at which the token cache is written to disk if it has changed.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Settings of [`AccessControl`], from the section `acl` of the configuration.
+/// Settings for [`AccessControl`], taken from the `acl` section of the configuration.
 pub struct AccessSettings {
     pub enabled: bool,
     pub defaults: AclDefaults,
     pub down_policy: AclDownPolicy,
-    /// How long a client agent uses a resolved token: the least of token, policy and role TTL.
+    /// How long a client agent caches a resolved token. This is the minimum of the token, policy and role TTLs.
     pub ttl: Duration,
     pub tokens: AclTokensConfig,
-    /// `acl-tokens.json`, if tokens that the API sets are to survive a restart.
+    /// The `acl-tokens.json` file. Set only if tokens set through the API should persist across restarts.
     pub tokens_file: Option<SecretFile>,
     pub datacenter: String,
     pub node_name: String,
 }
 
-/// Access control of one agent. Clones share everything.
+/// Access control state of an agent. Clones share the same state.
 #[derive(Clone)]
 pub struct AccessControl {
     state: Arc<AccessState>,
@@ -53,18 +54,18 @@ pub struct AccessControl {
 struct AccessState {
     defaults: AclDefaults,
     tokens: AgentTokens,
-    /// See [`AccessControl::offer_token`].
+    /// Fallback token for connecting to the servers. See [`AccessControl::offer_token`].
     offered_token: parking_lot::Mutex<Option<Secret<String>>>,
     allow_all: Arc<dyn Authorizer>,
-    /// `None`: ACLs are disabled, and every request is allowed.
+    /// `None` if ACLs are disabled, in which case every request is allowed.
     checks: Option<TokenChecks>,
 }
 
-/// Parts that exist only if ACLs are enabled.
+/// State that exists only if ACLs are enabled.
 struct TokenChecks {
     resolver: Arc<TokenResolver>,
     agent_recovery: Arc<dyn Authorizer>,
-    /// Secret, its key and its permissions; see [`AccessControl::diagnostics_secret`].
+    /// Secret, cache key and permissions of the diagnostics token. See [`AccessControl::diagnostics_secret`].
     diagnostics: (Arc<str>, TokenKey, Arc<dyn Authorizer>),
     clock: Arc<dyn Clock>,
     report: DefaultPolicyReport,
@@ -72,7 +73,7 @@ struct TokenChecks {
 }
 
 impl AccessControl {
-    /// ACLs are disabled, and the agent has no tokens.
+    /// Creates an instance with ACLs disabled and no agent tokens.
     #[must_use]
     pub fn disabled() -> Self {
         let defaults = AclDefaults {
@@ -82,7 +83,8 @@ impl AccessControl {
         Self::new(defaults, AgentTokens::none(), None)
     }
 
-    /// Reads the tokens file, if there is one. An agent with disabled ACLs has tokens, too: the servers may check them.
+    /// Creates an instance and reads the tokens file, if configured. Agent tokens are loaded even if ACLs are disabled
+    /// locally, because the servers may still require them.
     #[must_use]
     pub fn open(
         settings: AccessSettings,
@@ -139,16 +141,17 @@ impl AccessControl {
         self.state.checks.is_some()
     }
 
-    /// What applies where no rule of a token matches.
+    /// Returns the defaults that apply when none of a token's rules match.
     #[must_use]
     pub fn defaults(&self) -> AclDefaults {
         self.state.defaults
     }
 
-    /// Permissions of the token with this secret; empty: the anonymous token. A cached result costs no round trip.
+    /// Resolves a token secret to its permissions. An empty secret selects the anonymous token. Cached results are
+    /// returned without a round trip.
     ///
-    /// Errors: [`TokenError::Unknown`], also if the token has expired; [`TokenError::Unavailable`] if no server could be
-    /// queried and `acl.down_policy` does not allow the request.
+    /// Fails with [`TokenError::Unknown`] if the token does not exist or has expired. Fails with
+    /// [`TokenError::Unavailable`] if no server could be queried and `acl.down_policy` does not allow the request.
     pub async fn authorizer(&self, secret: &str) -> Result<Arc<dyn Authorizer>, TokenError> {
         let Some(checks) = &self.state.checks else {
             return Ok(Arc::clone(&self.state.allow_all));
@@ -163,7 +166,7 @@ impl AccessControl {
         checks.resolver.authorizer(key).await
     }
 
-    /// As [`Self::authorizer`], but never from the cache, so that a deleted token is noticed at once.
+    /// Like [`Self::authorizer`], but bypasses the cache, so that a deleted token is detected immediately.
     pub async fn current_authorizer(
         &self,
         secret: &str,
@@ -174,8 +177,10 @@ impl AccessControl {
         }
     }
 
-    /// The secret with which this agent's diagnostics read its API. They must work when its tokens are gone, and without servers.
-    /// It exists only in the memory of this process, and no other agent accepts it.
+    /// Returns the token secret that diagnostics use to read the local agent's API.
+    ///
+    /// Diagnostics must work even if the agent's tokens have been deleted or no server is reachable. The secret exists
+    /// only in the memory of this process, and other agents do not accept it.
     #[must_use]
     pub fn diagnostics_secret(&self) -> Arc<str> {
         self.state
@@ -185,9 +190,10 @@ impl AccessControl {
             .unwrap_or_default()
     }
 
-    /// Permissions of the token with this secret if they are known without waiting.
+    /// Returns the permissions for a token secret if they are available without waiting.
     ///
-    /// `None`: not yet, not any more, or there is no such token; [`Self::authorizer`] has the answer.
+    /// Returns `None` if the token is not cached, its cache entry is stale, or the token does not exist. In that case,
+    /// call [`Self::authorizer`].
     #[must_use]
     pub fn known_authorizer(&self, secret: &str) -> Option<Arc<dyn Authorizer>> {
         let Some(checks) = &self.state.checks else {
@@ -203,8 +209,8 @@ impl AccessControl {
         checks.resolver.cached_authorizer(key)
     }
 
-    /// As [`Self::authorizer`], for the token whose secret has this SHA-256 hash: client agents know the token of a
-    /// prepared query only by it.
+    /// Like [`Self::authorizer`], but looks up the token by the SHA-256 hash of its secret. Client agents receive only
+    /// this hash for the token of a prepared query.
     pub async fn authorizer_by_hash(
         &self,
         secret_hash: [u8; 32],
@@ -215,7 +221,7 @@ impl AccessControl {
         }
     }
 
-    /// As [`Self::authorizer_by_hash`], if the permissions are known without waiting.
+    /// Like [`Self::authorizer_by_hash`], but returns `None` if the permissions are not available without waiting.
     #[must_use]
     pub fn known_authorizer_by_hash(&self, secret_hash: [u8; 32]) -> Option<Arc<dyn Authorizer>> {
         match &self.state.checks {
@@ -224,47 +230,53 @@ impl AccessControl {
         }
     }
 
-    /// The agent's own token for a purpose, with the fallbacks of [`TokenSlot`]; empty: none.
+    /// Returns the agent's token for `slot`, applying the fallbacks described in [`TokenSlot`]. Returns an empty string
+    /// if no token is set.
     #[must_use]
     pub fn token(&self, slot: TokenSlot) -> Arc<str> {
         self.state.tokens.secret(slot)
     }
 
-    /// Sets one of the agent's own tokens; an empty secret removes it. With a tokens file, waits for the disk.
+    /// Sets the agent's token for `slot`. An empty secret removes the token. If a tokens file is configured, blocks
+    /// until the file is written.
     ///
-    /// Errors: the file could not be read or written, and the message names it. The token is in effect nevertheless, but
-    /// only until the agent stops.
+    /// Fails if the file cannot be read or written, with the path in the error message. The token still takes effect in
+    /// that case, but is lost when the agent stops.
     pub fn set_token(&self, slot: TokenSlot, secret: &str) -> Result<(), io::Error> {
         self.state.offered_token.lock().take();
         self.state.tokens.set(slot, secret)
     }
 
-    /// Sets the token that registers services unless another one is set for that; an empty secret removes it. `is_shared`: it
-    /// also does so for programs on this machine that send no token.
+    /// Sets the machine token, which is used to register services unless a dedicated registration token is set. An
+    /// empty secret removes the token.
+    ///
+    /// If `is_shared` is true, the token is also used for registrations by local programs that send no token.
     pub fn set_machine_token(&self, secret: &str, is_shared: bool) {
         self.state.tokens.set_machine_token(secret, is_shared);
     }
 
-    /// Whether [`Self::set_machine_token`] has shared this token with programs on this machine.
+    /// Returns `true` if `secret` is the machine token and [`Self::set_machine_token`] has shared it with local
+    /// programs.
     #[must_use]
     pub fn is_shared_machine_token(&self, secret: &str) -> bool {
         self.state.tokens.is_shared_machine_token(secret)
     }
 
-    /// Names a token with which the agent may connect if the servers refuse its own. It is used for nothing else.
+    /// Sets a fallback token that the agent may use to connect if the servers reject the agent token. The fallback
+    /// token is used only for connecting.
     pub fn offer_token(&self, secret: Secret<String>) {
         *self.state.offered_token.lock() = Some(secret);
     }
 
-    /// The token of [`Self::offer_token`], until one of the agent's own is set.
+    /// Returns the fallback token set by [`Self::offer_token`]. It is cleared when any agent token is set.
     #[must_use]
     pub fn offered_token(&self) -> Option<Secret<String>> {
         self.state.offered_token.lock().clone()
     }
 
-    /// Counts a request that only the default policy allowed ([`Self::report`]).
+    /// Records a request that was allowed only by the default policy. See [`Self::report`].
     ///
-    /// Takes a lock. Call it once per request and kind of resource, not for each row of a list.
+    /// This method takes a lock, so call it once per request and resource type rather than once per list item.
     pub fn note_default(
         &self,
         authorizer: &dyn Authorizer,
@@ -276,7 +288,8 @@ impl AccessControl {
         let Some(checks) = &self.state.checks else {
             return;
         };
-        // A token that no server could resolve has no accessor id, and perhaps the permission.
+        // Skip tokens that no server could resolve. They have no accessor id, and their rules may well grant the
+        // permission.
         let token = authorizer.token();
         let Some(token) = token.filter(|token| !token.accessor_id.is_empty()) else {
             return;
@@ -299,21 +312,21 @@ impl AccessControl {
         }
     }
 
-    /// Requests that `default_policy = "deny"` would refuse, since the agent started; the most frequent first.
+    /// Returns the requests since agent startup that `default_policy = "deny"` would have denied, most frequent first.
     #[must_use]
     pub fn report(&self) -> Vec<DefaultAllowed> {
         let checks = self.state.checks.as_ref();
         checks.map_or_else(Vec::new, |checks| checks.report.entries())
     }
 
-    /// Registers the metrics `weft_acl_…`. There are none if ACLs are disabled.
+    /// Registers the `weft_acl_…` metrics. Does nothing if ACLs are disabled.
     pub fn register_metrics(&self, registry: &mut Registry) {
         if let Some(checks) = &self.state.checks {
             checks.metrics.register(registry);
         }
     }
 
-    /// Loads the permissions that [`Self::store_cache`] has written. They count as cached ones whose TTL has passed.
+    /// Loads the permissions written by [`Self::store_cache`]. They are treated as cache entries with an expired TTL.
     pub fn load_cache(&self, file: &SecretFile) {
         let Some(checks) = &self.state.checks else {
             return;
@@ -333,7 +346,8 @@ impl AccessControl {
         }
     }
 
-    /// Writes the cached permissions whenever they have changed, until `stop` resolves, and once more then.
+    /// Writes the cached permissions to `file` whenever they change. When `stop` resolves, writes any remaining changes
+    /// and returns.
     pub async fn store_cache(self, file: SecretFile, stop: impl Future<Output = ()>) {
         let Some(checks) = &self.state.checks else {
             return;
@@ -377,7 +391,7 @@ impl AccessControl {
         }
     }
 
-    /// Whether this is the secret of one of the agent's own tokens, or of one in its cache.
+    /// Returns `true` if `secret` belongs to one of the agent's tokens or to a cached token.
     #[must_use]
     pub fn is_known_secret(&self, secret: &str) -> bool {
         let is_cached = |checks: &TokenChecks| {
@@ -393,33 +407,34 @@ impl AccessControl {
             || self.state.checks.as_ref().is_some_and(is_cached)
     }
 
-    /// Forgets all cached permissions: the servers have another state.
+    /// Clears the permission cache. Called when the state on the servers has been replaced.
     pub fn clear_cache(&self) {
         if let Some(checks) = &self.state.checks {
             checks.resolver.cache.clear();
         }
     }
 
-    /// Index of the last change of the ACL tables on a server; `None` on client agents, and if ACLs are disabled.
+    /// Returns the index of the last change to the ACL tables. Returns `None` on client agents or if ACLs are disabled.
     #[must_use]
     pub fn acl_index(&self) -> Option<u64> {
         self.state.checks.as_ref()?.resolver.directory.acl_index()
     }
 
-    /// Applies changed `acl.tokens`. Tokens that the API has set stay in effect.
+    /// Reloads the tokens from `acl.tokens`. Tokens set through the API remain in effect.
     pub fn reload(&self, tokens: &AclTokensConfig) {
         self.state.tokens.reload(tokens);
     }
 }
 
-/// The anonymous token has a key of its own, so that requests without a token need no hash.
+/// Returns the cache key for a secret. The anonymous token uses the key `None`, which avoids hashing for requests
+/// without a token.
 fn key_of(secret: &str) -> TokenKey {
     let is_anonymous = secret.is_empty() || secret == ANONYMOUS_SECRET;
     (!is_anonymous).then(|| secret_hash(secret))
 }
 
-/// Permissions of `acl.tokens.agent_recovery`: everything on this agent, and reading all nodes. Anything else is denied,
-/// whatever the default policy is.
+/// Builds the authorizer for `acl.tokens.agent_recovery`, which has write access to this agent and read access to all
+/// nodes. Everything else is denied, regardless of the default policy.
 fn agent_recovery_authorizer(node_name: &str, defaults: AclDefaults) -> Arc<dyn Authorizer> {
     let agent = v1::AclRule {
         resource: v1::AclRuleResource::Agent.into(),
@@ -451,7 +466,7 @@ fn agent_recovery_authorizer(node_name: &str, defaults: AclDefaults) -> Arc<dyn 
     Arc::new(TokenAuthorizer::new(Arc::new(token), deny))
 }
 
-/// May read everything except the values of keys.
+/// Builds the authorizer for diagnostics, which has read access to everything except KV values.
 fn diagnostics_authorizer(defaults: AclDefaults) -> Arc<dyn Authorizer> {
     use v1::AclRuleResource as Resource;
     let rule = |resource: Resource, prefix| v1::AclRule {

@@ -1,8 +1,9 @@
-//! The tokens that an agent uses for its own requests.
+//! The ACL tokens that an agent uses for its outgoing requests.
 //!
-//! Owns: the slots of `acl.tokens`, their fallbacks, and which of two sources wins.
-//! Never: checks whether a token exists or what it permits.
-//! Source: Consul docs, `acl.tokens` and "Update ACL tokens" of the agent API.
+//! Defines the `acl.tokens` slots, their fallbacks, and the precedence of API-set tokens over configured tokens. Tokens
+//! are not validated here.
+//!
+//! See `acl.tokens` and "Update ACL tokens" (agent API) in the Consul docs.
 
 use std::io;
 use std::sync::Arc;
@@ -18,20 +19,20 @@ use super::saved_tokens::SavedTokens;
 
 const SLOTS: usize = TokenSlot::ALL.len();
 
-/// Purpose of one of the agent's own tokens.
+/// The purpose for which the agent uses a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenSlot {
-    /// Requests without a token.
+    /// Used for requests that carry no token.
     Default,
-    /// The agent's own requests, such as the registration of its node. Falls back to the default token.
+    /// Used for the agent's internal requests, such as node registration. Falls back to the default token.
     Agent,
-    /// Access to this agent while no server responds.
+    /// Grants access to this agent when the servers are unreachable.
     AgentRecovery,
-    /// Services and checks from configuration files. Falls back to the default token.
+    /// Used to register services and checks from configuration files. Falls back to the default token.
     ConfigFileServiceRegistration,
-    /// Replication from the primary datacenter.
+    /// Used for replication from the primary datacenter.
     Replication,
-    /// DNS queries. Falls back to the default token.
+    /// Used for DNS queries. Falls back to the default token.
     Dns,
 }
 
@@ -46,7 +47,7 @@ impl TokenSlot {
         Self::Dns,
     ];
 
-    /// The slot that `/v1/agent/token/NAME` names, with the older names that Consul accepts.
+    /// Parses the `NAME` in `/v1/agent/token/NAME`. Also accepts Consul's legacy names.
     #[must_use]
     pub fn from_path(name: &str) -> Option<Self> {
         Some(match name {
@@ -60,7 +61,7 @@ impl TokenSlot {
         })
     }
 
-    /// Key in `acl.tokens` and in the tokens file.
+    /// Returns the key of this slot in `acl.tokens` and in the tokens file.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -80,25 +81,26 @@ impl TokenSlot {
     }
 }
 
-/// The agent's own tokens, from its configuration and from its API.
+/// The agent's tokens, set either in the configuration or through the API.
 pub(crate) struct AgentTokens {
     in_effect: ArcSwap<EffectiveTokens>,
     sources: Mutex<TokenSources>,
-    /// Where tokens that the API sets are saved; `None`: they last until the agent stops.
+    /// File in which tokens set through the API are persisted. If `None`, they are lost when the agent stops.
     file: Option<SecretFile>,
 }
 
-/// Secrets by slot; empty: none.
+/// Token secrets indexed by slot. An empty string indicates that no token is set.
 type SlotSecrets = [Arc<str>; SLOTS];
 
 #[derive(Default)]
 struct TokenSources {
     configured: SlotSecrets,
-    /// These win over the configuration. An empty one was removed by the API.
+    /// Tokens set through the API, which override the configuration. An empty string marks a token removed through the
+    /// API.
     set_by_api: [Option<Arc<str>>; SLOTS],
-    /// Registers services if no other token is set for that.
+    /// Machine token, used to register services unless a dedicated registration token is set.
     machine: Arc<str>,
-    /// Whether programs on this machine may use `machine`.
+    /// Whether local programs may use the machine token.
     shares_machine: bool,
 }
 
@@ -108,20 +110,20 @@ struct EffectiveTokens {
 }
 
 impl AgentTokens {
-    /// No tokens.
+    /// Creates an instance with no tokens.
     pub(crate) fn none() -> Self {
         Self::new(TokenSources::default(), None)
     }
 
-    /// Tokens of the configuration, and those that `file` has. If it cannot be read, they are missing, and the log has
-    /// the reason.
+    /// Loads the tokens from the configuration and from `file`. If the file cannot be read, logs the error and uses
+    /// only the configured tokens.
     pub(crate) fn open(configured: &AclTokensConfig, file: Option<SecretFile>) -> Self {
         let mut sources = TokenSources::default();
         match file.as_ref().map(SavedTokens::read).transpose() {
             Ok(saved) => {
                 let saved = saved.unwrap_or_default();
                 sources.set_by_api = TokenSlot::ALL.map(|slot| saved.secret(slot).map(Arc::from));
-                // The tokens of an earlier version, or of Consul, may be in clear text.
+                // Encrypt the file if necessary, because Consul or an earlier version may have written it in plaintext.
                 if let Some(Err(error)) = file.as_ref().map(SecretFile::update) {
                     tracing::error!(reason = "acl.tokens_file", %error, "cannot encrypt the saved tokens of this agent");
                 }
@@ -142,7 +144,7 @@ impl AgentTokens {
         }
     }
 
-    /// Replaces the tokens of the configuration. Those that the API has set stay in effect.
+    /// Replaces the configured tokens. Tokens set through the API remain in effect.
     pub(crate) fn reload(&self, configured: &AclTokensConfig) {
         let mut sources = self.sources.lock();
         sources.configure(configured);
@@ -161,11 +163,11 @@ impl AgentTokens {
         sources.shares_machine && *sources.machine == *secret
     }
 
-    /// Sets or removes a token, and saves it if there is a file.
+    /// Sets or removes a token, and persists the change if a tokens file is configured.
     ///
-    /// After an error the token is in effect, but only until the agent stops.
+    /// If persisting fails, the change still takes effect, but is lost when the agent stops.
     pub(crate) fn set(&self, slot: TokenSlot, secret: &str) -> io::Result<()> {
-        // Locked until the file is written, so that the last change is also the last in the file.
+        // Hold the lock until the file is written, so that concurrent changes reach the file in order.
         let mut sources = self.sources.lock();
         sources.set_by_api[slot as usize] = Some(Arc::from(secret));
         self.in_effect.store(Arc::new(sources.effective()));
@@ -181,7 +183,7 @@ impl AgentTokens {
         Arc::clone(&self.in_effect.load().secrets[slot as usize])
     }
 
-    /// Whether this is the token for access without servers.
+    /// Returns `true` if `key` identifies the agent recovery token.
     pub(crate) fn is_agent_recovery(&self, key: &TokenKey) -> bool {
         match (key, &self.in_effect.load().recovery_hash) {
             (Some(presented), Some(own)) => is_equal_in_constant_time(presented, own),
@@ -243,7 +245,7 @@ impl TokenSources {
     }
 }
 
-/// Compares all bytes, so that the time does not depend on the first difference.
+/// Compares two hashes in constant time, regardless of where they first differ.
 fn is_equal_in_constant_time(left: &[u8; 32], right: &[u8; 32]) -> bool {
     let pairs = left.iter().zip(right);
     pairs.fold(0_u8, |difference, (left, right)| {

@@ -1,7 +1,7 @@
-//! Bounded cache of resolved tokens.
+//! Bounded LRU cache of resolved tokens.
 //!
-//! Owns: lookup by the hash of a secret, and eviction of the least recently used entries.
-//! Never: decides whether an entry is still valid, or stores a secret.
+//! Entries are keyed by the hash of the token secret, and the secret itself is not stored. The resolver decides whether
+//! an entry is still valid.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,25 +12,26 @@ use parking_lot::RwLock;
 use weft_base::saturating_millis;
 use weft_catalog::acl::TokenAuthorizer;
 
-/// Maximum number of tokens in the cache, including unknown ones.
+/// Maximum number of cache entries, including negative entries for unknown tokens.
 const CACHED_TOKENS_MAX: usize = 4_096;
-/// Number of entries that are evicted together, because finding them reads the whole cache.
+/// Number of entries evicted per batch. Eviction is batched because it scans the whole cache.
 const EVICTED_TOGETHER: usize = CACHED_TOKENS_MAX / 8;
-/// Shortest time between two refreshes of an entry.
+/// Minimum interval between refreshes of a cache entry.
 const REFRESH_INTERVAL_MILLIS: u64 = 5_000;
 
-/// Identifies a token without its secret: the SHA-256 of the secret; `None` for the anonymous token.
+/// Cache key of a token: the SHA-256 hash of its secret, or `None` for the anonymous token.
 pub(crate) type TokenKey = Option<[u8; 32]>;
 
 /// Result of resolving a token.
 pub(crate) struct CachedToken {
-    /// `None`: no token has this secret.
+    /// `None` if the token does not exist.
     pub(crate) authorizer: Option<Arc<TokenAuthorizer>>,
-    /// Last change of the ACL tables before the token was resolved; `None` on client agents.
+    /// Index of the ACL tables at the time the token was resolved. `None` on client agents.
     pub(crate) acl_index: Option<u64>,
-    /// Monotonic time at which resolving began; `None`: before this agent started.
+    /// Monotonic time at which resolution started. `None` if the entry was restored from disk.
     pub(crate) resolved_at: Option<Duration>,
-    /// Stays 0 for unknown tokens: a client that tries many secrets evicts them and not the tokens in use.
+    /// Time of last use. Always 0 for unknown tokens, so that they are evicted first and a client guessing secrets
+    /// cannot evict valid tokens.
     last_used_millis: AtomicU64,
     next_refresh_millis: AtomicU64,
 }
@@ -53,7 +54,7 @@ impl CachedToken {
         }
     }
 
-    /// A token from the disk.
+    /// Creates an entry for a token restored from disk.
     pub(crate) fn stored(authorizer: Arc<TokenAuthorizer>) -> Self {
         Self {
             resolved_at: None,
@@ -61,7 +62,7 @@ impl CachedToken {
         }
     }
 
-    /// Whether the caller should start a refresh now. Returns true at most once per interval.
+    /// Returns `true` if the caller should start a refresh now. This happens at most once per refresh interval.
     pub(crate) fn begin_refresh(&self, now: Duration) -> bool {
         let now = saturating_millis(now);
         let is_due = now >= self.next_refresh_millis.load(Ordering::Relaxed);
@@ -77,7 +78,7 @@ impl CachedToken {
     }
 }
 
-/// Resolved tokens by the hash of their secret.
+/// Cache of resolved tokens, keyed by the hash of the secret.
 #[derive(Default)]
 pub(crate) struct AuthorizerCache {
     tokens: RwLock<HashMap<TokenKey, Arc<CachedToken>>>,
@@ -94,7 +95,7 @@ impl AuthorizerCache {
         Some(token)
     }
 
-    /// The tokens that exist, ordered by key.
+    /// Returns the cached tokens sorted by key, skipping negative entries.
     pub(crate) fn known(&self) -> Vec<(TokenKey, Arc<TokenAuthorizer>)> {
         let tokens = self.tokens.read();
         let mut known: Vec<_> = tokens
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_evicts_what_was_not_used_for_longest() {
+    fn full_cache_evicts_least_recently_used_entries() {
         let cache = AuthorizerCache::default();
         for number in 1..=CACHED_TOKENS_MAX {
             add(&cache, number, true);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn refreshes_of_an_entry_keep_their_distance() {
+    fn entry_is_refreshed_at_most_once_per_interval() {
         let token = CachedToken::new(None, None, Duration::ZERO);
         let due: Vec<u64> = (0..=10)
             .filter(|second| token.begin_refresh(Duration::from_secs(*second)))

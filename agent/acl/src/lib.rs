@@ -1,9 +1,10 @@
-//! Access control of an agent: resolves tokens to permissions, and keeps the agent's own tokens.
+//! Access control for an agent: resolves ACL tokens to permissions and manages the tokens that the agent itself uses.
 //!
-//! Owns: the cache of resolved tokens, `acl.down_policy`, the tokens of `acl.tokens` and those set by the API, and the
-//! report of requests that only the default policy allowed.
-//! Never: evaluates a rule (`weft_catalog::acl` does that), or knows how to reach a server (`TokenDirectory` does).
-//! Source: Consul docs, "ACL parameters" of the agent configuration.
+//! This crate caches resolved tokens, implements `acl.down_policy`, stores the tokens from `acl.tokens` and from the
+//! API, and reports requests that were allowed only by the default policy. Rules are evaluated by `weft_catalog::acl`,
+//! and servers are queried through `TokenDirectory`.
+//!
+//! See "ACL parameters" in Consul's agent configuration docs.
 
 mod access_control;
 mod agent_tokens;

@@ -1,4 +1,4 @@
-//! Metrics of access control.
+//! Access control metrics.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ impl Default for AclMetrics {
             cache_hits: Counter::default(),
             cache_misses: Counter::default(),
             resolve_failures: Counter::default(),
-            // From 50 µs, for a server that reads its own state, to 13 s, for a client agent without servers.
+            // The buckets range from 50 µs (a server reading local state) to 13 s (a client agent that cannot reach any
+            // server).
             resolve_durations: Histogram::new(exponential_buckets(0.00005, 4.0, 10)),
             refused_tokens: Family::default(),
             denied: Family::default(),

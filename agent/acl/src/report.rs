@@ -1,7 +1,7 @@
-//! Report of the requests that only the default policy allowed: those that `default_policy = "deny"` would refuse.
+//! Reports requests that were allowed only by the default policy and would be denied under `default_policy = "deny"`.
 //!
-//! Owns: counts by token, source address, permission and name, and their limits.
-//! Never: contains a secret; tokens appear with their accessor id.
+//! Requests are counted by token, source address, permission and resource name, up to fixed limits. Tokens are
+//! identified by accessor id, so the report contains no secrets.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -12,28 +12,29 @@ use parking_lot::Mutex;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-/// Maximum number of names in the report. Requests beyond it are counted together.
+/// Maximum number of resource names in the report. Requests beyond this limit are aggregated.
 const REPORT_NAMES_MAX: usize = 8_192;
 /// Maximum number of names per token, source and permission, so that one client with many keys does not fill the report.
 const NAMES_PER_CALLER_MAX: usize = 20;
-/// Longer names are cut.
+/// Maximum length of a resource name. Longer names are truncated.
 const NAME_BYTES_MAX: usize = 256;
-/// Name, resource and access of entries that stand for several.
+/// Wildcard used as the name, resource and access level of aggregated entries.
 const SEVERAL: &str = "*";
 
-/// Requests of one kind that `default_policy = "deny"` would refuse.
+/// A report entry that counts similar requests that `default_policy = "deny"` would deny.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DefaultAllowed {
-    /// Accessor id of the token; empty in the entry for all requests beyond the limit of the report.
+    /// Accessor id of the token. Empty for the overflow entry, which aggregates all requests beyond the report's size
+    /// limit.
     pub accessor_id: String,
     pub description: String,
     /// Address of the client; `None` if it is unknown.
     pub source: Option<IpAddr>,
-    /// As in ACL rules, for example `service`.
+    /// Resource type as written in ACL rules, for example `service`.
     pub resource: &'static str,
-    /// `read`, `list` or `write`.
+    /// Access level: `read`, `list` or `write`.
     pub access: &'static str,
-    /// Name of the resource; `*` stands for further names of the same client.
+    /// Name of the resource, or `*` for an entry that aggregates a client's requests beyond the name limit.
     pub name: String,
     pub count: u64,
     /// Time of the last request, in Unix milliseconds.
@@ -70,12 +71,12 @@ struct CallerRequests {
 #[derive(Default)]
 struct ReportTable {
     callers: HashMap<CallerPermission, CallerRequests>,
-    /// Number of names of all callers.
+    /// Total number of resource names across all callers.
     names: usize,
     beyond_limit: RequestCount,
 }
 
-/// A request that only the default policy allowed.
+/// A request that was allowed only by the default policy.
 pub(crate) struct DefaultAllowedRequest<'a> {
     pub(crate) token: &'a v1::AclResolvedToken,
     pub(crate) source: Option<IpAddr>,
@@ -84,7 +85,7 @@ pub(crate) struct DefaultAllowedRequest<'a> {
     pub(crate) name: &'a [u8],
 }
 
-/// Counts requests that only the default policy allowed.
+/// Counts requests that were allowed only by the default policy.
 #[derive(Default)]
 pub(crate) struct DefaultPolicyReport {
     table: Mutex<ReportTable>,
@@ -95,7 +96,7 @@ impl DefaultPolicyReport {
         self.table.lock().count(request).add(now);
     }
 
-    /// All entries, the most frequent first.
+    /// Returns all entries, most frequent first.
     pub(crate) fn entries(&self) -> Vec<DefaultAllowed> {
         let table = self.table.lock();
         let by_caller = table.callers.iter().flat_map(|(caller, requests)| {
@@ -138,7 +139,7 @@ impl DefaultPolicyReport {
 }
 
 impl ReportTable {
-    /// The count to which a request belongs.
+    /// Returns the counter for `request`, creating it if necessary.
     fn count(&mut self, request: &DefaultAllowedRequest<'_>) -> &mut RequestCount {
         let has_room = self.names < REPORT_NAMES_MAX;
         let caller = CallerPermission {
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_many_keys_leaves_room_for_others() {
+    fn names_are_limited_per_caller_and_truncated() {
         let report = DefaultPolicyReport::default();
         for number in 0..10_000 {
             note(&report, "a1", &format!("lock/{number}"), number);
@@ -248,12 +249,12 @@ mod tests {
     }
 
     #[test]
-    fn denials_beyond_the_limit_are_counted_in_one_entry() {
+    fn requests_beyond_report_limit_are_aggregated_in_one_entry() {
         let report = DefaultPolicyReport::default();
         for number in 0..REPORT_NAMES_MAX + 50 {
             note(&report, &format!("{number:05}"), "app/color", 3);
         }
-        // Known callers are still counted by name, or with their further names.
+        // Callers already in the report are still counted: under an existing name, or under `*` for a new name.
         note(&report, "00001", "app/color", 4);
         note(&report, "00001", "app/size", 4);
         let entries = report.entries();

@@ -1,8 +1,9 @@
-//! Resolves tokens to permissions: from the cache, or through the [`TokenDirectory`].
+//! Resolves tokens to permissions, using the cache or the [`TokenDirectory`].
 //!
-//! Owns: how long a cached token is valid, at most one fetch of a token at a time, and `acl.down_policy`.
-//! Never: handles the secret of a token, only its hash.
-//! Source: Consul docs, `acl.down_policy` and `acl.token_ttl`.
+//! The resolver decides how long cache entries are valid, deduplicates concurrent fetches of a token, and applies
+//! `acl.down_policy`. It handles only hashes of token secrets.
+//!
+//! See `acl.down_policy` and `acl.token_ttl` in the Consul docs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,23 +28,24 @@ use super::cache::{AuthorizerCache, CachedToken, TokenKey};
 use super::metrics::AclMetrics;
 use super::token_error::TokenError;
 
-/// Longest time for which an unknown token is refused without another query. A token that is created after a client
-/// has tried it works after this time.
+/// Maximum TTL of a negative cache entry. If a client uses a token before it is created, the token is accepted once
+/// this TTL expires.
 const UNKNOWN_TOKEN_TTL: Duration = Duration::from_secs(1);
-/// Longest wait for a server if `acl.down_policy` would extend a cached token. DNS clients give up after two seconds.
+/// How long to wait for a server before using a stale cached token, if `acl.down_policy` allows that. DNS clients time
+/// out after two seconds.
 const EXTEND_AFTER: Duration = Duration::from_secs(1);
 
-/// Maximum number of tokens that are resolved at the same time. Requests with further ones are refused.
+/// Maximum number of tokens being resolved concurrently. Requests that would exceed this limit are rejected.
 const FETCHES_MAX: usize = 1_024;
 
-/// Token to resolve, with the index of the ACL tables at that time: a request that comes after a change of the tables
-/// does not get the result of a fetch that began before it.
+/// Identifies an in-flight fetch by token and ACL table index. Including the index prevents a request that arrives
+/// after an ACL change from joining a fetch that started before the change.
 type FetchKey = (TokenKey, Option<u64>);
-/// The resolved token, or why no server could resolve it.
+/// The resolved token, or an error message if no server could resolve it.
 type FetchResult = Result<Arc<CachedToken>, Arc<str>>;
 type TokenFetch = Shared<oneshot::Receiver<FetchResult>>;
 
-/// Settings of a [`TokenResolver`].
+/// Settings for a [`TokenResolver`].
 pub(crate) struct ResolverSettings {
     pub(crate) defaults: AclDefaults,
     pub(crate) down_policy: AclDownPolicy,
@@ -58,11 +60,11 @@ pub(crate) struct TokenResolver {
     pub(crate) cache: AuthorizerCache,
     policies: PolicyPool,
     fetches: Mutex<HashMap<FetchKey, TokenFetch>>,
-    /// Monotonic time of the last fetch if it failed; 0 if it succeeded.
+    /// Monotonic time at which the last fetch failed, or 0 if it succeeded.
     failed_at_millis: AtomicU64,
-    /// What the log has said last.
+    /// Whether the servers were reachable at the last fetch. Used to log only changes in reachability.
     is_reachable: AtomicBool,
-    /// Permissions of a token that no server can resolve, where the settings allow it everything.
+    /// Allow-all authorizer, used for unresolvable tokens if the settings permit them during a server outage.
     unresolved: Arc<dyn Authorizer>,
     metrics: AclMetrics,
 }
@@ -92,7 +94,7 @@ impl TokenResolver {
         }
     }
 
-    /// Permissions of a token. Waits only if the cache has no valid entry.
+    /// Returns the permissions of a token. Waits for a server only if there is no valid cache entry.
     pub(crate) async fn authorizer(
         self: &Arc<Self>,
         key: TokenKey,
@@ -101,7 +103,7 @@ impl TokenResolver {
         resolved.inspect_err(|error| self.metrics.count_refused_token(error))
     }
 
-    /// Permissions of a token as a server has them now, whatever the cache has.
+    /// Fetches the current permissions of a token from a server, bypassing the cache.
     pub(crate) async fn current_authorizer(
         self: &Arc<Self>,
         key: TokenKey,
@@ -115,7 +117,7 @@ impl TokenResolver {
         self.permissions(&token)
     }
 
-    /// Permissions of a token if the cache has a valid entry.
+    /// Returns the permissions of a token if it has a valid cache entry.
     pub(crate) fn cached_authorizer(
         self: &Arc<Self>,
         key: TokenKey,
@@ -140,7 +142,8 @@ impl TokenResolver {
             return self.permissions(token);
         }
         self.metrics.cache_misses.inc();
-        // `down_policy` does not apply to these two refusals: a flood of unknown tokens must not open the agent.
+        // `down_policy` does not apply to the two errors below (too many fetches, agent stopping). Otherwise, a flood
+        // of unknown tokens could bypass ACLs.
         let unavailable = |why: &str| TokenError::Unavailable(why.to_owned());
         let fetch = self
             .fetch(key)
@@ -150,7 +153,8 @@ impl TokenResolver {
             Some(token) => match tokio::time::timeout(EXTEND_AFTER, fetch).await {
                 Ok(result) => result,
                 Err(_) => {
-                    // The fetch goes on, and corrects this if it succeeds.
+                    // Record the timeout as a failure. The fetch continues in the background and clears the failure if
+                    // it succeeds.
                     self.failed_at_millis.store(
                         saturating_millis(self.clock.monotonic()).max(1),
                         Ordering::Relaxed,
@@ -166,23 +170,24 @@ impl TokenResolver {
         }
     }
 
-    /// Whether `acl.down_policy` keeps a cached token valid while no server responds.
+    /// Returns `true` if `acl.down_policy` allows using this cached token past its TTL while the servers are
+    /// unreachable.
     fn may_extend(&self, token: &CachedToken) -> bool {
         let extends = matches!(
             self.settings.down_policy,
             AclDownPolicy::ExtendCache | AclDownPolicy::AsyncCache
         );
-        // A server's entry is never extended: it is outdated only if the ACL tables have changed since.
+        // Cache entries on a server are never extended, because they become stale only when the ACL tables change.
         extends && token.authorizer.is_some() && token.acl_index.is_none()
     }
 
-    /// Adds a token that an earlier process has stored.
+    /// Adds a token persisted by a previous run of the agent to the cache.
     pub(crate) fn restore(&self, key: TokenKey, token: v1::AclResolvedToken) {
         self.cache
             .insert(key, Arc::new(CachedToken::stored(self.compile(token))));
     }
 
-    /// Whether a cached token can be used without waiting. Starts a refresh in the background if one is due.
+    /// Returns `true` if a cached token can be used without waiting. Starts a background refresh if one is due.
     fn is_valid(self: &Arc<Self>, key: TokenKey, token: &CachedToken, now: Duration) -> bool {
         let acl_index = self.directory.acl_index();
         if token.acl_index != acl_index {
@@ -195,14 +200,15 @@ impl TokenResolver {
         if token.authorizer.is_none() {
             return age < ttl.min(UNKNOWN_TOKEN_TTL);
         }
-        // Tokens in use are refreshed before they expire, so that requests do not wait for it.
+        // Refresh a token once half of its TTL has elapsed, so that requests do not have to wait for a fetch.
         if acl_index.is_some() || age < ttl / 2 {
             return true;
         }
         let is_valid = age < ttl
             || match self.settings.down_policy {
                 AclDownPolicy::AsyncCache => true,
-                // Otherwise each request would wait for the timeout while no server responds.
+                // Use the stale entry after a recent failure, so that requests do not each wait for the timeout during
+                // an outage.
                 AclDownPolicy::ExtendCache => self.failed_within(ttl, now),
                 AclDownPolicy::Allow | AclDownPolicy::Deny => false,
             };
@@ -243,14 +249,15 @@ impl TokenResolver {
         Err(TokenError::Unavailable(message))
     }
 
-    /// Starts to resolve a token, or joins the fetch that is under way. `None` if there are too many.
+    /// Starts resolving a token, or joins the fetch already in flight. Returns `None` if too many fetches are in flight
+    /// or there is no Tokio runtime.
     fn fetch(self: &Arc<Self>, key: TokenKey) -> Option<TokenFetch> {
         let fetch_key = (key, self.directory.acl_index());
         let mut fetches = self.fetches.lock();
         if let Some(fetch) = fetches.get(&fetch_key) {
             return Some(fetch.clone());
         }
-        // Outside a runtime, a refresh is left to the next caller that waits.
+        // A task cannot be spawned outside a runtime, so the next async caller performs the refresh.
         let runtime = Handle::try_current().ok()?;
         if fetches.len() >= FETCHES_MAX {
             return None;
@@ -258,17 +265,18 @@ impl TokenResolver {
         let (sender, receiver) = oneshot::channel();
         let fetch = receiver.shared();
         fetches.insert(fetch_key, fetch.clone());
-        // The guard takes the lock when it is dropped, which `spawn` does at once if the runtime is stopping.
+        // Release the lock first. Dropping the guard acquires it, and `spawn` drops the guard immediately if the
+        // runtime is shutting down.
         drop(fetches);
         let guard = FetchGuard {
             resolver: Arc::clone(self),
             key: fetch_key,
         };
-        // Run in a task of its own: if the first caller gives up, the others still wait for the result.
+        // Fetch in a separate task, so that other waiters still receive the result if the first caller is cancelled.
         runtime.spawn(async move {
             let result = guard.resolver.query_directory(guard.key).await;
             drop(guard);
-            // A refresh in the background has no receiver.
+            // Sending fails for a background refresh, which has no receiver.
             let _ = sender.send(result);
         });
         Some(fetch)
@@ -319,7 +327,7 @@ impl TokenResolver {
     }
 }
 
-/// Removes a fetch from the list when its task ends, even by a panic.
+/// Removes a fetch from the in-flight map when its task finishes or panics.
 struct FetchGuard {
     resolver: Arc<TokenResolver>,
     key: FetchKey,
@@ -331,8 +339,8 @@ impl Drop for FetchGuard {
     }
 }
 
-/// The anonymous token of a cluster that has none yet, because its leader has not set up ACLs: only the default policy
-/// applies to it.
+/// Returns a placeholder anonymous token with no rules, so only the default policy applies. Used until the leader has
+/// initialized ACLs.
 fn anonymous_without_rules() -> v1::AclResolvedToken {
     v1::AclResolvedToken {
         accessor_id: ANONYMOUS_ACCESSOR.to_owned(),

@@ -1,7 +1,6 @@
-//! The file `acl-tokens.json`: the tokens that were set by the API, in the format of Consul agents.
+//! Reads and writes `acl-tokens.json`, which stores tokens set through the API in the format used by Consul agents.
 //!
-//! Owns: the content of the file. Keys that this version does not know stay in it.
-//! Never: logs a secret, or replaces a file that it cannot read.
+//! Unknown keys in the file are preserved, and an unreadable file is never overwritten. Secrets are never logged.
 
 use std::error::Error as _;
 use std::fmt::Display;
@@ -13,24 +12,24 @@ use weft_identity::{Secret, SecretFile};
 
 use super::agent_tokens::TokenSlot;
 
-/// Key of the recovery token in files of Consul before 1.11.
+/// Key that Consul versions before 1.11 used for the recovery token.
 const OLD_RECOVERY_KEY: &str = "agent_master";
 
-/// Content of a tokens file.
+/// Contents of a tokens file.
 #[derive(Default)]
 pub(crate) struct SavedTokens(Map<String, Value>);
 
 impl SavedTokens {
-    /// Reads a tokens file. A missing or empty file has no tokens.
+    /// Reads a tokens file. A missing or empty file yields no tokens.
     ///
-    /// Errors name the file, and never contain a part of it.
+    /// Error messages include the file's path but never its contents.
     pub(crate) fn read(file: &SecretFile) -> io::Result<Self> {
         let Some(content) = file.read().map_err(into_io_error)? else {
             return Ok(Self::default());
         };
         let text = weft_config::read_text_from(content.reveal().as_slice());
         let text = text.map_err(|error| invalid(file, error))?;
-        // Some editors begin a file in UTF-8 with a byte-order mark, which JSON does not allow.
+        // Some editors start UTF-8 files with a byte-order mark, which JSON does not allow.
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
             return Ok(Self::default());
@@ -53,7 +52,7 @@ impl SavedTokens {
         Ok(Self(tokens))
     }
 
-    /// The saved token of a slot, without surrounding spaces; `None` if there is none.
+    /// Returns the saved token for `slot`, if any, with surrounding whitespace trimmed.
     pub(crate) fn secret(&self, slot: TokenSlot) -> Option<&str> {
         let saved = |key: &str| {
             let secret = self.0.get(key)?.as_str()?.trim();
@@ -65,7 +64,7 @@ impl SavedTokens {
         }
     }
 
-    /// Sets the token of a slot; an empty one removes it.
+    /// Sets the token for `slot`. An empty secret removes the token.
     pub(crate) fn set(&mut self, slot: TokenSlot, secret: &str) {
         if slot == TokenSlot::AgentRecovery {
             self.0.remove(OLD_RECOVERY_KEY);

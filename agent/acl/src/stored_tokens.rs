@@ -1,7 +1,8 @@
-//! The permissions of the tokens in use, on a client agent's disk: after a restart without servers it decides as before.
+//! On-disk format of a client agent's token cache, which lets the agent keep authorizing requests after a restart while
+//! the servers are unreachable.
 //!
-//! Owns: the content of that file. It has hashes of secrets, and each large policy once.
-//! Never: decides whether a stored token is still valid; the resolver does, as for its cache.
+//! The file contains only hashes of secrets, and stores each large policy once. The resolver decides whether a stored
+//! token is still valid, as it does for any cache entry.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::cache::TokenKey;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredTokens {
-    /// Only with their rules.
+    /// Deduplicated rule sets. Only the `rules` field of each source is populated.
     #[prost(message, repeated, tag = "1")]
     rules: Vec<v1::AclRuleSource>,
     #[prost(message, repeated, tag = "2")]
@@ -23,20 +24,20 @@ struct StoredTokens {
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredToken {
-    /// Empty: the anonymous token.
+    /// Hash of the token secret. Empty for the anonymous token.
     #[prost(bytes = "vec", tag = "1")]
     secret_hash: Vec<u8>,
-    /// Its sources have no rules.
+    /// The token, with the rules removed from its sources.
     #[prost(message, optional, tag = "2")]
     token: Option<v1::AclResolvedToken>,
-    /// For each source, the position of its rules in [`StoredTokens::rules`].
+    /// For each of the token's sources, the index of its rule set in [`StoredTokens::rules`].
     #[prost(uint64, repeated, tag = "3")]
     rules: Vec<u64>,
 }
 
 pub(crate) fn encode(tokens: &[(TokenKey, Arc<TokenAuthorizer>)]) -> Vec<u8> {
     let mut stored = StoredTokens::default();
-    // Tokens share the memory of their large policies.
+    // Tokens share one allocation per large policy, so rule sets can be deduplicated by pointer.
     let mut places = HashMap::new();
     for (key, authorizer) in tokens {
         let mut token = authorizer.token().cloned().unwrap_or_default();
@@ -64,7 +65,7 @@ pub(crate) fn encode(tokens: &[(TokenKey, Arc<TokenAuthorizer>)]) -> Vec<u8> {
     stored.encode_to_vec()
 }
 
-/// The tokens in a file; none if it is damaged.
+/// Decodes the tokens in a file. Yields nothing if the file is corrupt.
 pub(crate) fn decode(
     content: &[u8],
 ) -> impl Iterator<Item = (TokenKey, v1::AclResolvedToken)> + use<> {
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_back_whole_and_a_large_policy_is_stored_once() {
+    fn tokens_round_trip_and_shared_policy_is_stored_once() {
         let rule = |n| v1::AclRule {
             label: format!("service-{n}"),
             ..Default::default()

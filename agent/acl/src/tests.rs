@@ -1,4 +1,4 @@
-//! Access control with a directory of tokens and a clock that the test controls.
+//! Tests for access control, using a fake token directory and a manual clock.
 
 use std::collections::HashMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -26,7 +26,7 @@ use super::{AccessControl, AccessSettings, TokenError, TokenSlot};
 const TTL: Duration = Duration::from_secs(30);
 const NODE: &str = "vm-7";
 
-/// A clock that the test sets. Unix time is the same as monotonic time.
+/// A manually advanced clock. Wall time and monotonic time are equal.
 #[derive(Default)]
 struct ManualClock(AtomicU64);
 
@@ -47,11 +47,11 @@ impl Clock for ManualClock {
     }
 }
 
-/// Tokens of a cluster.
+/// An in-memory token directory that simulates the cluster.
 #[derive(Default)]
 struct TestDirectory {
     tokens: Mutex<HashMap<Vec<u8>, v1::AclResolvedToken>>,
-    /// Set for a directory on a server.
+    /// Set to simulate a server, or `None` to simulate a client agent.
     acl_index: Mutex<Option<u64>>,
     is_down: Mutex<bool>,
     queries: AtomicUsize,
@@ -60,7 +60,7 @@ struct TestDirectory {
 }
 
 impl TestDirectory {
-    /// Creates or replaces a token; the description tells versions apart.
+    /// Creates or replaces a token. Tests use the description to distinguish versions of a token.
     fn put(&self, secret: &str, description: &str) {
         let token = v1::AclResolvedToken {
             accessor_id: format!("accessor of {description}"),
@@ -150,7 +150,7 @@ fn settings(down_policy: AclDownPolicy, allow: bool) -> AccessSettings {
     }
 }
 
-/// An agent, its clock and its directory.
+/// Access control under test, together with its clock and token directory.
 struct TestAgent {
     access: AccessControl,
     clock: Arc<ManualClock>,
@@ -161,7 +161,7 @@ impl TestAgent {
     fn new(settings: AccessSettings) -> Self {
         let clock = Arc::<ManualClock>::default();
         let directory = Arc::<TestDirectory>::default();
-        // Time 0 stands for "never" in several places.
+        // Start at a nonzero time, because 0 is used as a sentinel for "never" in several places.
         clock.advance(Duration::from_secs(1_000));
         Self {
             access: AccessControl::open(settings, directory.clone(), clock.clone()),
@@ -180,7 +180,7 @@ impl TestAgent {
         agent
     }
 
-    /// Description of the token as the agent knows it.
+    /// Resolves a token through the agent and returns its description.
     async fn description(&self, secret: &str) -> Result<String, TokenError> {
         let authorizer = self.access.authorizer(secret).await?;
         Ok(authorizer.token().unwrap().description.clone())
@@ -191,7 +191,7 @@ impl TestAgent {
     }
 }
 
-/// Lets tasks in the background finish; with this directory, they never wait for time.
+/// Yields until background tasks have finished. The test directory never sleeps, so yielding is enough.
 async fn finish_tasks() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
@@ -208,7 +208,7 @@ fn allows(authorizer: &dyn Authorizer, resource: AclResource, name: &str, write:
 }
 
 #[tokio::test]
-async fn a_client_agent_queries_servers_once_per_ttl() {
+async fn client_agent_queries_servers_once_per_ttl() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     agent.directory.put("s3cret", "first");
     assert!(agent.access.known_authorizer("s3cret").is_none());
@@ -225,7 +225,7 @@ async fn a_client_agent_queries_servers_once_per_ttl() {
 }
 
 #[tokio::test]
-async fn a_token_can_be_resolved_by_its_hash_alone() {
+async fn token_can_be_resolved_by_secret_hash() {
     let mut settings = settings(AclDownPolicy::ExtendCache, false);
     settings.tokens.agent_recovery = secret("recover");
     let agent = TestAgent::new(settings);
@@ -237,14 +237,14 @@ async fn a_token_can_be_resolved_by_its_hash_alone() {
     assert!(agent.access.known_authorizer_by_hash(known).is_some());
     assert!(agent.access.known_authorizer("s3cret").is_some());
     assert_eq!(agent.directory.queries(), 1);
-    // This one is for the agent's own API only.
+    // The recovery token is valid only for the local agent's API, so it cannot be resolved by hash.
     let recovery = secret_hash("recover");
     let refused = agent.access.authorizer_by_hash(recovery).await;
     assert_eq!(refused.err(), Some(TokenError::Unknown));
 }
 
 #[tokio::test]
-async fn a_token_in_use_is_refreshed_before_it_expires() {
+async fn active_token_is_refreshed_before_ttl_expires() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     agent.directory.put("s3cret", "first");
     agent.description("s3cret").await.unwrap();
@@ -257,7 +257,7 @@ async fn a_token_in_use_is_refreshed_before_it_expires() {
 }
 
 #[tokio::test]
-async fn simultaneous_requests_with_one_token_share_a_query() {
+async fn concurrent_requests_with_same_token_share_one_query() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     agent.directory.put("s3cret", "first");
     let paused = agent.directory.pause.lock().await;
@@ -276,7 +276,7 @@ async fn simultaneous_requests_with_one_token_share_a_query() {
 }
 
 #[tokio::test]
-async fn a_client_that_gives_up_does_not_end_the_query_of_others() {
+async fn cancelling_one_request_does_not_cancel_shared_query() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     agent.directory.put("s3cret", "first");
     let paused = agent.directory.pause.lock().await;
@@ -291,7 +291,7 @@ async fn a_client_that_gives_up_does_not_end_the_query_of_others() {
 }
 
 #[tokio::test]
-async fn a_wrong_token_costs_one_query_per_second() {
+async fn unknown_token_is_negatively_cached_for_one_second() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     for _ in 0..50 {
         assert_eq!(agent.description("wrong").await, Err(TokenError::Unknown));
@@ -304,7 +304,7 @@ async fn a_wrong_token_costs_one_query_per_second() {
 }
 
 #[tokio::test]
-async fn on_servers_a_change_counts_from_the_next_request() {
+async fn server_applies_token_change_to_next_request() {
     let agent = TestAgent::server();
     agent.directory.put("s3cret", "first");
     agent.directory.put("other", "other");
@@ -321,7 +321,7 @@ async fn on_servers_a_change_counts_from_the_next_request() {
 }
 
 #[tokio::test]
-async fn a_revocation_during_a_query_counts_for_the_next_request() {
+async fn request_after_token_change_does_not_join_earlier_query() {
     let agent = TestAgent::server();
     agent.directory.put("s3cret", "first");
     let paused = agent.directory.pause.lock().await;
@@ -339,7 +339,7 @@ async fn a_revocation_during_a_query_counts_for_the_next_request() {
 }
 
 #[tokio::test]
-async fn a_server_without_leader_does_not_extend_a_revoked_token() {
+async fn leaderless_server_does_not_use_cache_for_revoked_token() {
     let agent = TestAgent::server();
     agent.directory.put("s3cret", "first");
     agent.description("s3cret").await.unwrap();
@@ -350,7 +350,7 @@ async fn a_server_without_leader_does_not_extend_a_revoked_token() {
 }
 
 #[tokio::test]
-async fn an_expired_token_is_unknown_whatever_the_cache_has() {
+async fn expired_token_is_rejected_even_if_cached() {
     for down_policy in [AclDownPolicy::ExtendCache, AclDownPolicy::AsyncCache] {
         let agent = TestAgent::client(down_policy);
         let expires = agent.clock.wall().get() + 5_000;
@@ -371,17 +371,17 @@ async fn an_expired_token_is_unknown_whatever_the_cache_has() {
     }
 }
 
-/// What a token may do while no server responds.
+/// Permissions that a token is granted while the servers are unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OutageResult {
-    /// The permissions that it had before.
+    /// The previously cached permissions.
     Cached,
     Everything,
     Refused,
 }
 
 #[tokio::test]
-async fn down_policy_decides_while_no_server_responds() {
+async fn down_policy_determines_permissions_during_server_outage() {
     use AclDownPolicy::{Allow, AsyncCache, Deny, ExtendCache};
     use OutageResult::{Cached, Everything, Refused};
     for (down_policy, default_allow, known, new) in [
@@ -417,7 +417,7 @@ async fn down_policy_decides_while_no_server_responds() {
 }
 
 #[tokio::test]
-async fn async_cache_uses_an_expired_token_while_it_is_refreshed() {
+async fn async_cache_serves_stale_entry_while_refreshing() {
     let agent = TestAgent::client(AclDownPolicy::AsyncCache);
     agent.directory.put("s3cret", "first");
     agent.description("s3cret").await.unwrap();
@@ -429,7 +429,7 @@ async fn async_cache_uses_an_expired_token_while_it_is_refreshed() {
 }
 
 #[tokio::test]
-async fn during_an_outage_only_the_first_request_waits() {
+async fn only_first_request_waits_during_server_outage() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     agent.directory.put("s3cret", "first");
     agent.description("s3cret").await.unwrap();
@@ -454,7 +454,7 @@ async fn during_an_outage_only_the_first_request_waits() {
 }
 
 #[tokio::test]
-async fn requests_without_a_token_are_anonymous() {
+async fn request_without_token_uses_anonymous_token() {
     let agent = TestAgent::client(AclDownPolicy::ExtendCache);
     // The leader has not created the anonymous token yet.
     let authorizer = agent.access.authorizer("").await.unwrap();
@@ -469,7 +469,7 @@ async fn requests_without_a_token_are_anonymous() {
 }
 
 #[tokio::test]
-async fn the_recovery_token_opens_this_agent_without_servers() {
+async fn recovery_token_grants_local_agent_access_during_outage() {
     let mut settings = settings(AclDownPolicy::Deny, true);
     settings.tokens.agent_recovery = secret("recover");
     let agent = TestAgent::new(settings);
@@ -497,7 +497,7 @@ async fn the_recovery_token_opens_this_agent_without_servers() {
 }
 
 #[tokio::test]
-async fn with_acls_disabled_everything_is_allowed_and_nothing_is_noted() {
+async fn disabled_acls_allow_everything_and_report_nothing() {
     let mut off = settings(AclDownPolicy::Deny, false);
     off.enabled = false;
     off.tokens.default = secret("d");
@@ -512,13 +512,13 @@ async fn with_acls_disabled_everything_is_allowed_and_nothing_is_noted() {
         assert!(access.report().is_empty());
     }
     assert_eq!(agent.directory.queries(), 0);
-    // The servers may check tokens nevertheless.
+    // Agent tokens remain available, because the servers may still enforce ACLs.
     assert_eq!(&*agent.access.token(TokenSlot::Agent), "d");
     assert_eq!(&*AccessControl::disabled().token(TokenSlot::Agent), "");
 }
 
 #[tokio::test]
-async fn the_report_and_metrics_have_no_secrets() {
+async fn report_and_metrics_contain_no_secrets() {
     let agent = TestAgent::new(settings(AclDownPolicy::ExtendCache, true));
     agent.directory.put("s3cret", "ci");
     let authorizer = agent.access.authorizer("s3cret").await.unwrap();
@@ -573,7 +573,7 @@ fn tokens_file(directory: &tempfile::TempDir) -> PathBuf {
 }
 
 #[test]
-fn slots_fall_back_as_in_consul() {
+fn token_slot_fallbacks_match_consul() {
     let mut settings = settings(AclDownPolicy::ExtendCache, false);
     settings.tokens.default = secret("d");
     let access = TestAgent::new(settings).access;
@@ -597,7 +597,7 @@ fn slots_fall_back_as_in_consul() {
 }
 
 #[test]
-fn tokens_set_by_the_api_win_and_survive_a_restart() {
+fn api_tokens_override_config_and_survive_restart() {
     let directory = tempfile::tempdir().unwrap();
     let file = tokens_file(&directory);
     let configured = |text| AclTokensConfig {
@@ -614,7 +614,7 @@ fn tokens_set_by_the_api_win_and_survive_a_restart() {
     let access = with_file(configured("changed"), &file);
     assert_eq!(&*access.token(TokenSlot::Agent), "from API");
     assert_eq!(&*access.token(TokenSlot::Dns), "dns");
-    // Removed by the API: the configuration counts again after a restart.
+    // After a token is removed through the API, the configured token applies again from the next restart.
     access.set_token(TokenSlot::Agent, "").unwrap();
     assert_eq!(&*access.token(TokenSlot::Agent), "");
     let access = with_file(configured("changed"), &file);
@@ -622,7 +622,7 @@ fn tokens_set_by_the_api_win_and_survive_a_restart() {
 }
 
 #[test]
-fn without_persistence_tokens_last_until_the_restart() {
+fn api_tokens_are_lost_on_restart_without_persistence() {
     let open = || TestAgent::client(AclDownPolicy::ExtendCache).access;
     let access = open();
     access.set_token(TokenSlot::Default, "d").unwrap();
@@ -632,7 +632,7 @@ fn without_persistence_tokens_last_until_the_restart() {
 }
 
 #[test]
-fn token_files_are_read_as_consul_and_editors_save_them() {
+fn tokens_file_accepts_consul_format_and_hand_edited_json() {
     let directory = tempfile::tempdir().unwrap();
     let file = tokens_file(&directory);
     for (text, expected) in [
@@ -666,7 +666,7 @@ fn token_files_are_read_as_consul_and_editors_save_them() {
 }
 
 #[test]
-fn unknown_keys_stay_in_the_tokens_file() {
+fn unknown_keys_in_tokens_file_are_preserved() {
     let directory = tempfile::tempdir().unwrap();
     let file = tokens_file(&directory);
     std::fs::write(&file, r#"{"agent_master":"m","newer":"n","agent":"a"}"#).unwrap();
@@ -679,14 +679,14 @@ fn unknown_keys_stay_in_the_tokens_file() {
 }
 
 #[test]
-fn with_a_sealing_key_the_tokens_file_has_no_secret() {
+fn tokens_file_is_encrypted_when_sealing_key_is_set() {
     let root = tempfile::tempdir().unwrap();
     let data_dir = tempfile::tempdir().unwrap();
     let key_file = root.path().join("key");
     let file = tokens_file(&data_dir);
     weft_identity::files::write(&key_file, "k".repeat(32).as_bytes(), 0o600).unwrap();
     let key = SealingKey::load(&key_file, data_dir.path()).unwrap();
-    // Consul's file is taken over, and every later change is encrypted, too.
+    // A plaintext file written by Consul is encrypted on load and remains encrypted after later changes.
     std::fs::write(&file, r#"{"agent":"planted-1"}"#).unwrap();
     let access = with_sealed_file(no_tokens(), &file, &key);
     assert_eq!(&*access.token(TokenSlot::Agent), "planted-1");
@@ -700,7 +700,7 @@ fn with_a_sealing_key_the_tokens_file_has_no_secret() {
     let access = with_sealed_file(no_tokens(), &file, &key);
     let tokens = [TokenSlot::Agent, TokenSlot::Dns].map(|slot| access.token(slot).to_string());
     assert_eq!(tokens, ["planted-1", "planted-2"]);
-    // Without the key, the file is kept.
+    // Without the sealing key, the encrypted file is not overwritten.
     let stored = std::fs::read(&file).unwrap();
     let error = with_file(no_tokens(), &file).set_token(TokenSlot::Dns, "x");
     let error = error.unwrap_err().to_string();
@@ -709,7 +709,7 @@ fn with_a_sealing_key_the_tokens_file_has_no_secret() {
 }
 
 #[test]
-fn a_damaged_tokens_file_is_named_and_kept() {
+fn corrupt_tokens_file_is_reported_and_not_overwritten() {
     let directory = tempfile::tempdir().unwrap();
     let file = tokens_file(&directory);
     let configured = || AclTokensConfig {
@@ -732,7 +732,7 @@ fn a_damaged_tokens_file_is_named_and_kept() {
             "{error}"
         );
         assert!(!error.contains("s3cret"), "{error}");
-        // In effect until the restart, so that the agent can go on.
+        // The token still takes effect until the next restart, so that the agent can keep working.
         assert_eq!(&*access.token(TokenSlot::Dns), "dns");
         assert_eq!(std::fs::read(&file).unwrap(), text);
     }

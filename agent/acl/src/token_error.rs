@@ -1,9 +1,9 @@
-//! Why a token gives no permissions.
+//! Errors from resolving an ACL token.
 
-/// A token without permissions. The request was not executed.
+/// Error returned when a token cannot be resolved to permissions. The request was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// No token has this secret, or the token has expired. A retry needs another token.
+    /// The token does not exist or has expired. Retrying with the same token will not help.
     #[error("ACL not found")]
     Unknown,
     /// No server could be queried, and `acl.down_policy` does not allow the request. Safe to retry.
@@ -12,7 +12,7 @@ pub enum TokenError {
 }
 
 impl TokenError {
-    /// Stable reason id for `weft explain`.
+    /// Returns the stable reason id used by `weft explain`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
