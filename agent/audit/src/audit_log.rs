@@ -1,7 +1,6 @@
-//! The audit log as the agent uses it.
+//! The agent's handle to the audit log.
 //!
-//! Owns: starting and ending the thread that writes.
-//! Never: blocks a request.
+//! Starts and stops the writer thread. Recording an event never blocks the request.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use super::metrics::AuditMetrics;
 use super::queue::{AuditQueue, QueuePush};
 use super::writer::AuditWriter;
 
-/// Maximum time to write the last events when the agent stops.
+/// Timeout for flushing the remaining events at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Records events in a file or on standard output. Recording never waits for the disk.
@@ -28,9 +27,9 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the log, and continues it if it exists. Its first line is written with the first event.
+    /// Opens the audit log, appending to it if it exists. Nothing is written until the first event is recorded.
     ///
-    /// Errors: [`AuditError::File`] if the file cannot be used; the cause says why.
+    /// Fails with [`AuditError::File`], which wraps the underlying cause, if the file cannot be used.
     pub fn open(config: AuditConfig, clock: Arc<dyn Clock>) -> Result<Self, AuditError> {
         let sink = config.sink;
         let mut resume = None;
@@ -60,10 +59,10 @@ impl AuditLog {
         Ok(Self { channel })
     }
 
-    /// Adds the name of this node to all lines. Call it before the first event.
+    /// Sets the node name that is included in every line. Must be called before the first event is recorded.
     #[must_use]
     pub fn with_node(self, name: &str) -> Self {
-        // A second name would be ignored.
+        // The name can be set only once, and later calls are ignored.
         let _ = self.channel.node.set(name.to_owned());
         self
     }
@@ -73,7 +72,7 @@ impl AuditLog {
         self.channel.metrics.register(registry);
     }
 
-    /// Writes the events recorded so far to disk, within a few seconds. Later events are dropped.
+    /// Flushes the recorded events to disk, waiting at most a few seconds. Events recorded afterwards are dropped.
     pub fn close(&self) {
         self.channel.queue.close(CLOSE_TIMEOUT);
     }

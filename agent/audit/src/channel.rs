@@ -1,4 +1,4 @@
-//! What requests and the writer of the log share.
+//! State shared between request handlers and the audit log's writer thread.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,7 +8,7 @@ use super::health::AuditHealth;
 use super::metrics::AuditMetrics;
 use super::queue::AuditQueue;
 
-/// Connects [`AuditLog`](super::AuditLog) with its writer.
+/// State shared between [`AuditLog`](super::AuditLog) and its writer thread.
 pub(crate) struct AuditChannel {
     pub(crate) queue: AuditQueue,
     pub(crate) health: AuditHealth,

@@ -1,27 +1,27 @@
-//! Where the lines of the audit log are written.
+//! Output destinations for the audit log.
 
 use std::io;
 
 use weft_base::platform;
 use weft_proto::ids::UnixMillis;
 
-/// Writes up to this size to a pipe are not mixed with those of other writers (`PIPE_BUF` of Linux).
+/// Maximum size of an atomic write to a pipe (`PIPE_BUF` on Linux).
 const PIPE_WRITE_BYTES: usize = 4_096;
 
-/// A file or standard output.
+/// A destination for audit log lines: either a file or standard output.
 pub(crate) trait AuditDestination: Send {
-    /// Prepares for further lines, which may begin a new file. Returns whether the next line is the first of a file.
-    /// Called only between two lines.
+    /// Prepares the destination for more lines, rotating the file if needed. Returns `true` if the next line will be
+    /// the first in its file. Called only at line boundaries.
     fn prepare(&mut self, now: UnixMillis) -> io::Result<bool>;
 
-    /// Writes the beginning of `data`. Returns its length, which is not 0.
+    /// Writes a prefix of `data` and returns the number of bytes written, which is never 0.
     fn write(&mut self, data: &[u8]) -> io::Result<usize>;
 
-    /// Returns once everything written is on disk.
+    /// Blocks until all written data is on disk.
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// Standard output, which the agent's own log uses too.
+/// Writes audit lines to standard output, which is shared with the agent's regular log.
 #[derive(Default)]
 pub(crate) struct AuditStandardOutput {
     has_lines: bool,
@@ -41,7 +41,8 @@ impl AuditDestination for AuditStandardOutput {
     }
 }
 
-/// As many whole lines as one write keeps together, or a part of a longer line.
+/// Returns as many complete lines from the start of `data` as fit in one atomic write. If the first line is too long,
+/// returns the part that fits.
 fn whole_lines(data: &[u8]) -> &[u8] {
     let fitting = &data[..data.len().min(PIPE_WRITE_BYTES)];
     let end = fitting.iter().rposition(|byte| *byte == b'\n');
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_on_standard_output_stay_whole() {
+    fn stdout_writes_are_split_at_line_boundaries() {
         let line = [&[b'x'; 999][..], b"\n"].concat();
         assert_eq!(whole_lines(&line.repeat(3)).len(), 3_000);
         assert_eq!(whole_lines(&line.repeat(9)).len(), 4_000);

@@ -1,4 +1,4 @@
-//! Times with microseconds, which the wall clock of [`Clock`] does not have.
+//! Event timestamps with microsecond precision, which the wall time of [`Clock`] does not provide.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -11,23 +11,24 @@ use weft_proto::ids::UnixMillis;
 pub(crate) struct AuditEventTime {
     /// Unix time in microseconds at which the monotonic clock was zero.
     epoch_micros: u64,
-    /// The last second that was written, and its text with the decimal point.
+    /// The most recently formatted second. `text` caches its formatted form, up to and including the decimal point.
     second: u64,
     text: String,
 }
 
 impl AuditEventTime {
-    /// Compares the clocks again, because the wall clock can be set.
+    /// Recomputes the offset between the wall clock and the monotonic clock, because the wall clock may have been
+    /// adjusted.
     pub(crate) fn update(&mut self, clock: &dyn Clock) {
         let wall = clock.wall().get().saturating_mul(1_000);
         let epoch = wall.saturating_sub(whole_micros(clock.monotonic()));
-        // The wall clock leaves out up to a millisecond, so the largest result is the most exact one.
+        // The wall clock is truncated to milliseconds, so the largest offset observed is the most accurate.
         if epoch > self.epoch_micros || epoch + 1_000 < self.epoch_micros {
             self.epoch_micros = epoch;
         }
     }
 
-    /// Adds the text of `at`, a time of the monotonic clock.
+    /// Appends the monotonic time `at` to `line` as an RFC 3339 timestamp.
     pub(crate) fn write(&mut self, line: &mut Vec<u8>, at: Duration) {
         let micros = self.epoch_micros + whole_micros(at);
         let second = micros / 1_000_000;
@@ -37,7 +38,7 @@ impl AuditEventTime {
             self.second = second;
         }
         line.extend_from_slice(self.text.as_bytes());
-        // Memory can always be written.
+        // Writing to a `Vec` cannot fail.
         let _ = write!(line, "{:06}Z", micros % 1_000_000);
     }
 }
@@ -52,7 +53,7 @@ mod tests {
     use crate::tests::AuditTestClock;
 
     #[test]
-    fn times_have_microseconds_and_follow_the_wall_clock() {
+    fn timestamps_have_microsecond_precision_and_track_wall_clock() {
         let clock = AuditTestClock::default();
         let mut time = AuditEventTime::default();
         let text = |time: &mut AuditEventTime, at| {
@@ -60,11 +61,11 @@ mod tests {
             time.write(&mut line, Duration::from_micros(at));
             String::from_utf8(line).unwrap()
         };
-        // The wall clock shows .250, and it is 250.9 ms after the second.
+        // The true time is 250.9 ms past the second, which the wall clock truncates to .250.
         clock.set(1_795_426_313_250, 5_000_900);
         time.update(&clock);
         assert_eq!(text(&mut time, 5_000_901), "2026-11-23T09:31:53.250001Z");
-        // A reading right after the wall clock has changed is the exact one.
+        // A reading taken just after the wall clock ticks gives the exact offset.
         clock.set(1_795_426_313_251, 5_001_001);
         time.update(&clock);
         assert_eq!(text(&mut time, 5_000_901), "2026-11-23T09:31:53.250900Z");

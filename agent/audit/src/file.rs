@@ -1,7 +1,7 @@
-//! The audit log in a file: rotation, and the continuation of what an earlier process wrote.
+//! File destination for the audit log: rotates files and resumes the log after a restart.
 //!
-//! Owns: the current file, the names of finished ones (`<name>-<nanoseconds>.<ext>`, as in Consul), and their number.
-//! Never: encodes a line, and reads only the last one.
+//! Rotated files are named `<name>-<nanoseconds>.<ext>` as in Consul, and the oldest are deleted when there are too
+//! many. This module does not encode lines, and reads only the last line of an existing file.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -20,33 +20,33 @@ use super::line::{ChainPosition, VerifiedAuditLine};
 #[cfg(test)]
 mod tests;
 
-/// Time until a file that cannot be renamed is rotated again; meanwhile it grows.
+/// Delay before retrying rotation after a failed rename. The file keeps growing in the meantime.
 const ROTATION_RETRY_MILLIS: u64 = 60_000;
 
-/// Why the audit log cannot be started.
+/// Error returned when the audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
-    /// The file or the end of its predecessor cannot be used. The log is unchanged.
+    /// The log file cannot be opened, or the end of the previous file cannot be read. The log is left unchanged.
     #[error("cannot use the audit log {path} of audit.sink")]
     File {
         path: PathBuf,
         #[source]
         cause: io::Error,
     },
-    /// The operating system refuses another thread.
+    /// The writer thread could not be spawned.
     #[error("cannot start the thread that writes the audit log")]
     Thread(#[source] io::Error),
 }
 
-/// Where the log of an earlier process ended.
+/// The position at which a previous run of the agent stopped writing the log.
 #[derive(Clone, Copy)]
 pub(crate) struct AuditResumePoint {
     pub(crate) position: ChainPosition,
-    /// Length of a line that the process did not finish. It was removed.
+    /// Length of the partial line that the previous process left at the end of the file. That line has been removed.
     pub(crate) incomplete_bytes: u64,
 }
 
-/// A log in files.
+/// An audit log destination that writes to a file and rotates it.
 pub(crate) struct RotatingAuditFile {
     path: PathBuf,
     sink: AuditSinkConfig,
@@ -54,17 +54,18 @@ pub(crate) struct RotatingAuditFile {
     rotation_retry_at: UnixMillis,
 }
 
-/// The file that is written.
+/// The file currently being written.
 struct CurrentAuditFile {
     file: File,
-    /// Device and inode, by which a file is recognized after it was renamed.
+    /// Device and inode numbers, used to detect that the file has been renamed.
     identity: FileIdentity,
     length: u64,
     started: UnixMillis,
 }
 
 impl RotatingAuditFile {
-    /// Opens the file, and continues the chain of its last line or of the last finished file.
+    /// Opens the log file. The hash chain resumes from the file's last line, or from the newest rotated file if this
+    /// file is empty.
     pub(crate) fn open(
         path: &Path,
         sink: &AuditSinkConfig,
@@ -92,7 +93,7 @@ impl RotatingAuditFile {
         Ok((log, resume))
     }
 
-    /// Finds the last line of an earlier process. `None`: a new log begins.
+    /// Finds the last line written by a previous process. Returns `None` if a new log should be started.
     fn resume(&mut self, now: UnixMillis) -> io::Result<Option<AuditResumePoint>> {
         let end = AuditFileEnd::read(&self.current.file)?;
         let incomplete_bytes = self.current.length.saturating_sub(end.length);
@@ -118,7 +119,8 @@ impl RotatingAuditFile {
         }))
     }
 
-    /// The position of the last line. If it was changed, the file is finished as it is, and a new log begins.
+    /// Returns the chain position of the last line. If that line is corrupt, rotates the file unmodified and starts a
+    /// new chain.
     fn position_after(&mut self, end: &AuditFileEnd, now: UnixMillis) -> io::Result<ChainPosition> {
         if let Some(line) = VerifiedAuditLine::parse(&end.last_line) {
             return Ok(line.position);
@@ -148,7 +150,7 @@ impl RotatingAuditFile {
         self.current.length > 0 && (is_full || is_old) && now >= self.rotation_retry_at
     }
 
-    /// Gives the current file its final name, and begins a new one.
+    /// Renames the current file to its rotated name and opens a new file.
     fn rotate(&mut self, now: UnixMillis) -> io::Result<()> {
         self.current.file.sync_data()?;
         let name = self.finished_name(now);
@@ -161,7 +163,7 @@ impl RotatingAuditFile {
             return Ok(());
         }
         self.current = CurrentAuditFile::open(&self.path, self.sink.mode, now)?;
-        // Makes the new names durable. Not every file system supports it.
+        // Sync the directory to make the rename durable. Ignore errors, because not every file system supports this.
         let _ = File::open(folder_of(&self.path)).and_then(|folder| folder.sync_all());
         if let Err(error) = self.remove_oldest() {
             self.report_rotation(&error, "cannot remove the oldest audit logs");
@@ -178,7 +180,8 @@ impl RotatingAuditFile {
         );
     }
 
-    /// The time in nanoseconds, or more: the newest file has the greatest number, also after the clock was set back.
+    /// Returns the path for the next rotated file. The number in the name is the current time in nanoseconds, increased
+    /// if necessary so that names sort chronologically even after the clock is set back.
     fn finished_name(&self, now: UnixMillis) -> io::Result<PathBuf> {
         let (stem, extension) = name_parts(&self.path);
         let newest = self.finished_files()?.pop();
@@ -188,7 +191,7 @@ impl RotatingAuditFile {
         Ok(self.path.with_file_name(name))
     }
 
-    /// Removes finished files beyond `rotate_max_files`.
+    /// Deletes the oldest rotated files so that at most `rotate_max_files` remain.
     fn remove_oldest(&self) -> io::Result<()> {
         if self.sink.rotate_max_files == usize::MAX {
             return Ok(());
@@ -199,7 +202,7 @@ impl RotatingAuditFile {
         oldest.try_for_each(|(_, path)| fs::remove_file(path))
     }
 
-    /// The finished files with the numbers in their names, oldest first.
+    /// Returns the rotated files and the timestamps in their names, oldest first.
     fn finished_files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let (stem, extension) = name_parts(&self.path);
         let stamp_of = |name: &OsStr| {
@@ -218,13 +221,14 @@ impl RotatingAuditFile {
         Ok(found)
     }
 
-    /// Length of the current file on disk. `None`: it was renamed or removed, as logrotate does.
+    /// Returns the length of the current file on disk, or `None` if it has been renamed or removed, for example by
+    /// logrotate.
     fn length_on_disk(&self) -> Option<u64> {
         match fs::metadata(&self.path) {
             Ok(found) if FileIdentity::of(&found) == self.current.identity => Some(found.len()),
             Ok(_) => None,
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            // Without access to the directory, the open file can still be written.
+            // The open file is still writable even if its directory is inaccessible.
             Err(_) => Some(self.current.length),
         }
     }
@@ -237,7 +241,7 @@ impl AuditDestination for RotatingAuditFile {
                 self.current.file.sync_data()?;
                 self.current = CurrentAuditFile::open(&self.path, self.sink.mode, now)?;
             }
-            // Emptied after it was copied (`copytruncate` of logrotate).
+            // The file was truncated externally, for example by logrotate's `copytruncate`.
             Some(length) if length < self.current.length => {
                 self.current.length = length;
                 self.current.started = now;
@@ -267,7 +271,7 @@ impl CurrentAuditFile {
             let message = "it is not a regular file; for standard output, set type = \"stdout\"";
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
-        // File systems without locks are accepted.
+        // Fail only if another process holds the lock, so that file systems without lock support still work.
         if matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
             let message = "another agent writes to it; set a different path for one of the agents";
             return Err(io::Error::new(ErrorKind::ResourceBusy, message));
@@ -292,7 +296,7 @@ fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
     options.read(true).append(true);
     match options.clone().create_new(true).open(path) {
         Ok(file) => {
-            // The umask has restricted the mode.
+            // Set the mode explicitly, because the umask may have cleared some of its bits.
             platform::set_file_mode(&file, mode)?;
             Ok(file)
         }
@@ -301,7 +305,7 @@ fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
-/// `None`: the file system does not know it.
+/// Returns the file's creation time, or `None` if the file system does not record it.
 fn created(metadata: &Metadata) -> Option<UnixMillis> {
     let since = metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok().map(UnixMillis)
@@ -314,7 +318,7 @@ fn folder_of(path: &Path) -> &Path {
     }
 }
 
-/// The file name before the last dot, and the rest with the dot.
+/// Splits a file name into its stem and its extension. The extension includes the leading dot.
 fn name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&OsStr>| part.map(|part| part.to_string_lossy().into_owned());
     let extension = text(path.extension()).map_or_else(String::new, |part| format!(".{part}"));

@@ -1,4 +1,4 @@
-//! Finds the last line of a file, however long the file is.
+//! Finds the last line of a file without reading the whole file.
 
 use std::fs::File;
 use std::io;
@@ -7,14 +7,14 @@ use weft_base::platform;
 
 use super::line::LINE_BYTES_MAX;
 
-/// Size of the parts that are read, from the end.
+/// Size of the blocks in which the file is read backwards.
 const BLOCK_BYTES: u64 = 64 << 10;
 
 /// The last complete line of a file.
 pub(crate) struct AuditFileEnd {
-    /// Without the line break. Empty if the file has no complete line.
+    /// The last line, without its newline. Empty if the file has no complete line.
     pub(crate) last_line: Vec<u8>,
-    /// Length of the file up to and including the line. A crash can leave a part of another line behind it.
+    /// Length of the file up to and including the last complete line. After a crash, a partial line may follow.
     pub(crate) length: u64,
 }
 
@@ -27,7 +27,7 @@ impl AuditFileEnd {
                 length: 0,
             });
         };
-        // A longer line is none of ours, so its end suffices.
+        // Read at most `LINE_BYTES_MAX` bytes, because a longer line cannot be a valid audit line.
         let start = line_start(file, end)?.max(end.saturating_sub(LINE_BYTES_MAX as u64));
         let mut last_line = vec![0; (end - start) as usize];
         platform::read_exact_at(file, &mut last_line, start)?;
@@ -35,7 +35,7 @@ impl AuditFileEnd {
     }
 }
 
-/// Position behind the last line break before `end`; 0 without one.
+/// Returns the offset just after the last newline before `end`, or 0 if there is no newline.
 fn line_start(file: &File, mut end: u64) -> io::Result<u64> {
     let mut block = vec![0; BLOCK_BYTES as usize];
     while end > 0 {
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_complete_line_is_found() {
+    fn finds_last_complete_line() {
         for (content, line, length) in [
             ("", "", 0),
             ("half", "", 0),
@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn zeros_after_a_power_failure_are_no_line() {
+    fn trailing_zeros_from_power_failure_are_ignored() {
         let content = [&b"one\ntwo\n"[..], &[0; 300_000]].concat();
         assert_eq!(end_of(&content), (b"two".to_vec(), 8));
     }
 
     #[test]
-    fn a_line_can_cross_blocks() {
+    fn finds_line_spanning_multiple_blocks() {
         let line = vec![b'x'; 100_000];
         let content = [&b"one\n"[..], &line, b"\n"].concat();
         assert_eq!(end_of(&content), (line, 100_005));

@@ -1,7 +1,7 @@
-//! Whether the audit log can be written.
+//! Tracks whether the audit log is writable.
 //!
-//! Owns: the reason to refuse changes, and what the agent's log says about it.
-//! Never: writes the audit log.
+//! Reports write failures in the agent's log, and provides the error with which write requests are rejected while
+//! auditing is unavailable.
 
 use std::io;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weft_config::runtime::AuditOnFull;
 
-/// Interval of the messages while the log cannot be written.
+/// Interval between repeated error messages while the audit log is unwritable.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Result of the last attempt to write.
+/// Tracks the result of the most recent write to the audit log.
 pub(crate) struct AuditHealth {
-    /// Path of the log, for messages.
+    /// Path of the audit log, used in error messages.
     destination: String,
     on_full: AuditOnFull,
     failure: Mutex<Option<AuditWriteProblem>>,
@@ -34,7 +34,7 @@ impl AuditHealth {
         }
     }
 
-    /// Notes the result of an attempt. `dropped`: number of events that were dropped since the start.
+    /// Records the result of a write attempt. `dropped` is the total number of events dropped since startup.
     pub(crate) fn update(&self, result: &io::Result<()>, now: Duration, dropped: u64) {
         let Err(error) = result else {
             if self.failure.lock().take().is_some() {
@@ -87,7 +87,7 @@ impl AuditHealth {
         );
     }
 
-    /// Logs that all events of a backlog are written.
+    /// Logs that the backlog has been fully written.
     pub(crate) fn report_backlog_end(&self, dropped: u64) {
         tracing::info!(
             file.path = %self.destination,
@@ -96,7 +96,7 @@ impl AuditHealth {
         );
     }
 
-    /// Why changes must be refused; `None`: they are accepted.
+    /// Returns the reason for rejecting write requests, or `None` if they can be accepted.
     pub(crate) fn refusal(&self, is_backlog: bool) -> Option<String> {
         if self.on_full == AuditOnFull::Drop {
             return None;

@@ -1,29 +1,32 @@
-//! The audit log: changes of the cluster, and refused requests.
+//! The audit log, which records changes to the cluster and denied requests.
 //!
-//! [`AuditLog`] writes one JSON object per line. All lines have:
+//! [`AuditLog`] writes one JSON object per line. Every line contains these fields:
 //!
 //! | Field | Content |
 //! |---|---|
-//! | `sequence` | number of the line, over all files of the log, from 1 |
-//! | `created_at` | time, RFC 3339 in UTC with microseconds |
-//! | `event_type` | `audit`: a request; `opened`: the first line of a file; `resumed`: the agent has started again; `missing`: events were lost |
+//! | `sequence` | line number across all files of the log, starting at 1 |
+//! | `created_at` | RFC 3339 timestamp in UTC, with microseconds |
+//! | `event_type` | `audit`: a request; `opened`: the first line of a file; `resumed`: the agent restarted; `missing`: events were lost |
 //! | `node` | name of the node that writes the log |
-//! | `prev_hash` | `hash` of the line before; zeros in the first line of a log |
+//! | `prev_hash` | `hash` of the previous line; all zeros in the first line of a log |
 //! | `hash` | SHA-256 of this line up to the comma before `"hash"` |
 //!
-//! The fields of `audit` have the names of Consul Enterprise where it has them too. Empty ones are left out:
-//! `accessor_id`, `auth_method`, `remote_addr`, `from_node` (the agent that forwarded the request, or whose registration it
-//! is), `operation` (HTTP method, or `SYNC`), `endpoint`, `resource`, `allowed`, `status`, `reason`, `policy` (source of the
-//! deciding rule), `index` (of the catalog), `latency_us`. `missing` has `missing_events`, their number. `resumed`
-//! has `incomplete_bytes` if the process before was killed while it wrote a line; that part of a line was removed.
+//! `audit` lines use Consul Enterprise's field names where an equivalent exists, and omit empty fields. The fields are
+//! `accessor_id`, `auth_method`, `remote_addr`, `from_node` (the agent that forwarded the request or made the
+//! registration), `operation` (the HTTP method, or `SYNC`), `endpoint`, `resource`, `allowed`, `status`, `reason`,
+//! `policy` (the source of the deciding rule), `index` (the catalog index) and `latency_us`.
 //!
-//! An edited, removed or inserted line breaks the chain, and [`verify()`] finds it. The chain has no secret: it does not
-//! protect against an attacker who writes all later lines again, and lines removed at the end are only missed once the
-//! agent writes the next one. Copying the lines to another machine protects against both.
+//! `missing` lines contain `missing_events`, the number of lost events. `resumed` lines contain `incomplete_bytes` if
+//! the previous process was killed while writing a line. That partial line is removed from the file.
 //!
-//! Owns: the format of the lines, the chain over them, the files, and the policy for a full disk.
-//! Never: decides which requests are recorded, or writes a value or a secret (`AuditEvent` has none).
-//! Source: Consul docs, "Audit Logging" (names of settings, fields and files).
+//! Editing, removing or inserting a line breaks the hash chain, which [`verify()`] detects. The chain is not keyed, so
+//! it does not protect against an attacker who rewrites all subsequent lines. Lines removed from the end are detected
+//! only after the agent writes another line. Shipping the log to another machine protects against both attacks.
+//!
+//! This crate defines the line format and the hash chain, manages the files, and handles a full disk. Callers decide
+//! which requests to record. Stored values and secrets are never logged, because `AuditEvent` does not contain them.
+//!
+//! See "Audit Logging" in the Consul docs for the names of settings, fields and files.
 
 mod audit_log;
 mod channel;

@@ -1,7 +1,6 @@
-//! The lines of the log, and the chain of hashes over them.
+//! Encodes, hashes and parses the JSON lines of the audit log.
 //!
-//! Owns: the JSON of each line, its hash, and what the verification needs of a line.
-//! Never: reads or writes a file.
+//! Each line includes the hash of the previous line, forming a hash chain. This module performs no file I/O.
 
 use std::fmt;
 use std::io::Write as _;
@@ -15,14 +14,15 @@ use weft_proto::clock::Clock;
 
 use super::event_time::AuditEventTime;
 
-/// Longer texts are cut, such as the names of keys.
+/// Maximum length of a string field, such as a KV key. Longer strings are truncated.
 const TEXT_BYTES_MAX: usize = 4_096;
-/// Maximum length of a line: eight texts, for whose bytes JSON needs up to six each, and the other fields.
+/// Maximum length of a line. Allows for eight string fields at up to six bytes of JSON per input byte, plus the
+/// remaining fields.
 pub(crate) const LINE_BYTES_MAX: usize = 8 * 6 * TEXT_BYTES_MAX + 4_096;
 
-/// What precedes the hash of a line; the hash is that of everything before.
+/// Prefix of the `hash` field. The hash covers everything in the line before this prefix.
 const HASH_FIELD: &[u8] = b",\"hash\":\"";
-/// What follows the hash.
+/// Bytes that follow the hash and terminate the JSON object.
 const AFTER_HASH: &[u8] = b"\"}";
 const HASH_DIGITS: usize = 64;
 
@@ -31,7 +31,7 @@ const HASH_DIGITS: usize = 64;
 pub(crate) struct AuditLineHash([u8; HASH_DIGITS]);
 
 impl AuditLineHash {
-    /// In the first line of a log, which has none before it.
+    /// The all-zero hash, used as `prev_hash` in the first line of a log.
     const NONE: Self = Self([b'0'; HASH_DIGITS]);
 
     fn of(text: &[u8]) -> Self {
@@ -52,7 +52,7 @@ impl fmt::Display for AuditLineHash {
     }
 }
 
-/// Number and hash of a line, to which the next one refers.
+/// Sequence number and hash of a line, from which the next line continues the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChainPosition {
     pub(crate) sequence: u64,
@@ -60,14 +60,14 @@ pub(crate) struct ChainPosition {
 }
 
 impl ChainPosition {
-    /// Before the first line of a log.
+    /// The position before the first line of a log.
     pub(crate) const START: Self = Self {
         sequence: 0,
         hash: AuditLineHash::NONE,
     };
 }
 
-/// Writes lines, each connected to the one before.
+/// Encodes audit log lines, chaining each line to the previous one by its hash.
 pub(crate) struct AuditLineEncoder {
     last: ChainPosition,
     time: AuditEventTime,
@@ -84,17 +84,17 @@ impl AuditLineEncoder {
         }
     }
 
-    /// Call it before each group of lines.
+    /// Resynchronizes timestamps with the wall clock. Call this before encoding each batch of lines.
     pub(crate) fn update_time(&mut self, clock: &dyn Clock) {
         self.time.update(clock);
     }
 
-    /// Adds the first line of a file.
+    /// Appends the `opened` line that starts each file.
     pub(crate) fn opened(&mut self, lines: &mut Vec<u8>, at: Duration) {
         self.line(lines, at, "opened", |_| ());
     }
 
-    /// Adds the first line of a process that continues the log of another one.
+    /// Appends the `resumed` line, which marks where a restarted agent continues an existing log.
     pub(crate) fn resumed(&mut self, lines: &mut Vec<u8>, at: Duration, incomplete_bytes: u64) {
         self.line(lines, at, "resumed", |line| {
             if incomplete_bytes > 0 {
@@ -103,7 +103,7 @@ impl AuditLineEncoder {
         });
     }
 
-    /// Adds a line that says how many events were lost at this place.
+    /// Appends a `missing` line that records how many events were lost at this point.
     pub(crate) fn missing(&mut self, lines: &mut Vec<u8>, at: Duration, events: u64) {
         self.line(lines, at, "missing", |line| {
             push_number(line, "missing_events", events);
@@ -148,7 +148,7 @@ impl AuditLineEncoder {
         push_json(lines, &sequence);
         lines.extend_from_slice(b",\"created_at\":\"");
         self.time.write(lines, at);
-        // Memory can always be written.
+        // Writing to a `Vec` cannot fail.
         let _ = write!(lines, "\",\"event_type\":\"{event_type}\"");
         push_text(lines, "node", self.node.get().map_or("", String::as_str));
         push_fields(lines);
@@ -170,7 +170,7 @@ fn push_name(line: &mut Vec<u8>, name: &str) {
     line.extend_from_slice(b"\":");
 }
 
-/// Adds a field, unless it is empty.
+/// Appends a string field, unless `text` is empty.
 fn push_text(line: &mut Vec<u8>, name: &str, text: &str) {
     if text.is_empty() {
         return;
@@ -193,11 +193,11 @@ fn push_json<T: Serialize + ?Sized>(line: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(line, value).expect("texts and numbers are valid JSON");
 }
 
-/// What the verification needs of a line whose own hash is right.
+/// A parsed line that matches its hash, reduced to the fields needed to verify the chain.
 #[derive(Debug)]
 pub(crate) struct VerifiedAuditLine<'a> {
     pub(crate) position: ChainPosition,
-    /// Hash of the line before.
+    /// Hash of the previous line.
     pub(crate) previous: AuditLineHash,
     pub(crate) fields: AuditLineFields<'a>,
 }
@@ -215,7 +215,8 @@ pub(crate) struct AuditLineFields<'a> {
 }
 
 impl<'a> VerifiedAuditLine<'a> {
-    /// Reads a line without its line break. `None`: it was changed, or is no line of an audit log.
+    /// Parses a line, which must not include the newline. Returns `None` if the line was modified or is not an audit
+    /// log line.
     pub(crate) fn parse(text: &'a [u8]) -> Option<Self> {
         let end_length = HASH_FIELD.len() + HASH_DIGITS + AFTER_HASH.len();
         let (hashed, end) = text.split_at(text.len().checked_sub(end_length)?);
@@ -235,12 +236,12 @@ impl<'a> VerifiedAuditLine<'a> {
         })
     }
 
-    /// Whether this is the first line of a log.
+    /// Returns `true` if this is the first line of a log.
     pub(crate) fn begins_log(&self) -> bool {
         self.previous == AuditLineHash::NONE
     }
 
-    /// Whether this line can be the first one of a file.
+    /// Returns `true` if this is an `opened` line, which starts a file.
     pub(crate) fn begins_file(&self) -> bool {
         self.fields.event_type == "opened"
     }
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_the_facts_of_the_request() {
+    fn encoded_line_contains_all_event_fields() {
         let line = encoded(&sample_event("app/color"));
         let mut fields: Value = serde_json::from_str(&line).unwrap();
         let hash = fields.as_object_mut().unwrap().remove("hash").unwrap();
@@ -278,13 +279,13 @@ mod tests {
                 "policy": "policy \"app\"", "index": 41, "latency_us": 812, "prev_hash": "0".repeat(64),
             })
         );
-        // As the documentation of the crate defines it.
+        // Compute the hash as specified in the crate documentation.
         let hashed = line.split(",\"hash\"").next().unwrap();
         assert_eq!(hash, hex::encode(Sha256::digest(hashed)));
     }
 
     #[test]
-    fn unusual_names_cannot_break_a_line() {
+    fn special_characters_in_names_are_escaped() {
         for name in ["a\nb", "\"},{\"", "\u{0}\u{1b}[31m", "\u{2028}é\\"] {
             let line = encoded(&sample_event(name));
             assert_eq!(line.matches('\n').count(), 1, "{line}");
@@ -294,8 +295,8 @@ mod tests {
     }
 
     #[test]
-    fn long_names_are_cut() {
-        // Control characters need the most bytes.
+    fn long_names_are_truncated() {
+        // Use control characters, because they have the longest JSON escape sequences.
         let event = AuditEvent {
             accessor: "\u{1}".repeat(1 << 20),
             ..sample_event(&"é\u{1}".repeat(1 << 20))

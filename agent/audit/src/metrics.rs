@@ -1,4 +1,4 @@
-//! Metrics of the audit log.
+//! Audit log metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -13,7 +13,7 @@ struct AuditResultLabel {
 
 pub(crate) struct AuditMetrics {
     events: Family<AuditResultLabel, Counter>,
-    /// Parts of `events`, kept because finding them takes longer than counting.
+    /// Cached counters from the `events` family, because a label lookup costs more than the increment.
     allowed: Counter,
     denied: Counter,
     pub(crate) dropped: Counter,

@@ -1,7 +1,7 @@
-//! The queue between the requests and the thread that writes the log.
+//! Bounded queue between request handlers and the audit log's writer thread.
 //!
-//! Owns: its limit, and counting the events beyond it at the place where they are missing.
-//! Never: formats or writes an event, or logs.
+//! Events that do not fit are dropped. The queue counts them and remembers where in the sequence they were lost. It
+//! performs no formatting, I/O or logging.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,18 +10,19 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use weft_cluster::AuditEvent;
 
-/// Memory for events that wait; more are dropped.
+/// Maximum memory used by queued events. Events that do not fit are dropped.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// From here on, changes are refused if every event must be recorded. The rest is for requests that were accepted before.
+/// Queue size above which write requests are rejected, if dropping events is not allowed. The remaining capacity is
+/// reserved for requests already in flight.
 const BACKLOG_BYTES: usize = QUEUE_BYTES_MAX / 4 * 3;
-/// Maximum number of events that are taken at once.
+/// Maximum number of events dequeued in one batch.
 pub(crate) const BATCH_EVENTS_MAX: usize = 1_024;
 
-/// An event that waits.
+/// An event waiting to be written.
 pub(crate) struct QueuedAuditEvent {
-    /// Time of the monotonic clock at which it was recorded.
+    /// Monotonic time at which the event was recorded.
     pub(crate) at: Duration,
-    /// Number of events that were dropped right before it.
+    /// Number of events dropped immediately before this event.
     pub(crate) missing_before: u64,
     pub(crate) event: AuditEvent,
 }
@@ -42,22 +43,22 @@ impl QueuedAuditEvent {
     }
 }
 
-/// What became of an event.
+/// Result of pushing an event onto the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueuePush {
     Accepted,
-    /// It was accepted, and the queue is a backlog from now on.
+    /// The event was queued and pushed the queue over the backlog threshold.
     BacklogBegins,
-    /// It is only counted.
+    /// The event was dropped and counted as missing.
     Dropped,
 }
 
-/// Events in the order in which they were recorded.
+/// FIFO queue of audit events.
 #[derive(Default)]
 pub(crate) struct AuditQueue {
     state: Mutex<AuditQueueState>,
     changed: Condvar,
-    /// Set when [`BACKLOG_BYTES`] are exceeded, cleared when the queue is empty.
+    /// Set when the queue grows beyond [`BACKLOG_BYTES`], and cleared when it is empty.
     is_backlog: AtomicBool,
 }
 
@@ -65,9 +66,10 @@ pub(crate) struct AuditQueue {
 struct AuditQueueState {
     events: VecDeque<QueuedAuditEvent>,
     bytes: usize,
-    /// Number of events that were dropped after the last one in the queue.
+    /// Number of events dropped since the last event was queued.
     missing: u64,
-    /// The writer waits for an event. It is woken only then, because a wake-up costs more than the rest of `push`.
+    /// True while the writer is waiting for an event. `push` notifies the writer only in that case, because a wakeup
+    /// costs more than the rest of `push`.
     is_writer_idle: bool,
     is_closed: bool,
     is_finished: bool,
@@ -103,12 +105,12 @@ impl AuditQueue {
         }
     }
 
-    /// Whether events arrive faster than they are written.
+    /// Returns `true` if the queue is backlogged because events arrive faster than they are written.
     pub(crate) fn is_backlog(&self) -> bool {
         self.is_backlog.load(Ordering::Relaxed)
     }
 
-    /// Ends a backlog if the queue is empty. Returns whether there was one.
+    /// Clears the backlog flag if the queue is empty. Returns `true` if this call cleared the flag.
     pub(crate) fn end_backlog(&self) -> bool {
         self.is_backlog() && self.is_empty() && self.is_backlog.swap(false, Ordering::Relaxed)
     }
@@ -118,7 +120,8 @@ impl AuditQueue {
         state.events.is_empty() && state.missing == 0
     }
 
-    /// Moves the oldest events to `batch`, which must be empty. Returns the number of events dropped after them.
+    /// Moves the oldest events to `batch`, which must be empty. Returns the number of events that were dropped
+    /// immediately after the last event in the batch.
     pub(crate) fn take(&self, batch: &mut Vec<QueuedAuditEvent>) -> u64 {
         let mut state = self.state.lock();
         let count = state.events.len().min(BATCH_EVENTS_MAX);
@@ -128,12 +131,12 @@ impl AuditQueue {
             return 0;
         }
         state.bytes = 0;
-        // Returns the memory of a backlog.
+        // Release the memory allocated during a backlog.
         state.events.shrink_to(BATCH_EVENTS_MAX);
         std::mem::take(&mut state.missing)
     }
 
-    /// Waits for an event, for `timeout` at most.
+    /// Blocks until an event arrives, the queue is closed, or `timeout` elapses.
     pub(crate) fn wait_for_event(&self, timeout: Option<Duration>) {
         let mut state = self.state.lock();
         state.is_writer_idle = true;
@@ -149,7 +152,7 @@ impl AuditQueue {
         state.is_writer_idle = false;
     }
 
-    /// Waits for `time`, or until the queue is closed. Returns whether it is.
+    /// Blocks until the queue is closed or `time` elapses. Returns `true` if the queue is closed.
     pub(crate) fn wait_closed(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         self.changed
@@ -157,7 +160,7 @@ impl AuditQueue {
         state.is_closed
     }
 
-    /// Accepts no more events, and waits until the writer has written the others, for `timeout` at most.
+    /// Stops accepting events and waits up to `timeout` for the writer to drain the queue.
     pub(crate) fn close(&self, timeout: Duration) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -166,7 +169,7 @@ impl AuditQueue {
             .wait_while_for(&mut state, |state| !state.is_finished, timeout);
     }
 
-    /// Called when the writer ends.
+    /// Signals that the writer has exited.
     pub(crate) fn finish(&self) {
         self.state.lock().is_finished = true;
         self.changed.notify_all();
@@ -178,7 +181,7 @@ mod tests {
     use super::*;
     use crate::tests::sample_event;
 
-    /// Events of one MiB each.
+    /// Pushes `count` events of 1 MiB each.
     fn push(queue: &AuditQueue, count: usize) -> Vec<QueuePush> {
         let event = || sample_event(&"x".repeat(1 << 20));
         (0..count)
@@ -187,16 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn events_beyond_the_limit_are_counted_where_they_are_missing() {
+    fn dropped_events_are_counted_at_their_position_in_queue() {
         let queue = AuditQueue::default();
         let mut batch = Vec::new();
         let pushed = push(&queue, 18);
-        // Each event has a little more than a MiB, so the sixteenth does not fit.
+        // Each event is slightly larger than 1 MiB, so the sixteenth does not fit.
         assert_eq!(pushed[..11], [QueuePush::Accepted; 11]);
         assert_eq!(pushed[11], QueuePush::BacklogBegins);
         assert_eq!(pushed[12..15], [QueuePush::Accepted; 3]);
         assert_eq!(pushed[15..], [QueuePush::Dropped; 3]);
-        // A small event still fits. It knows what is missing before it.
+        // A small event still fits, and carries the count of events dropped before it.
         let small = queue.push(Duration::ZERO, sample_event("small"));
         assert_eq!(small, QueuePush::Accepted);
         push(&queue, 2);
@@ -208,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_ends_when_the_queue_is_empty() {
+    fn backlog_ends_when_queue_is_empty() {
         let queue = AuditQueue::default();
         let mut batch = Vec::new();
         assert!(!queue.end_backlog());
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn large_queues_are_taken_in_parts() {
+    fn large_queue_is_drained_in_batches() {
         let queue = AuditQueue::default();
         let mut batch = Vec::new();
         for number in 0..BATCH_EVENTS_MAX + 5 {
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_queue_accepts_nothing() {
+    fn closed_queue_drops_new_events() {
         let queue = AuditQueue::default();
         queue.finish();
         queue.close(Duration::MAX);

@@ -1,4 +1,4 @@
-//! What the tests of this crate share, and tests of the writer with a disk made for them.
+//! Shared test helpers, and tests for the writer using a fake disk.
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
@@ -22,7 +22,7 @@ use crate::queue::AuditQueue;
 use crate::verify::{AuditReport, verify_text};
 use crate::writer::AuditWriter;
 
-/// Clocks that a test sets.
+/// A manually controlled wall clock and monotonic clock.
 #[derive(Default)]
 pub(crate) struct AuditTestClock {
     wall_millis: AtomicU64,
@@ -53,7 +53,7 @@ impl Clock for AuditTestClock {
     }
 }
 
-/// An allowed write of a key.
+/// Returns an event for an allowed KV write to `key`.
 pub(crate) fn sample_event(key: &str) -> AuditEvent {
     AuditEvent {
         accessor: "7d1c".to_owned(),
@@ -72,7 +72,7 @@ pub(crate) fn sample_event(key: &str) -> AuditEvent {
     }
 }
 
-/// A writer without its thread.
+/// An audit writer that the test drives directly, with no background thread.
 pub(crate) struct TestAuditWriter {
     pub(crate) channel: Arc<AuditChannel>,
     pub(crate) clock: Arc<AuditTestClock>,
@@ -113,7 +113,7 @@ impl TestAuditWriter {
     }
 }
 
-/// A disk with limited space.
+/// An in-memory fake disk with limited space.
 #[derive(Clone, Default)]
 struct TestAuditDisk(Arc<Mutex<TestAuditDiskState>>);
 
@@ -165,7 +165,7 @@ fn writer_to(disk: &TestAuditDisk, on_full: AuditOnFull) -> TestAuditWriter {
 }
 
 #[test]
-fn many_events_are_one_write() {
+fn queued_events_are_batched_into_one_write() {
     let disk = TestAuditDisk::with_space(1 << 20);
     let mut log = writer_to(&disk, AuditOnFull::Drop);
     log.record(&["a"; 100]);
@@ -179,8 +179,8 @@ fn many_events_are_one_write() {
 }
 
 #[test]
-fn a_full_disk_refuses_changes_until_it_has_space() {
-    // Enough for one line and a part of the next.
+fn changes_are_rejected_while_disk_is_full() {
+    // The disk has room for one line and part of the next.
     let disk = TestAuditDisk::with_space(500);
     let mut log = writer_to(&disk, AuditOnFull::Refuse);
     log.record(&["a", "b", "c"]);
@@ -191,7 +191,7 @@ fn a_full_disk_refuses_changes_until_it_has_space() {
         refusal.contains("/log/audit.json cannot be written"),
         "{refusal}"
     );
-    // Requests that were accepted before are still recorded.
+    // Events from requests that were already in flight are still recorded.
     log.record(&["d"]);
     assert!(!log.writer.write_queued());
     assert!(log.refusal().is_some());
@@ -205,7 +205,7 @@ fn a_full_disk_refuses_changes_until_it_has_space() {
 }
 
 #[test]
-fn dropped_events_are_counted_in_the_log() {
+fn log_records_number_of_dropped_events() {
     let disk = TestAuditDisk::with_space(0);
     let mut log = writer_to(&disk, AuditOnFull::Drop);
     let large = "x".repeat(1 << 20);
@@ -221,7 +221,7 @@ fn dropped_events_are_counted_in_the_log() {
 }
 
 #[test]
-fn changes_are_refused_while_the_queue_is_almost_full() {
+fn changes_are_rejected_while_queue_is_almost_full() {
     let disk = TestAuditDisk::with_space(1 << 20);
     let mut log = writer_to(&disk, AuditOnFull::Refuse);
     let large = "x".repeat(1 << 20);
@@ -232,7 +232,7 @@ fn changes_are_refused_while_the_queue_is_almost_full() {
 }
 
 #[test]
-fn events_are_on_disk_after_a_second() {
+fn written_events_are_synced_after_one_second() {
     let disk = TestAuditDisk::with_space(1 << 20);
     let mut log = writer_to(&disk, AuditOnFull::Drop);
     let syncs_after = |log: &mut TestAuditWriter, millis| {

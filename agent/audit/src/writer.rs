@@ -1,7 +1,7 @@
-//! The thread that writes the audit log.
+//! The audit log's writer thread.
 //!
-//! Owns: encoding, one write for many events, the intervals of `fdatasync`, and repeating what failed.
-//! Never: drops an event; the queue does when it is full.
+//! Encodes events, batches them into large writes, calls `fdatasync` periodically, and retries failed writes. The
+//! writer never drops events. Only the queue drops them, when it is full.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use super::file::AuditResumePoint;
 use super::line::{AuditLineEncoder, ChainPosition};
 use super::queue::{BATCH_EVENTS_MAX, QueuedAuditEvent};
 
-/// Time in which events are collected for one write.
+/// How long to accumulate events before writing them as one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
-/// Maximum time after which written events are on disk.
+/// Maximum delay between writing an event and syncing it to disk.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two attempts while the log cannot be written.
+/// Interval between retries while the log is unwritable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Capacity of the buffer that is kept between two writes.
+/// Maximum buffer capacity retained between writes.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
-/// Writes the events of the queue.
+/// Writes queued events to the destination.
 pub(crate) struct AuditWriter {
     channel: Arc<AuditChannel>,
     destination: Box<dyn AuditDestination>,
     encoder: AuditLineEncoder,
-    /// The log of an earlier process, until the first line is written.
+    /// Where a previous process stopped writing. Cleared once the `resumed` line has been encoded.
     resume: Option<AuditResumePoint>,
-    /// Empty between two calls; kept for its memory.
+    /// Scratch buffer that is reused across batches to avoid allocations.
     batch: Vec<QueuedAuditEvent>,
-    /// Encoded lines. The first `written` bytes are in the destination already.
+    /// Encoded lines. The first `written` bytes have already been written to the destination.
     lines: Vec<u8>,
     written: usize,
-    /// When the first write since the last sync took place.
+    /// Time of the oldest write that has not been synced yet.
     unsynced_since: Option<Duration>,
 }
 
@@ -57,7 +57,7 @@ impl AuditWriter {
         }
     }
 
-    /// Writes until the queue is closed.
+    /// Runs the writer loop until the queue is closed.
     pub(crate) fn run(mut self) {
         loop {
             let pause = if self.write_queued() {
@@ -75,12 +75,12 @@ impl AuditWriter {
             self.report(&synced);
         }
         let channel = self.channel.clone();
-        // Releases the file before a next process or test opens it.
+        // Close the file before signalling completion, so that the next process or test can lock it.
         drop(self);
         channel.queue.finish();
     }
 
-    /// Writes the events of the queue, and what could not be written before. Returns whether that was possible.
+    /// Writes the queued events and any data left over from a failed write. Returns `true` on success.
     pub(crate) fn write_queued(&mut self) -> bool {
         let written = self.try_write_queued();
         self.report(&written);
@@ -99,7 +99,7 @@ impl AuditWriter {
             .update(result, now, channel.metrics.dropped.get());
     }
 
-    /// After an error, all events are still in the queue or in `lines`.
+    /// Writes the queued events. On error, no events are lost: they remain in the queue or in `lines`.
     fn try_write_queued(&mut self) -> io::Result<()> {
         self.flush()?;
         let mut has_more = !self.channel.queue.is_empty();
@@ -112,7 +112,8 @@ impl AuditWriter {
         self.sync_if_due()
     }
 
-    /// Returns whether there may be enough events for another write. A few that have just arrived wait for more.
+    /// Encodes the next batch of events. Returns `true` if the batch was full, in which case the caller should continue
+    /// immediately instead of waiting for more events.
     fn encode_batch(&mut self, is_new_file: bool) -> bool {
         let missing_after = self.channel.queue.take(&mut self.batch);
         let is_full = self.batch.len() >= BATCH_EVENTS_MAX;
@@ -141,7 +142,7 @@ impl AuditWriter {
         is_full
     }
 
-    /// Writes the rest of `lines`.
+    /// Writes the unwritten part of `lines` to the destination.
     fn flush(&mut self) -> io::Result<()> {
         while self.written < self.lines.len() {
             match self.destination.write(&self.lines[self.written..]) {
@@ -170,7 +171,7 @@ impl AuditWriter {
         Ok(())
     }
 
-    /// `None`: everything written is on disk.
+    /// Returns the time until the next sync is due, or `None` if all written data has been synced.
     fn time_until_sync(&self) -> Option<Duration> {
         let waited = self
             .channel

@@ -15,7 +15,7 @@ use super::{AuditError, RotatingAuditFile};
 use crate::tests::{AuditTestClock, TestAuditWriter, sample_event};
 use crate::{AuditLog, AuditReport, verify};
 
-/// A folder with an audit log.
+/// A temporary directory containing an audit log.
 struct AuditFolder {
     folder: TempDir,
     sink: AuditSinkConfig,
@@ -47,7 +47,7 @@ impl AuditFolder {
         AuditLog::open(config, Arc::new(AuditTestClock::default()))
     }
 
-    /// Starts an agent, records these keys, and stops it.
+    /// Simulates one agent run: opens the log, records an event for each key, and closes the log.
     fn run_agent(&self, keys: &[&str]) {
         let log = self.open().unwrap().with_node("s1");
         for key in keys {
@@ -70,7 +70,7 @@ impl AuditFolder {
         verify(&self.files(), &mut |_| ()).unwrap()
     }
 
-    /// A writer without its thread, so that the test knows when it writes.
+    /// Returns a writer with no background thread, so that the test controls when writes happen.
     fn writer(&self) -> TestAuditWriter {
         let (file, resume) =
             RotatingAuditFile::open(&self.path(), &self.sink, UnixMillis(0)).unwrap();
@@ -79,20 +79,20 @@ impl AuditFolder {
 }
 
 #[test]
-fn the_chain_continues_after_a_restart() {
+fn hash_chain_continues_after_restart() {
     let logs = AuditFolder::new();
     logs.run_agent(&["a", "b"]);
     logs.run_agent(&["c"]);
     let report = logs.report();
     assert_eq!(report.fault, None);
-    // Each start has a line of its own.
+    // Each agent start adds one extra line to the log.
     assert_eq!((report.events, report.last_sequence), (3, 5));
     let mode = fs::metadata(logs.path()).unwrap().mode();
     assert_eq!(mode & 0o777, 0o640);
 }
 
 #[test]
-fn a_half_written_line_is_named_and_no_fault() {
+fn partial_line_is_recorded_on_resume_and_log_still_verifies() {
     let logs = AuditFolder::new();
     logs.run_agent(&["a"]);
     logs.append(b"{\"sequence\":3,\"created");
@@ -108,7 +108,7 @@ fn a_half_written_line_is_named_and_no_fault() {
 }
 
 #[test]
-fn the_chain_continues_over_rotation() {
+fn hash_chain_continues_across_rotation() {
     let mut logs = AuditFolder::new();
     logs.sink.rotate_bytes = 1;
     logs.sink.rotate_max_files = 2;
@@ -118,9 +118,9 @@ fn the_chain_continues_over_rotation() {
     assert_eq!(logs.files().len(), 3);
     let report = logs.report();
     assert_eq!(report.fault, None);
-    // Three lines in each file but the first; the first two files are gone.
+    // Every file except the first contains three lines. The two oldest files have been deleted.
     assert_eq!((report.first_sequence, report.last_sequence), (6, 14));
-    // The agent finds the end of the log although the current file is missing.
+    // If the current file is missing, the agent resumes from the newest rotated file.
     fs::rename(
         logs.path(),
         logs.path().with_file_name("audit-9000000.json"),
@@ -132,7 +132,7 @@ fn the_chain_continues_over_rotation() {
 }
 
 #[test]
-fn old_files_are_finished() {
+fn file_is_rotated_after_rotate_duration() {
     let logs = AuditFolder::new();
     let mut log = logs.writer();
     for _ in 0..3 {
@@ -140,7 +140,7 @@ fn old_files_are_finished() {
         assert!(log.writer.write_queued());
         log.clock.advance(43_200_000);
     }
-    // The third event came after a day.
+    // The third event was recorded a day after the first, which triggers rotation.
     let finished = logs.path().with_file_name("audit-86400000000000.json");
     assert!(finished.exists(), "{:?}", logs.files());
     assert_eq!(logs.files().len(), 2);
@@ -149,7 +149,7 @@ fn old_files_are_finished() {
 }
 
 #[test]
-fn logrotate_needs_no_signal() {
+fn external_rotation_is_detected_without_signal() {
     let logs = AuditFolder::new();
     let mut log = logs.writer();
     let mut write = |key| {
@@ -159,7 +159,7 @@ fn logrotate_needs_no_signal() {
     write("a");
     fs::rename(logs.path(), logs.path().with_extension("json.1")).unwrap();
     write("b");
-    // With `copytruncate`.
+    // Simulate logrotate's `copytruncate` mode.
     fs::copy(logs.path(), logs.path().with_extension("json.2")).unwrap();
     File::options()
         .write(true)
@@ -174,7 +174,7 @@ fn logrotate_needs_no_signal() {
 }
 
 #[test]
-fn a_file_of_another_program_is_set_aside() {
+fn file_written_by_other_program_is_rotated_unmodified() {
     let logs = AuditFolder::new();
     fs::create_dir(logs.folder.path().join("logs")).unwrap();
     let others =
@@ -188,7 +188,7 @@ fn a_file_of_another_program_is_set_aside() {
 }
 
 #[test]
-fn two_agents_cannot_write_one_file() {
+fn second_agent_cannot_open_same_log_file() {
     let logs = AuditFolder::new();
     let _first = logs.open().unwrap();
     let Err(AuditError::File { cause, .. }) = logs.open() else {
@@ -201,7 +201,7 @@ fn two_agents_cannot_write_one_file() {
 }
 
 #[test]
-fn a_pipe_is_refused() {
+fn named_pipe_is_rejected_as_log_file() {
     let logs = AuditFolder::new();
     fs::create_dir(logs.folder.path().join("logs")).unwrap();
     mknodat(CWD, logs.path(), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();

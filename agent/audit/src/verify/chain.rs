@@ -1,4 +1,4 @@
-//! Follows the chain of hashes from line to line.
+//! Verifies the hash chain line by line.
 
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
@@ -7,17 +7,17 @@ use super::lines::AuditLineReader;
 use super::{AuditFault, AuditFaultKind, AuditReport};
 use crate::line::{ChainPosition, VerifiedAuditLine};
 
-/// Number of lines after a fault that are searched for the continuation of the chain.
+/// Number of lines to scan after a fault, looking for a line that continues the chain.
 pub(super) const LOOKAHEAD_LINES: usize = 1_000;
 
-/// Verifies one file after the other.
+/// Verifies the hash chain across a sequence of files.
 #[derive(Default)]
 pub(super) struct ChainVerifier {
     report: AuditReport,
     last: Option<VerifiedLinePlace>,
 }
 
-/// The last line that continues the chain.
+/// Chain position and file location of the last verified line.
 struct VerifiedLinePlace {
     position: ChainPosition,
     file: PathBuf,
@@ -25,32 +25,32 @@ struct VerifiedLinePlace {
 }
 
 impl VerifiedLinePlace {
-    /// The number that the next line must have. A forged line can have any number.
+    /// Returns the expected sequence number of the next line. Saturates, because a forged line can contain any number.
     const fn next_sequence(&self) -> u64 {
         self.position.sequence.saturating_add(1)
     }
 }
 
-/// Why a line does not continue the chain.
+/// The reason why a line breaks the hash chain.
 #[derive(Clone, Copy)]
 enum ChainBreak {
     /// The file ends in the middle of the line.
     CutOff,
     /// The line does not match its own hash.
     Changed,
-    /// The first file begins with a line that follows another one.
+    /// The first file does not start with an `opened` line.
     NoBeginning,
-    /// The first line of a log, after lines of another one.
+    /// The line starts a new log, although lines from a different log precede it.
     OtherLog,
-    /// Lines with lower numbers are missing.
+    /// The sequence number is higher than expected, so preceding lines are missing.
     Gap { found: u64 },
-    /// A later line continues the chain.
+    /// The line was inserted, because a later line continues the chain from the previous line.
     Inserted,
-    /// A line with this number was read long before.
+    /// The sequence number is lower than that of the previous line.
     Repeated { found: u64 },
-    /// The line before has the same number, and this one does not follow from it.
+    /// The previous line has the same sequence number, so it is considered to have been inserted.
     PreviousInserted,
-    /// The line has the right number but follows a different line.
+    /// The sequence number is correct, but `prev_hash` does not match the previous line.
     PreviousReplaced,
 }
 
@@ -66,12 +66,12 @@ impl ChainBreak {
         }
     }
 
-    /// Whether the line before is the wrong one.
+    /// Returns `true` if the fault lies in the previous line rather than the current line.
     const fn is_in_previous(self) -> bool {
         matches!(self, Self::PreviousInserted | Self::PreviousReplaced)
     }
 
-    /// A sentence for users. `expected`: the number that the line should have.
+    /// Returns a human-readable description. `expected` is the sequence number that the line should have.
     fn message(self, expected: u64) -> String {
         let text = match self {
             Self::CutOff => {
@@ -112,7 +112,7 @@ impl ChainVerifier {
         self.report.fault.is_some()
     }
 
-    /// Reads a file up to its end or first fault.
+    /// Verifies a file, stopping at the first fault.
     pub(super) fn read_file(&mut self, path: &Path, reader: impl BufRead) -> io::Result<()> {
         let mut lines = AuditLineReader::new(reader);
         while lines.advance()? {
@@ -139,7 +139,7 @@ impl ChainVerifier {
         Ok(())
     }
 
-    /// The result. `paths`: all files, for a log without any line.
+    /// Returns the final report. If the log has no lines, the fault is attributed to the first of `paths`.
     pub(super) fn finish(mut self, paths: &[PathBuf]) -> AuditReport {
         if let Some(last) = &self.last {
             self.report.last_sequence = last.position.sequence;
@@ -155,7 +155,7 @@ impl ChainVerifier {
         self.report
     }
 
-    /// Compares a line with the one before.
+    /// Checks that `line` continues the chain from the previous line.
     fn check(&self, line: &VerifiedAuditLine<'_>) -> Option<ChainBreak> {
         let Some(last) = &self.last else {
             return (!line.begins_file()).then_some(ChainBreak::NoBeginning);
@@ -204,7 +204,8 @@ impl ChainVerifier {
         }
     }
 
-    /// Whether one of the next lines follows the last verified one. Then the lines between them were inserted.
+    /// Returns `true` if an upcoming line continues the chain from the last verified line, which means that the lines
+    /// in between were inserted.
     fn continues_in(&self, lines: &mut AuditLineReader<impl BufRead>) -> io::Result<bool> {
         let Some(last) = &self.last else {
             return Ok(false);

@@ -1,6 +1,6 @@
-//! Reads a log line by line.
+//! Reads an audit log line by line.
 //!
-//! Owns: the limit of a line's length, and reading a file that an agent is writing.
+//! Limits the line length, and supports files that an agent is still writing.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read};
@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use crate::line::{LINE_BYTES_MAX, VerifiedAuditLine};
 
-/// Time in which an agent completes a line that was read while it was written.
+/// How long to wait for the agent to finish writing a partial line at the end of the file.
 const COMPLETION_DELAY: Duration = Duration::from_millis(100);
 
-/// The lines of a file.
+/// Reads the lines of an audit log file.
 pub(super) struct AuditLineReader<R> {
     reader: R,
-    /// The current line with its line break.
+    /// The current line, including its newline.
     text: Vec<u8>,
-    /// Its number in the file, from 1.
+    /// 1-based number of the current line in the file.
     pub(super) number: u64,
 }
 
@@ -29,7 +29,7 @@ impl<R: BufRead> AuditLineReader<R> {
         }
     }
 
-    /// Goes to the next line. Returns `false` at the end of the file.
+    /// Advances to the next line. Returns `false` at the end of the file.
     pub(super) fn advance(&mut self) -> io::Result<bool> {
         self.text.clear();
         let mut limited = self.reader.by_ref().take(LINE_BYTES_MAX as u64);
@@ -38,23 +38,23 @@ impl<R: BufRead> AuditLineReader<R> {
         Ok(!self.text.is_empty())
     }
 
-    /// The current line. `None`: it was changed.
+    /// Parses the current line. Returns `None` if it is corrupt or was modified.
     pub(super) fn line(&self) -> Option<VerifiedAuditLine<'_>> {
         VerifiedAuditLine::parse(self.text.strip_suffix(b"\n")?)
     }
 
-    /// Whether the file ends in the middle of the current line.
+    /// Returns `true` if the file ends in the middle of the current line.
     pub(super) fn is_cut_off(&self) -> bool {
         !self.text.ends_with(b"\n") && self.text.len() < LINE_BYTES_MAX
     }
 }
 
-/// Reads a file to which an agent may be adding lines, and reports the progress.
+/// Reads a file that an agent may still be appending to, and reports progress through a callback.
 pub(super) struct GrowingFileReader<'a> {
     file: File,
-    /// Whether the last byte that was read ends a line.
+    /// True if the last byte read was a newline.
     is_line_complete: bool,
-    /// Receives the number of bytes of each read.
+    /// Called with the number of bytes returned by each read.
     progress: &'a mut dyn FnMut(u64),
 }
 

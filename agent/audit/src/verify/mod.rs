@@ -1,7 +1,7 @@
-//! Verifies the chain of hashes over the files of a log.
+//! Verifies the hash chain across the files of an audit log.
 //!
-//! Owns: the order of the files, and what is wrong at the first place where the chain breaks.
-//! Never: changes a file, or keeps more than one line in memory.
+//! Sorts the files into log order and reports the first point at which the chain breaks. Files are never modified, and
+//! only one line is held in memory at a time.
 
 mod chain;
 mod lines;
@@ -18,47 +18,47 @@ use std::path::{Path, PathBuf};
 use self::chain::{ChainVerifier, LOOKAHEAD_LINES};
 use self::lines::{AuditLineReader, GrowingFileReader};
 
-/// Size of the parts in which files are read.
+/// Size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a log contains, up to its first fault.
+/// Summary of an audit log up to its first fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditReport {
     /// Number of recorded requests.
     pub events: u64,
-    /// Times of the first and last line, RFC 3339; empty without a line.
+    /// RFC 3339 timestamps of the first and last lines. Empty if the log has no lines.
     pub from: String,
     pub to: String,
-    /// Number of the first and last line, over all files of the log.
+    /// Sequence numbers of the first and last lines across all files.
     pub first_sequence: u64,
     pub last_sequence: u64,
-    /// Hash of the last line. A later line of the same log follows from it.
+    /// Hash of the last line. The next line appended to the log contains it as `prev_hash`.
     pub last_hash: String,
-    /// Number of events that the agent could not record, as the log says.
+    /// Number of events that the agent dropped, according to the log's `missing` lines.
     pub missing_events: u64,
-    /// Number of lines that agents were killed in, as the log says.
+    /// Number of partial lines left by killed agents, according to the log's `resumed` lines.
     pub incomplete_lines: u64,
-    /// `None`: the log is intact.
+    /// The first fault found, or `None` if the log is intact.
     pub fault: Option<AuditFault>,
 }
 
-/// The first place where a log was changed.
+/// The first point at which an audit log fails verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditFault {
     pub file: PathBuf,
-    /// Number of the line in the file, from 1.
+    /// 1-based line number within the file.
     pub line: u64,
     pub kind: AuditFaultKind,
-    /// A sentence for users.
+    /// Human-readable description of the fault.
     pub message: String,
 }
 
-/// What was done to a log.
+/// The way in which an audit log was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditFaultKind {
-    /// The line was edited, or is no line of an audit log.
+    /// The line was edited or is not an audit log line.
     Edited,
-    /// Lines before this one were removed, or their file was not given.
+    /// Preceding lines were removed, or the file containing them was not provided.
     Missing,
     /// The line was inserted or moved.
     Inserted,
@@ -67,7 +67,7 @@ pub enum AuditFaultKind {
 }
 
 impl AuditFaultKind {
-    /// Its name in the output of commands.
+    /// Returns the name used in CLI output.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -79,7 +79,7 @@ impl AuditFaultKind {
     }
 }
 
-/// A file cannot be read.
+/// Error returned when an audit log file cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read {path}")]
 pub struct AuditReadError {
@@ -88,9 +88,10 @@ pub struct AuditReadError {
     pub cause: io::Error,
 }
 
-/// Verifies the files of one log, given in any order. `progress` receives the number of bytes of each read.
+/// Verifies the files of one audit log, which may be given in any order. `progress` is called with the number of bytes
+/// in each read.
 ///
-/// Errors: a file cannot be read. Faults of the log are in [`AuditReport::fault`].
+/// Returns an error only if a file cannot be read. Verification failures are reported in [`AuditReport::fault`].
 pub fn verify(
     paths: &[PathBuf],
     progress: &mut dyn FnMut(u64),
@@ -116,7 +117,7 @@ fn unreadable(path: &Path, cause: io::Error) -> AuditReadError {
     }
 }
 
-/// Sorts the files by their first line. A file that is given twice is read once.
+/// Sorts the files by the sequence number of their first line, and removes duplicate paths.
 fn in_order(paths: &[PathBuf]) -> Result<Vec<&Path>, AuditReadError> {
     let mut files = Vec::with_capacity(paths.len());
     for path in paths {
@@ -128,7 +129,7 @@ fn in_order(paths: &[PathBuf]) -> Result<Vec<&Path>, AuditReadError> {
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-/// Number and time of the first intact line.
+/// Returns the sequence number and timestamp of the file's first intact line.
 fn beginning(path: &Path) -> io::Result<(u64, String)> {
     let mut lines = AuditLineReader::new(BufReader::new(File::open(path)?));
     for _ in 0..LOOKAHEAD_LINES {
@@ -139,6 +140,6 @@ fn beginning(path: &Path) -> io::Result<(u64, String)> {
             return Ok((line.position.sequence, line.fields.created_at.to_owned()));
         }
     }
-    // Read last, so that the chain over the other files is verified first.
+    // Sort a file with no intact line last, so that the chain across the other files is verified first.
     Ok((u64::MAX, String::new()))
 }

@@ -10,14 +10,14 @@ use super::{AuditFaultKind, AuditReport, verify};
 use crate::line::{AuditLineEncoder, ChainPosition};
 use crate::tests::sample_event;
 
-/// Verifies the text of a single file.
+/// Verifies the contents of a single file.
 pub(crate) fn verify_text(path: &Path, text: &[u8]) -> AuditReport {
     let mut chain = ChainVerifier::default();
     chain.read_file(path, text).unwrap();
     chain.finish(&[path.to_owned()])
 }
 
-/// The lines of a log with their line breaks. Each tenth one begins a file.
+/// Builds `count` newline-terminated log lines. Every tenth line is an `opened` line.
 fn sample_lines(count: usize) -> Vec<Vec<u8>> {
     let mut encoder = AuditLineEncoder::new(ChainPosition::START, Arc::new(OnceLock::new()));
     let line = |number: usize| {
@@ -33,7 +33,7 @@ fn sample_lines(count: usize) -> Vec<Vec<u8>> {
     (0..count).map(line).collect()
 }
 
-/// What was done, and the number of the line that is named.
+/// Kind and line number of the reported fault, if any.
 type FoundFault = Option<(AuditFaultKind, u64)>;
 
 fn fault_of(text: &[u8]) -> FoundFault {
@@ -42,7 +42,7 @@ fn fault_of(text: &[u8]) -> FoundFault {
 }
 
 #[test]
-fn an_intact_log_is_described() {
+fn report_summarizes_intact_log() {
     let lines = sample_lines(30);
     let report = verify_text(Path::new("audit.json"), &lines.concat());
     assert_eq!(report.fault, None);
@@ -57,7 +57,7 @@ fn an_intact_log_is_described() {
 }
 
 #[test]
-fn the_first_fault_is_named() {
+fn first_fault_is_reported_with_kind_and_line_number() {
     let lines = sample_lines(30);
     let edited = String::from_utf8_lossy(&lines[4])
         .replace("\"4\"", "\"5\"")
@@ -97,9 +97,9 @@ fn the_first_fault_is_named() {
 }
 
 #[test]
-fn lines_with_a_new_hash_break_the_chain_too() {
+fn forged_line_with_recomputed_hash_breaks_chain() {
     let mut lines = sample_lines(9);
-    // An attacker encodes a line again, with the right number and predecessor.
+    // Forge a line with the correct sequence number and `prev_hash`.
     let mut encoder = AuditLineEncoder::new(ChainPosition::START, Arc::new(OnceLock::new()));
     let mut forged = Vec::new();
     encoder.opened(&mut forged, Duration::ZERO);
@@ -118,7 +118,7 @@ fn lines_with_a_new_hash_break_the_chain_too() {
 }
 
 #[test]
-fn files_are_verified_in_the_order_of_the_log() {
+fn files_are_verified_in_sequence_order() {
     let folder = tempfile::tempdir().unwrap();
     let lines = sample_lines(40);
     let write = |name: &str, lines: &[Vec<u8>]| -> PathBuf {
@@ -157,7 +157,7 @@ fn files_are_verified_in_the_order_of_the_log() {
 }
 
 #[test]
-fn logs_of_two_agents_are_verified_separately() {
+fn mixing_logs_from_two_agents_is_reported_as_fault() {
     let folder = tempfile::tempdir().unwrap();
     let first = folder.path().join("a");
     let second = folder.path().join("b");
@@ -190,7 +190,7 @@ fn any_edit() -> impl Strategy<Value = ByteEdit> {
 
 proptest! {
     #[test]
-    fn any_edit_of_any_byte_is_found(at in any::<prop::sample::Index>(), edit in any_edit()) {
+    fn any_single_byte_edit_is_detected(at in any::<prop::sample::Index>(), edit in any_edit()) {
         let intact = sample_lines(12).concat();
         let mut text = intact.clone();
         let at = at.index(text.len());
@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn any_change_of_the_lines_is_found(
+    fn moved_or_duplicated_line_is_detected(
         from in any::<prop::sample::Index>(),
         to in any::<prop::sample::Index>(),
         is_copy in any::<bool>(),
@@ -219,16 +219,16 @@ proptest! {
     }
 
     #[test]
-    fn any_removed_lines_are_missed(from in 0_usize..9, count in 1_usize..9) {
+    fn removed_lines_are_detected(from in 0_usize..9, count in 1_usize..9) {
         let mut lines = sample_lines(10);
-        // Without the last line, nothing shows that there were more.
+        // Keep the last line, because removing lines from the end of a log cannot be detected.
         let end = (from + count).min(9);
         lines.drain(from..end);
         prop_assert!(fault_of(&lines.concat()).is_some());
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn verifier_reports_fault_on_arbitrary_input(text in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(fault_of(&text).is_some());
     }
 }
