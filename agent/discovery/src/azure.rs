@@ -1,7 +1,7 @@
-//! Microsoft Azure: virtual machines by the tags of their network interfaces, or by scale set.
+//! Discovers Azure virtual machines by network interface tag or by scale set.
 //!
-//! Source: Azure REST API reference, "Network Interfaces", "Virtual Machines - List All" and "Virtual Machine Scale Set
-//! VMs - List"; Microsoft identity platform, "Client credentials flow" and "Managed identities".
+//! See "Network Interfaces", "Virtual Machines - List All" and "Virtual Machine Scale Set VMs - List" in the Azure REST
+//! API reference, and "Client credentials flow" and "Managed identities" in the Microsoft identity platform docs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::http_client::CloudHttpClient;
 const INTERFACES: &str = "Microsoft.Network/networkInterfaces/read";
 const MACHINES: &str = "Microsoft.Compute/virtualMachines/read";
 const SCALE_SET: &str = "Microsoft.Compute/virtualMachineScaleSets/*/read";
-/// What access tokens are for.
+/// The OAuth resource for which access tokens are requested.
 const RESOURCE: &str = "https://management.azure.com/";
 
 #[derive(Deserialize)]
@@ -44,7 +44,7 @@ struct AzureInterface {
 struct InterfaceProperties {
     #[serde(default)]
     ip_configurations: Vec<IpConfiguration>,
-    /// `None`: the interface belongs to no machine.
+    /// `None` if the interface is not attached to a virtual machine.
     virtual_machine: Option<AzureReference>,
 }
 
@@ -79,7 +79,7 @@ struct AzureToken {
 /// Calls Azure's API for one subscription.
 struct AzureCaller<'a> {
     client: CloudHttpClient,
-    /// Base URL of the API. The token is sent nowhere else.
+    /// Base URL of the API. The access token is sent only to this origin.
     base: &'a str,
     token: Secret<String>,
 }
@@ -109,7 +109,7 @@ pub(crate) async fn addresses(
                 escape(group),
                 escape(name)
             );
-            // These two belong to different parts of the API, which have versions of their own.
+            // The network and compute APIs are versioned independently, so the `api-version` values differ.
             let interfaces = format!("{set}/networkInterfaces?api-version=2018-10-01");
             let machines =
                 format!("{set}/virtualMachines?api-version=2024-07-01&$expand=instanceView");
@@ -135,7 +135,8 @@ pub(crate) async fn addresses(
     Ok(private_addresses(interfaces, tag, running.as_ref()))
 }
 
-/// `running`: ids of the running machines in lower case; `None` if they are unknown.
+/// Returns the private addresses of the matching interfaces. `running` contains the lowercase ids of the running
+/// machines, or is `None` if their state is unknown.
 fn private_addresses(
     interfaces: Vec<AzureInterface>,
     tag: Option<(&str, &str)>,
@@ -159,7 +160,8 @@ fn private_addresses(
 }
 
 impl AzureCaller<'_> {
-    /// All rows of a list. `right`: the action that the caller's role must allow.
+    /// Fetches all pages of a list. `right` is the Azure permission that the request requires, and is used in error
+    /// messages.
     async fn list<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -193,8 +195,8 @@ impl AzureCaller<'_> {
         Err(DiscoveryError::endless(right))
     }
 
-    /// Ids of the running machines, in lower case. `None` without the right to read them: go-discover does not need it,
-    /// so configurations exist that lack it.
+    /// Returns the lowercase ids of the running machines, or `None` if the credentials lack permission to read them.
+    /// go-discover does not require this permission, so existing setups may not grant it.
     async fn running_machines(
         &self,
         path: &str,
@@ -225,7 +227,8 @@ impl AzureCaller<'_> {
     }
 }
 
-/// Scheme, host and port of a URL. Azure's own links name the default port.
+/// Returns whether `url` uses HTTPS, along with its host and port. The port is normalized because Azure's pagination
+/// links include the default port explicitly.
 fn origin(url: &str) -> Option<(bool, String, u16)> {
     let uri: Uri = url.parse().ok()?;
     let is_encrypted = uri.scheme_str() == Some("https");
@@ -234,7 +237,8 @@ fn origin(url: &str) -> Option<(bool, String, u16)> {
     Some((is_encrypted, uri.host()?.to_lowercase(), port))
 }
 
-/// A token of: parameters and environment, managed identity of the machine.
+/// Obtains an access token. Uses client credentials from the query parameters or the environment if available, and
+/// falls back to the machine's managed identity.
 async fn access_token(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,
@@ -294,7 +298,8 @@ async fn of_application(
     Ok(token.access_token.into())
 }
 
-/// `client`: chooses one of several identities.
+/// Obtains an access token for the machine's managed identity. `client` selects the identity if the machine has
+/// several.
 async fn of_machine(
     context: &DiscoveryContext,
     client: Option<&str>,

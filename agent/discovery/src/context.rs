@@ -1,4 +1,4 @@
-//! What a lookup depends on besides its parameters.
+//! The environment in which a lookup runs: endpoints, environment variables and clock.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,18 +7,20 @@ use std::sync::Arc;
 
 use weft_proto::clock::Clock;
 
-/// Addresses of the clouds' APIs and metadata services: base URLs without a slash at the end, unless stated otherwise.
-/// There is no default here, because a test that forgets one would call a real service.
+/// Addresses of the cloud APIs and metadata services. Unless stated otherwise, each is a base URL without a trailing
+/// slash.
+///
+/// There are deliberately no defaults, so that a test cannot accidentally call a real service.
 #[derive(Clone, Debug)]
 pub struct CloudEndpoints {
-    /// EC2's API. `{region}` and `{domain}` are replaced by the region and by the domain of its partition.
+    /// The EC2 API. `{region}` is replaced with the region, and `{domain}` with the domain of the region's partition.
     pub aws_ec2: String,
-    /// The API that issues the credentials of roles, with the same placeholders.
+    /// The STS API, which issues role credentials. Supports the same placeholders as `aws_ec2`.
     pub aws_sts: String,
-    /// Metadata service of EC2 instances.
+    /// The EC2 instance metadata service.
     pub aws_metadata: String,
     pub aws_metadata_ipv6: String,
-    /// Service from which the containers of ECS get their credentials.
+    /// The ECS container credentials endpoint.
     pub aws_container_credentials: String,
     pub azure_login: String,
     pub azure_management: String,
@@ -26,15 +28,15 @@ pub struct CloudEndpoints {
     pub digitalocean: String,
     pub gce_compute: String,
     pub gce_metadata: String,
-    /// URL at which Google exchanges credentials for access tokens.
+    /// Google's OAuth token endpoint, which exchanges credentials for access tokens.
     pub google_token: String,
-    /// Directory with the token and the CA certificate of a pod's service account.
+    /// Directory containing the token and CA certificate of the pod's service account.
     pub kubernetes_service_account: PathBuf,
     /// Address to which mDNS queries are sent.
     pub mdns: SocketAddr,
 }
 
-/// Surroundings of a lookup.
+/// The endpoints, environment variables and clock used by a lookup.
 #[derive(Clone)]
 pub struct DiscoveryContext {
     pub endpoints: CloudEndpoints,
@@ -44,13 +46,13 @@ pub struct DiscoveryContext {
 }
 
 impl DiscoveryContext {
-    /// The first of these environment variables that is set and not empty.
+    /// Returns the value of the first environment variable in `names` that is set and non-empty.
     pub(crate) fn variable(&self, names: &[&str]) -> Option<&str> {
         let mut values = names.iter().filter_map(|name| self.environment.get(*name));
         values.find(|value| !value.is_empty()).map(String::as_str)
     }
 
-    /// A path in the user's home directory; `None` without one.
+    /// Resolves `path` relative to the user's home directory. Returns `None` if `HOME` is not set.
     pub(crate) fn in_home(&self, path: &str) -> Option<PathBuf> {
         Some(PathBuf::from(self.variable(&["HOME"])?).join(path))
     }

@@ -1,6 +1,6 @@
-//! DigitalOcean: droplets by tag.
+//! Discovers DigitalOcean droplets by tag.
 //!
-//! Source: DigitalOcean API reference, "List All Droplets".
+//! See "List All Droplets" in the DigitalOcean API reference.
 
 use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
@@ -14,7 +14,7 @@ use crate::http_client::CloudHttpClient;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 
 const OPERATION: &str = "the list of droplets";
-/// Environment variables of DigitalOcean's own tools.
+/// Environment variables from which DigitalOcean's tools read the API token.
 const TOKEN_VARIABLES: [&str; 2] = ["DIGITALOCEAN_TOKEN", "DIGITALOCEAN_ACCESS_TOKEN"];
 
 #[derive(Deserialize)]

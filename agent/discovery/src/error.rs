@@ -1,14 +1,14 @@
-//! Errors of lookups, and reading files for them.
+//! The error type for lookups, and a helper for reading credential files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use http::StatusCode;
 
-/// Maximum size of a file with credentials, in bytes.
+/// Maximum size of a credentials file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a lookup has no result. All of them may be retried; no message contains a secret.
+/// Error returned by a failed lookup. Every variant is safe to retry, and no message contains a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     /// No credentials were found in any of the usual places.
@@ -17,14 +17,14 @@ pub enum DiscoveryError {
         provider: &'static str,
         remedy: String,
     },
-    /// A parameter is missing that may also come from elsewhere, or a setting is not supported.
+    /// A required parameter is set neither in the query nor in a fallback source, or a setting is unsupported.
     #[error("{0}")]
     Setting(String),
     #[error("cannot read {}: {cause}", .path.display())]
     File { path: PathBuf, cause: String },
     #[error("cannot reach {host}: {cause}")]
     Unreachable { host: String, cause: String },
-    /// The provider has received the call, and refused it.
+    /// The provider responded with an error status.
     #[error("{operation} failed with status {status}: {answer}. {remedy}")]
     Refused {
         operation: &'static str,
@@ -56,13 +56,13 @@ impl DiscoveryError {
         }
     }
 
-    /// More pages than a list may have.
+    /// Returns the error for a paginated list that exceeds the page limit.
     pub(crate) fn endless(operation: &'static str) -> Self {
         Self::unusable(operation, "the list has too many pages")
     }
 }
 
-/// Reads a text file of limited size.
+/// Reads a text file, failing if it exceeds the size limit.
 pub(crate) fn read_file(path: &Path) -> Result<String, DiscoveryError> {
     let failed = |cause: std::io::Error| DiscoveryError::file(path, cause);
     let size = std::fs::metadata(path).map_err(failed)?.len();

@@ -1,6 +1,6 @@
-//! Google Compute Engine: instances by network tag or label.
+//! Discovers Google Compute Engine instances by network tag or label.
 //!
-//! Source: Compute Engine API, `instances.aggregatedList`.
+//! See `instances.aggregatedList` in the Compute Engine API reference.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ use crate::http_client::CloudHttpClient;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 
 const OPERATION: &str = "compute.instances.list";
-/// The parts of the response that are read; a whole instance has several kilobytes.
+/// Response fields to request. Without this mask, each instance adds several kilobytes to the response.
 const FIELDS: &str =
     "nextPageToken,items/*/instances(status,networkInterfaces/networkIP,tags/items,labels)";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct GceInstancePage {
-    /// By `zones/ZONE`.
+    /// Instances grouped by zone, keyed by `zones/ZONE`.
     #[serde(default)]
     items: BTreeMap<String, ZoneInstances>,
     next_page_token: Option<String>,
@@ -117,14 +117,15 @@ pub(crate) async fn addresses(
     Err(DiscoveryError::endless(OPERATION))
 }
 
-/// The pattern must match the whole name of a zone.
+/// Compiles `zone_pattern`, anchored so that it must match the entire zone name.
 fn zones(query: &CloudJoinQuery) -> Result<Regex, DiscoveryError> {
     let pattern = query.get("zone_pattern").unwrap_or(".*");
     Regex::new(&format!("^(?:{pattern})$"))
         .map_err(|error| DiscoveryError::Setting(format!("zone_pattern: {error}")))
 }
 
-/// Filter expression of the API. It keeps the response small; [`is_wanted`] decides.
+/// Builds the API's filter expression. The filter only reduces the response size, and [`is_wanted`] makes the final
+/// selection.
 fn filter(query: &CloudJoinQuery) -> String {
     let tag = query
         .get("tag_value")

@@ -1,9 +1,10 @@
-//! Access tokens for Google's APIs.
+//! Obtains access tokens for Google APIs.
 //!
-//! Owns: the places where credentials are searched, in the order of Google's libraries, and the signed request of a
-//! service account.
-//! Source: Google docs, "How Application Default Credentials works" and "Using OAuth 2.0 for Server to Server
-//! Applications"; RFC 7523.
+//! Searches for credentials in the same order as Google's client libraries, and signs the JWT assertion for service
+//! accounts.
+//!
+//! See "How Application Default Credentials works" and "Using OAuth 2.0 for Server to Server Applications" in the
+//! Google docs, and RFC 7523.
 
 use std::path::{Path, PathBuf};
 
@@ -27,10 +28,10 @@ use crate::http_client::CloudHttpClient;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
 const OPERATION: &str = "the request for an access token of Google";
-/// Lifetime of the signed request. Google accepts an hour at most.
+/// Lifetime of the signed JWT assertion. Google accepts at most one hour.
 const ASSERTION_SECONDS: u64 = 600;
 
-/// A file with credentials. Not `Debug`, because it has secrets.
+/// Contents of a credentials file. Does not implement `Debug`, because it contains secrets.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum CredentialsFile {
@@ -39,7 +40,7 @@ enum CredentialsFile {
         private_key: String,
         token_uri: Option<String>,
     },
-    /// From `gcloud auth application-default login`.
+    /// Created by `gcloud auth application-default login`.
     AuthorizedUser {
         client_id: String,
         client_secret: String,
@@ -52,7 +53,7 @@ struct AccessToken {
     access_token: String,
 }
 
-/// An access token that may read the instances of Compute Engine.
+/// Obtains an access token with read access to Compute Engine instances.
 pub(crate) async fn access_token(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,
@@ -89,7 +90,7 @@ fn credentials_file(context: &DiscoveryContext, query: &CloudJoinQuery) -> Optio
 
 type FormFields = Vec<(&'static str, String)>;
 
-/// Address and form of the request that exchanges the credentials of a file.
+/// Returns the URL and form fields of the request that exchanges the credentials in `file` for an access token.
 fn token_request(
     context: &DiscoveryContext,
     path: &Path,
@@ -129,7 +130,7 @@ fn token_request(
     }
 }
 
-/// A JSON Web Token signed with RS256; `None` if the key cannot be used.
+/// Builds a JWT signed with RS256. Returns `None` if the key is unusable.
 fn signed_token(claims: &str, private_key: &str) -> Option<String> {
     let key = PrivatePkcs8KeyDer::from_pem_slice(private_key.as_bytes()).ok()?;
     let key = RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?;
@@ -162,7 +163,7 @@ async fn of_instance(context: &DiscoveryContext) -> Result<Secret<String>, Disco
     Ok(token.access_token.into())
 }
 
-/// A value of the instance's metadata service.
+/// Fetches a value from the Compute Engine metadata service.
 pub(crate) async fn metadata(
     context: &DiscoveryContext,
     path: &str,

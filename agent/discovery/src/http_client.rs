@@ -1,7 +1,7 @@
-//! The HTTP client for clouds.
+//! HTTP client for cloud provider APIs.
 //!
-//! Owns: time limits, the maximum size of a response, and retries while a provider limits the rate of requests.
-//! Never: follows redirects, so that no credential leaves the host that it is for.
+//! Enforces timeouts and a response size limit, and retries throttled requests. Redirects are not followed, so
+//! credentials are never sent to an unintended host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,38 +19,39 @@ use weft_outbound::{AddressPolicy, ClientIdentity};
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 
-/// Time limit of one request to an API.
+/// Timeout for a single API request.
 const API_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time limit of one request to a metadata service. Outside the cloud, nothing answers at its address.
+/// Timeout for a single metadata service request. It is short because the service does not exist outside the cloud.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of a response: 16 MiB, because a page of 100 pods may have several.
+/// Maximum response size (16 MiB). A page of 100 pods can be several MiB.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of times that a request is sent while the provider is overloaded.
+/// Maximum number of attempts for a request while the provider is overloaded.
 const ATTEMPTS_MAX: u32 = 5;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
-/// Codes in responses with which providers limit the rate under another status than 429.
+/// Error codes that indicate throttling in responses with a status other than 429.
 const THROTTLING_CODES: [&str; 3] = [
     "RequestLimitExceeded",
     "rateLimitExceeded",
     "userRateLimitExceeded",
 ];
-/// Maximum length of a provider's text in an error message.
+/// Maximum number of characters of a provider's response to include in an error message.
 const SHOWN_CHARS_MAX: usize = 300;
 
 /// Sends requests to one provider.
 pub(crate) struct CloudHttpClient {
     tls: Arc<ClientConfig>,
     timeout: Duration,
-    /// `HTTPS_PROXY`, and the hosts of `NO_PROXY`.
+    /// The proxy from `HTTPS_PROXY`, and the hosts from `NO_PROXY` that bypass it.
     proxy: Option<(http::Uri, Vec<String>)>,
-    /// The name in the server's certificate, if it is not that of the URL.
+    /// Name to verify in the server's certificate, if it differs from the URL's host.
     pub(crate) server_name: Option<String>,
 }
 
 impl CloudHttpClient {
-    /// A client for public APIs, which verifies them by the operating system's CA certificates.
+    /// Creates a client for public APIs that trusts the operating system's CA certificates.
     pub(crate) fn for_api(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
-        // An address without TLS needs no roots; one with it names the missing issuer.
+        // Tolerate missing system roots. Plain HTTP does not need them, and an HTTPS request will fail with an error
+        // about the missing issuer.
         let client = Self::with_tls(
             weft_outbound::system_roots().unwrap_or_else(|_| RootCertStore::empty()),
             None,
@@ -91,7 +92,7 @@ impl CloudHttpClient {
         }
     }
 
-    /// A client for the metadata service of a machine, which has no TLS.
+    /// Creates a client for an instance metadata service, which does not use TLS.
     pub(crate) fn for_metadata() -> Result<Self, DiscoveryError> {
         let client = Self::with_tls(RootCertStore::empty(), None)?;
         Ok(Self {
@@ -114,9 +115,9 @@ impl CloudHttpClient {
         })
     }
 
-    /// Sends a request, and repeats it with growing pauses while the provider answers that there are too many.
+    /// Sends a request, retrying with backoff while the provider is throttling or overloaded.
     ///
-    /// Errors: there was no complete response. One with an error status is a success here.
+    /// Fails only if no complete response is received. A response with an error status is returned as `Ok`.
     pub(crate) async fn send(
         &self,
         request: request::Builder,
@@ -180,7 +181,7 @@ impl CloudHttpClient {
     }
 }
 
-/// A complete response.
+/// A fully buffered HTTP response.
 pub(crate) struct CloudResponse {
     pub(crate) status: StatusCode,
     headers: HeaderMap,
@@ -188,9 +189,9 @@ pub(crate) struct CloudResponse {
 }
 
 impl CloudResponse {
-    /// The body of a successful response.
+    /// Deserializes the JSON body of a successful response.
     ///
-    /// `remedy`: what to do if the call was refused, by its status.
+    /// For an error response, `remedy` maps the status code to the advice included in the error message.
     pub(crate) fn json<T: DeserializeOwned>(
         &self,
         operation: &'static str,
@@ -222,7 +223,7 @@ impl CloudResponse {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    /// The message in an error response: each provider has another place for it.
+    /// Extracts the message from an error response. Each provider uses a different JSON field for it.
     fn error_text(&self) -> String {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let places = ["/error/message", "/error_description", "/message", "/error"];
@@ -248,7 +249,7 @@ impl CloudResponse {
     }
 }
 
-/// The first line of a provider's message, of limited length.
+/// Returns the first line of a provider's message, truncated to the length limit.
 pub(crate) fn shortened(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars().take(SHOWN_CHARS_MAX).collect()

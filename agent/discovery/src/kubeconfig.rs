@@ -1,7 +1,7 @@
-//! How to reach the API of a Kubernetes cluster: kubeconfig files, and the service account of a pod.
+//! Loads the address and credentials of a Kubernetes API server from a kubeconfig file or the pod's service account.
 //!
-//! Source: Kubernetes docs, "Organizing Cluster Access Using kubeconfig Files" and "Accessing the Kubernetes API from a
-//! Pod".
+//! See "Organizing Cluster Access Using kubeconfig Files" and "Accessing the Kubernetes API from a Pod" in the
+//! Kubernetes docs.
 
 use std::path::Path;
 
@@ -19,16 +19,17 @@ use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
 
-/// Address of an API, with what authenticates both sides.
+/// Address of a Kubernetes API server, with the TLS settings and credentials needed to connect to it.
 pub(crate) struct KubernetesAccess {
-    /// Base URL, without a slash at the end.
+    /// Base URL, without a trailing slash.
     pub(crate) server: String,
     pub(crate) client: CloudHttpClient,
     pub(crate) token: Option<Secret<String>>,
 }
 
 impl KubernetesAccess {
-    /// The access of: the parameter, `KUBECONFIG`, the user's own file, the service account of this pod.
+    /// Loads the first available configuration, trying in order: the `kubeconfig` parameter, `KUBECONFIG`,
+    /// `~/.kube/config`, and the pod's service account.
     pub(crate) fn find(
         context: &DiscoveryContext,
         query: &CloudJoinQuery,
@@ -36,7 +37,7 @@ impl KubernetesAccess {
         if let Some(path) = query.get("kubeconfig") {
             return Self::of_file(context, Path::new(path));
         }
-        // As for kubectl, there may be several files; weft uses the first one.
+        // As with kubectl, `KUBECONFIG` may list several files. weft uses only the first.
         let listed = context.variable(&["KUBECONFIG"]);
         let listed = listed.and_then(|paths| paths.split(':').find(|path| !path.is_empty()));
         if let Some(path) = listed {
@@ -72,7 +73,7 @@ impl KubernetesAccess {
         })
     }
 
-    /// The current context of a kubeconfig file.
+    /// Loads the current context from a kubeconfig file.
     fn of_file(surroundings: &DiscoveryContext, path: &Path) -> Result<Self, DiscoveryError> {
         let documents = YamlLoader::load_from_str(&read_file(path)?);
         let documents = documents.map_err(|error| DiscoveryError::file(path, error))?;
@@ -93,7 +94,8 @@ impl KubernetesAccess {
             None => file.referenced(user, "tokenFile")?,
         };
         let identity = file.identity(user)?;
-        // Without credentials, the API refuses a request by its own rules, which may allow it.
+        // Fail only if the credentials would come from an `exec` plugin. A user with no credentials is fine, because
+        // the API server may allow anonymous requests.
         if token.is_none() && identity.is_none() && !user["exec"].is_badvalue() {
             let cause = "the user's credentials come from a command (exec), which weft does not run; use the token of \
                          a service account that may list pods";
@@ -122,7 +124,7 @@ struct KubeconfigFile<'a> {
 }
 
 impl<'a> KubeconfigFile<'a> {
-    /// The entry of a list with this name.
+    /// Returns the entry called `name` in the top-level `list`.
     fn named(
         &self,
         list: &str,
@@ -137,14 +139,15 @@ impl<'a> KubeconfigFile<'a> {
         })
     }
 
-    /// The content of the file that `key` names. A relative path begins at the kubeconfig file.
+    /// Reads the file at the path stored under `key`. Relative paths are resolved against the kubeconfig file's
+    /// directory.
     fn referenced(&self, section: &Yaml, key: &str) -> Result<Option<String>, DiscoveryError> {
         let directory = self.path.parent().unwrap_or(Path::new(""));
         let path = section[key].as_str().map(|path| directory.join(path));
         path.map(|path| read_file(&path)).transpose()
     }
 
-    /// PEM data: in base64 under `KEY-data`, or in the file that `KEY` names.
+    /// Reads PEM data, either inline from the base64 field `KEY-data` or from the file referenced by `KEY`.
     fn data(&self, section: &Yaml, key: &str) -> Result<Option<String>, DiscoveryError> {
         let inline = format!("{key}-data");
         if let Some(encoded) = section[inline.as_str()].as_str() {

@@ -1,6 +1,6 @@
-//! Kubernetes: running pods by label or field.
+//! Discovers running Kubernetes pods by label or field selector.
 //!
-//! Source: Kubernetes API, "list or watch objects of kind Pod".
+//! See "list or watch objects of kind Pod" in the Kubernetes API reference.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::kubeconfig::KubernetesAccess;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 
 const OPERATION: &str = "the list of pods";
-/// Annotation with the gossip port of a pod: a number, or the name of a container's port.
+/// Annotation that specifies a pod's gossip port, as either a number or a container port name.
 const PORT_ANNOTATION: &str = "consul.hashicorp.com/auto-join-port";
 
 #[derive(Deserialize)]
@@ -123,8 +123,10 @@ pub(crate) async fn addresses(
 }
 
 impl KubernetesPod {
-    /// Where to join this pod; `None` if it is not running, or has no such address or port. It need not be ready: a server
-    /// becomes ready only after it has found the others.
+    /// Returns the address at which to join this pod, or `None` if the pod is not running or lacks the required IP or
+    /// port.
+    ///
+    /// Readiness is not required, because a server becomes ready only after it has discovered its peers.
     fn address(&self, is_on_host: bool) -> Option<String> {
         let ip = if is_on_host {
             &self.status.host_ip

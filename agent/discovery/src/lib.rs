@@ -1,9 +1,10 @@
-//! Cloud auto-join: the addresses of machines, from the clouds that they run in.
+//! Cloud auto-join: discovers the addresses of machines through cloud provider APIs.
 //!
-//! Owns: the calls to each provider's API, the search for credentials, and errors that say which right is missing.
-//! Never: has a default address or reads the process's environment. [`DiscoveryContext`] contains both, so that tests
-//! call only their own servers.
-//! Source: README of hashicorp/go-discover; each module names the documentation of its provider.
+//! This crate finds credentials, calls each provider's API, and reports missing permissions in its errors. It has no
+//! default endpoints and does not read the process environment. Both are passed in through [`DiscoveryContext`], so
+//! that tests contact only their own servers.
+//!
+//! See the README of hashicorp/go-discover. Each module references its provider's documentation.
 
 mod aws;
 mod azure;
@@ -25,16 +26,16 @@ use weft_config::cloud_join::{CloudJoinQuery, CloudProvider};
 pub use context::{CloudEndpoints, DiscoveryContext};
 pub use error::DiscoveryError;
 
-/// Time limit of a lookup with all its calls and retries.
+/// Overall timeout for a lookup, including all requests and retries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of addresses of one lookup: an agent contacts each of them.
+/// Maximum number of addresses returned by a lookup. Limited because the agent contacts every address.
 const ADDRESSES_MAX: usize = 256;
-/// Maximum number of pages that are read of one list.
+/// Maximum number of pages fetched from a paginated list.
 const PAGES_MAX: usize = 100;
 
-/// Addresses of the running machines that match `query`, sorted; each is `IP` or `IP:PORT`.
+/// Returns the sorted addresses (`IP` or `IP:PORT`) of the running machines that match `query`.
 ///
-/// Errors: which call failed, and the remedy. Safe to retry.
+/// Errors describe which request failed and how to fix it. Failed lookups are safe to retry.
 pub async fn discover_addresses(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,

@@ -1,8 +1,9 @@
-//! mDNS: machines of the local network that announce a service.
+//! Discovers machines on the local network that advertise a service over mDNS.
 //!
-//! Owns: one query, and the responses until its timeout. The query is sent from a port of its own, so that responders
-//! answer to it directly (RFC 6762 §6.7), and no multicast group is joined.
-//! Source: RFC 6762 (Multicast DNS), RFC 6763 (DNS-Based Service Discovery).
+//! Sends one query and collects responses until the timeout. The query is sent from an ephemeral port, so responders
+//! reply by unicast (RFC 6762 §6.7) and there is no need to join a multicast group.
+//!
+//! See RFC 6762 (Multicast DNS) and RFC 6763 (DNS-Based Service Discovery).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,7 +18,7 @@ use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Maximum number of records that are kept.
+/// Maximum number of DNS records collected per lookup.
 const RECORDS_MAX: usize = 4_096;
 /// Maximum size of a response (RFC 6762 §17).
 const RESPONSE_BYTES_MAX: usize = 9_000;
@@ -40,7 +41,7 @@ pub(crate) async fn addresses(
     Ok(instances(&records, &name, families))
 }
 
-/// Records of all responses within `timeout`.
+/// Sends the query and returns the records from all responses received within `timeout`.
 async fn responses(to: SocketAddr, name: &Name, timeout: Duration) -> io::Result<Vec<Record>> {
     let any: IpAddr = match to {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -58,7 +59,7 @@ async fn responses(to: SocketAddr, name: &Name, timeout: Duration) -> io::Result
     }
 }
 
-/// Receives responses until the caller drops this. Returns only if the socket fails.
+/// Receives responses until the future is dropped. Returns only on a socket error.
 async fn collect(socket: &UdpSocket, records: &mut Vec<Record>) -> io::Error {
     let mut buffer = vec![0; RESPONSE_BYTES_MAX];
     loop {
@@ -67,7 +68,7 @@ async fn collect(socket: &UdpSocket, records: &mut Vec<Record>) -> io::Error {
             Err(error) => return error,
         };
         let bytes = buffer.get(..length).unwrap_or_default();
-        // Whatever is not DNS is not for this query.
+        // Ignore datagrams that are not valid DNS messages.
         if let Ok(response) = Message::from_vec(bytes)
             && records.len() < RECORDS_MAX
         {
@@ -76,7 +77,8 @@ async fn collect(socket: &UdpSocket, records: &mut Vec<Record>) -> io::Error {
     }
 }
 
-/// `IP:PORT` of each instance of the service. `families`: whether IPv6, which is preferred, and IPv4 may be used.
+/// Returns `IP:PORT` for each instance of the service. `families` specifies whether IPv6 and IPv4 are allowed, in that
+/// order. IPv6 is preferred.
 fn instances(records: &[Record], service: &Name, families: [bool; 2]) -> Vec<String> {
     let names = records.iter().filter_map(|record| match &record.data {
         RData::PTR(instance) if record.name == *service => Some(&instance.0),
@@ -92,7 +94,7 @@ fn instances(records: &[Record], service: &Name, families: [bool; 2]) -> Vec<Str
         let addresses: Vec<IpAddr> = addresses
             .filter_map(|record| match &record.data {
                 RData::A(address) if families[1] => Some(address.0.into()),
-                // A link-local address is of no use without the interface.
+                // Skip link-local addresses, which are unusable without an interface scope.
                 RData::AAAA(address) if families[0] && !address.0.is_unicast_link_local() => {
                     Some(address.0.into())
                 }

@@ -1,5 +1,5 @@
-//! Each provider against a server of the test: lists of two pages, one answer that limits the rate, stopped machines,
-//! and wrong credentials.
+//! Tests each provider against a fake server, covering pagination, throttling, stopped machines and invalid
+//! credentials.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
@@ -18,7 +18,7 @@ use hickory_proto::rr::{Name, RData, Record};
 use serde_json::{Value, json};
 use support::{FakeCloud, OnlyOnce};
 
-/// An answer for calls that no provider should make.
+/// Returns a 404 response for a request that the test does not expect.
 fn unexpected(line: &str) -> (u16, String) {
     (404, format!("unexpected call: {line}"))
 }
@@ -51,7 +51,7 @@ fn ec2_error(code: &str) -> String {
 }
 
 #[tokio::test]
-async fn aws_finds_instances_with_the_role_of_this_one() {
+async fn aws_finds_instances_using_instance_role_credentials() {
     let throttled = OnlyOnce::default();
     let cloud = FakeCloud::start(move |_, request| {
         if request.is("PUT /aws/latest/api/token") {
@@ -107,7 +107,7 @@ async fn aws_finds_instances_with_the_role_of_this_one() {
 }
 
 #[tokio::test]
-async fn aws_uses_the_credentials_of_pods_and_of_roles_in_profiles() {
+async fn aws_supports_container_web_identity_and_profile_credentials() {
     let cloud = FakeCloud::start(|_, request| {
         let signer = request.header("authorization");
         let keys = |id: &str| {
@@ -123,7 +123,8 @@ async fn aws_uses_the_credentials_of_pods_and_of_roles_in_profiles() {
             "POST /sts" if signer.contains("=BASE/") && signer.contains("/sts/") => {
                 (200, keys("ROLE"))
             }
-            // The address shows which key has signed.
+            // Return the access key id as the instance address, so that the test can check which key signed the
+            // request.
             "POST /ec2/eu-west-1" => (
                 200,
                 ec2_page(&[(signer.split(['=', '/']).nth(1).unwrap(), "running")], ""),
@@ -168,7 +169,7 @@ async fn aws_uses_the_credentials_of_pods_and_of_roles_in_profiles() {
 }
 
 #[tokio::test]
-async fn calls_with_tls_go_through_the_proxy_of_the_environment() {
+async fn https_requests_honor_proxy_environment_variables() {
     let proxy = FakeCloud::start(|_, request| {
         match (request.line.as_str(), request.header("proxy-authorization")) {
             ("CONNECT 127.0.0.1:1", "Basic dTpwQA==") => (403, String::new()),
@@ -199,7 +200,7 @@ async fn calls_with_tls_go_through_the_proxy_of_the_environment() {
 }
 
 #[tokio::test]
-async fn gce_finds_instances_with_a_service_account() {
+async fn gce_finds_instances_using_service_account() {
     let key = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
     let public_key = key.public_key().as_ref().to_vec();
     let private_key: Pkcs8V1Der<'_> = key.as_der().unwrap();
@@ -258,7 +259,8 @@ async fn gce_finds_instances_with_a_service_account() {
     assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.3"]);
 }
 
-/// An Azure with two pages of network interfaces. `may_read_machines`: whether the caller sees which are running.
+/// Starts a fake Azure API that serves two pages of network interfaces. `may_read_machines` controls whether the caller
+/// is allowed to read VM power states.
 fn azure(may_read_machines: bool) -> FakeCloud {
     let throttled = OnlyOnce::default();
     FakeCloud::start(move |url, request| {
@@ -330,7 +332,7 @@ async fn azure_finds_machines_by_tag_and_by_scale_set() {
     assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.3"]);
     let found = cloud.look_up(by_set, &environment).await;
     assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.3", "10.0.0.4"]);
-    // As with Consul, the right to read network interfaces suffices.
+    // As in Consul, permission to read network interfaces is sufficient.
     let found = azure(false).look_up(by_tag, &environment).await;
     assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
 }
@@ -369,7 +371,7 @@ async fn digitalocean_finds_active_droplets() {
 }
 
 #[tokio::test]
-async fn kubernetes_finds_pods_that_are_ready() {
+async fn kubernetes_finds_running_pods_regardless_of_readiness() {
     let throttled = OnlyOnce::default();
     let cloud = FakeCloud::start(move |_, request| {
         let list = "GET /api/v1/namespaces/infra/pods?labelSelector=app%3Dweft&";
@@ -418,12 +420,12 @@ async fn kubernetes_finds_pods_that_are_ready() {
 }
 
 #[tokio::test]
-async fn mdns_finds_instances_that_answer() {
+async fn mdns_finds_responding_instances() {
     let cloud = FakeCloud::start(|_, request| unexpected(&request.line));
     let responder = cloud.mdns.try_clone().unwrap();
     std::thread::spawn(move || {
         let mut buffer = [0; 1_500];
-        // One question for each lookup.
+        // Each lookup sends one query.
         while let Ok((length, from)) = responder.recv_from(&mut buffer) {
             let question = Message::from_vec(&buffer[..length]).unwrap();
             let service = question.queries[0].name.clone();
@@ -450,7 +452,7 @@ async fn mdns_finds_instances_that_answer() {
 }
 
 #[tokio::test]
-async fn a_provider_refusal_has_a_remedy() {
+async fn provider_errors_include_remediation_hint() {
     let cloud = FakeCloud::start(|_, request| {
         if request.header("authorization").contains("=AKIDNOBODY/") {
             return (401, ec2_error("AuthFailure"));

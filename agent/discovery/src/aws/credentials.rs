@@ -1,7 +1,6 @@
-//! Credentials for AWS.
+//! Finds AWS credentials, searching the same sources in the same order as the AWS SDKs.
 //!
-//! Owns: the places where they are searched, in the order of AWS's SDKs.
-//! Source: AWS docs, "AWS SDKs and Tools standardized credential providers".
+//! See "AWS SDKs and Tools standardized credential providers" in the AWS docs.
 
 use std::path::Path;
 
@@ -17,7 +16,7 @@ use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
 
-/// Maximum number of profiles that take their credentials from each other.
+/// Maximum length of a chain of `source_profile` references.
 const PROFILE_CHAIN_MAX: usize = 4;
 const ROLES: &str = "iam/security-credentials/";
 
@@ -25,11 +24,11 @@ const ROLES: &str = "iam/security-credentials/";
 pub(super) struct AwsCredentials {
     pub(super) access_key_id: String,
     pub(super) secret_access_key: Secret<String>,
-    /// Only for temporary credentials.
+    /// Set only for temporary credentials.
     pub(super) session_token: Option<Secret<String>>,
 }
 
-/// The form in which instances and containers get their credentials.
+/// Credentials as returned by the instance metadata service and the container credentials endpoint.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct TemporaryCredentials {
@@ -62,7 +61,8 @@ impl From<TemporaryCredentials> for AwsCredentials {
     }
 }
 
-/// The first credentials of: parameters, environment, web identity, profile, container, instance.
+/// Returns the first credentials found, trying in order: query parameters, environment variables, web identity,
+/// profile, container and instance.
 pub(super) async fn find(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,
@@ -108,7 +108,7 @@ fn of_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
     )
 }
 
-/// The credentials of the container, or else of the instance.
+/// Fetches the container's credentials if a container endpoint is configured, and the instance's credentials otherwise.
 async fn of_machine(
     context: &DiscoveryContext,
     metadata: &InstanceMetadata<'_>,
@@ -134,7 +134,7 @@ async fn of_machine(
         })
 }
 
-/// `depth`: number of profiles that have led to this one.
+/// Resolves the credentials of a profile. `depth` is the number of `source_profile` references followed so far.
 async fn of_profile(
     context: &DiscoveryContext,
     metadata: &InstanceMetadata<'_>,

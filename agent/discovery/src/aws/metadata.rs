@@ -1,6 +1,6 @@
-//! The metadata service of EC2 instances.
+//! Client for the EC2 instance metadata service (IMDSv2).
 //!
-//! Source: AWS docs, "Use the Instance Metadata Service to access instance metadata" (version 2).
+//! See "Use the Instance Metadata Service to access instance metadata" in the AWS docs.
 
 use http::{Request, StatusCode};
 use weft_base::{BOOLEAN_VALUES, excerpt, parse_bool};
@@ -9,7 +9,7 @@ use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 use crate::http_client::{CloudHttpClient, shortened};
 
-/// Lifetime of the session for one value, in seconds.
+/// TTL of an IMDSv2 session token, in seconds. A new token is requested for each value.
 const SESSION_SECONDS: &str = "60";
 
 pub(super) struct InstanceMetadata<'a> {
@@ -46,7 +46,7 @@ impl<'a> InstanceMetadata<'a> {
         })
     }
 
-    /// A value below `/latest/meta-data/`.
+    /// Fetches the value at `path` under `/latest/meta-data/`.
     pub(super) async fn get(&self, path: &str) -> Result<String, DiscoveryError> {
         const OPERATION: &str = "a request to the metadata service of EC2";
         if self.is_disabled {
@@ -70,7 +70,7 @@ impl<'a> InstanceMetadata<'a> {
     }
 }
 
-/// Reads a variable with two values, in any case as AWS's SDKs do. An unset variable is `false`.
+/// Reads a two-valued environment variable, ignoring case as the AWS SDKs do. Returns `false` if the variable is unset.
 fn switch(
     context: &DiscoveryContext,
     name: &str,

@@ -1,6 +1,6 @@
-//! Amazon EC2: instances by tag.
+//! Discovers Amazon EC2 instances by tag.
 //!
-//! Source: EC2 API reference, `DescribeInstances`.
+//! See `DescribeInstances` in the EC2 API reference.
 
 mod credentials;
 mod metadata;
@@ -93,7 +93,7 @@ async fn region(
     })
 }
 
-/// Domain of the API in the region's partition.
+/// Returns the API domain of the AWS partition that contains `region`.
 fn partition_domain(region: &str) -> &'static str {
     let others = [
         ("cn-", "amazonaws.com.cn"),
@@ -109,7 +109,8 @@ fn partition_domain(region: &str) -> &'static str {
     found.map_or("amazonaws.com", |(_, domain)| domain)
 }
 
-/// The URL of a service: from the environment, or by the `usual` pattern.
+/// Returns the endpoint URL for an AWS service. Uses the environment override if set, and otherwise fills in the
+/// `usual` URL template.
 fn api_url(context: &DiscoveryContext, service: &str, usual: &str, region: &str) -> String {
     match context.variable(&[&format!("AWS_ENDPOINT_URL_{service}"), "AWS_ENDPOINT_URL"]) {
         Some(url) => url.to_owned(),
@@ -236,12 +237,12 @@ fn child<'a, 'i>(node: Node<'a, 'i>, name: &str) -> Option<Node<'a, 'i>> {
     node.children().find(|node| node.tag_name().name() == name)
 }
 
-/// The text of an element; `None` if it is absent or empty.
+/// Returns the text of the named child element, or `None` if the element is missing or empty.
 fn child_text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     child(node, name)?.text().filter(|text| !text.is_empty())
 }
 
-/// The `item` elements of a list.
+/// Returns the `item` elements in the child element named `list`.
 fn items<'a, 'i: 'a>(
     node: Node<'a, 'i>,
     list: &str,

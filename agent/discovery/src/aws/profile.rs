@@ -1,6 +1,6 @@
-//! Profiles in `~/.aws/config` and `~/.aws/credentials`.
+//! Reads profiles from `~/.aws/config` and `~/.aws/credentials`.
 //!
-//! Source: AWS docs, "Shared config and credentials files".
+//! See "Shared config and credentials files" in the AWS docs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 
-/// The settings of a profile in both files; those of the credentials file take precedence.
+/// Reads a profile's settings from the config and credentials files. The credentials file takes precedence.
 pub(super) fn read(
     context: &DiscoveryContext,
     name: &str,
@@ -44,7 +44,7 @@ fn section(text: &str, name: &str) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_section_ends_at_the_next_header() {
+    fn section_ends_at_next_header() {
         let text = "[default]\nregion = a\n\n[profile join]\r\nrole_arn=b=c\r\n[other]\nregion = d";
         assert_eq!(
             super::section(text, "join"),

@@ -1,6 +1,6 @@
-//! Credentials of a role, from AWS's Security Token Service.
+//! Assumes IAM roles through the AWS Security Token Service (STS).
 //!
-//! Source: STS API reference, `AssumeRole` and `AssumeRoleWithWebIdentity`.
+//! See `AssumeRole` and `AssumeRoleWithWebIdentity` in the STS API reference.
 
 use std::path::Path;
 
@@ -16,11 +16,11 @@ use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
 
-/// What entitles to a role.
+/// The credentials used to assume a role.
 pub(super) enum RoleProof<'a> {
-    /// The file with a token of the pod's service account.
+    /// Path to the pod's service account token.
     WebIdentity(&'a Path),
-    /// Other credentials, and the external id if the role needs one.
+    /// Source credentials, plus the external id if the role requires one.
     Credentials(AwsCredentials, Option<&'a str>),
 }
 

@@ -1,6 +1,6 @@
-//! Signatures of requests to AWS.
+//! Signs AWS requests with Signature Version 4.
 //!
-//! Source: AWS docs, "Signature Version 4 signing process".
+//! See "Signature Version 4 signing process" in the AWS docs.
 
 use aws_lc_rs::{digest, hmac};
 use weft_proto::clock::rfc3339;
@@ -12,9 +12,9 @@ use super::credentials::AwsCredentials;
 pub(super) struct SignedParts<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
-    /// Escaped, and sorted by name.
+    /// Query string, percent-encoded and sorted by parameter name.
     pub(super) query: &'a str,
-    /// Lower-case names, sorted, and `x-amz-date` among them.
+    /// Headers, sorted by lowercase name. Must include `x-amz-date`.
     pub(super) headers: &'a [(&'a str, &'a str)],
     pub(super) body: &'a [u8],
 }
@@ -23,18 +23,18 @@ pub(super) struct SignedParts<'a> {
 pub(super) struct SigningScope<'a> {
     pub(super) region: &'a str,
     pub(super) service: &'a str,
-    /// In the form of [`timestamp`].
+    /// Request time, formatted by [`timestamp`].
     pub(super) timestamp: &'a str,
 }
 
-/// A time as AWS writes it: `20150830T123600Z`.
+/// Formats a time in the AWS format, for example `20150830T123600Z`.
 pub(super) fn timestamp(at: UnixMillis) -> String {
     let text = rfc3339(at);
     let seconds = text.split('.').next().unwrap_or_default();
     format!("{}Z", seconds.replace(['-', ':'], ""))
 }
 
-/// The `Authorization` header of a request.
+/// Computes the `Authorization` header for a request.
 pub(super) fn authorization(
     request: &SignedParts<'_>,
     scope: &SigningScope<'_>,
@@ -85,9 +85,9 @@ fn sha256_hex(data: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// The worked example of AWS's documentation: `ListUsers` of IAM.
+    /// Uses the IAM `ListUsers` example from the AWS documentation.
     #[test]
-    fn the_documented_example_has_the_documented_signature() {
+    fn signature_matches_aws_documentation_example() {
         let timestamp = timestamp(UnixMillis(1_440_938_160_000));
         assert_eq!(timestamp, "20150830T123600Z");
         let request = SignedParts {

@@ -1,6 +1,6 @@
-//! A cloud on 127.0.0.1: an HTTP server that answers as a test wants it.
+//! A fake cloud provider: an HTTP server on 127.0.0.1 with responses defined by the test.
 //!
-//! Owns: the contexts of all lookups here. Every address in them belongs to a socket that the test has opened.
+//! All lookups in these tests use a context built here, in which every endpoint points to a socket opened by the test.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -14,11 +14,11 @@ use weft_config::cloud_join::CloudJoinQuery;
 use weft_discovery::{CloudEndpoints, DiscoveryContext, discover_addresses};
 use weft_proto::clock::SystemClock;
 
-/// A request to the cloud.
+/// A request received by the fake cloud.
 pub(crate) struct CloudRequest {
-    /// `METHOD target`.
+    /// The request line, in the form `METHOD target`.
     pub(crate) line: String,
-    /// By lower-case name.
+    /// Request headers, keyed by lowercase name.
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) body: String,
 }
@@ -36,16 +36,16 @@ impl CloudRequest {
 /// Status and body of a response.
 pub(crate) type CloudReply = (u16, String);
 
-/// Serves until the test's process ends.
+/// A fake cloud API server that runs until the test process exits.
 pub(crate) struct FakeCloud {
     pub(crate) url: String,
     pub(crate) directory: tempfile::TempDir,
-    /// The only socket to which mDNS queries are sent.
+    /// Socket that receives all mDNS queries from the test.
     pub(crate) mdns: UdpSocket,
 }
 
 impl FakeCloud {
-    /// `answer` is given the server's URL and a request.
+    /// Starts the server. `answer` is called with the server's URL and each request, and returns the response.
     pub(crate) fn start(
         answer: impl Fn(&str, &CloudRequest) -> CloudReply + Send + Sync + 'static,
     ) -> Self {
@@ -57,7 +57,7 @@ impl FakeCloud {
             for stream in listener.incoming().flatten() {
                 let own_url = own_url.clone();
                 let answer = Arc::clone(&answer);
-                // A client that closes early has its answer, or the test fails anyway.
+                // Ignore I/O errors. If the client disconnected without the response it needed, the test fails anyway.
                 thread::spawn(move || drop(serve(stream, &own_url, &*answer)));
             }
         });
@@ -68,14 +68,14 @@ impl FakeCloud {
         }
     }
 
-    /// Writes a file for a lookup, and returns its path.
+    /// Writes a temporary file and returns its path.
     pub(crate) fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     }
 
-    /// Runs a lookup that can reach nothing but this cloud.
+    /// Runs a lookup with all endpoints pointing to this fake cloud.
     pub(crate) async fn look_up(
         &self,
         query: &str,
@@ -111,7 +111,7 @@ impl FakeCloud {
     }
 }
 
-/// True once: for the one answer with which a provider limits the rate.
+/// A flag that is true only on first use. Used to send exactly one throttling response.
 #[derive(Default)]
 pub(crate) struct OnlyOnce(AtomicBool);
 
