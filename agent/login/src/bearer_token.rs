@@ -1,13 +1,14 @@
-//! The JSON Web Token that a user or a workload logs in with.
+//! Parses the JWT bearer token with which a user or workload logs in.
 //!
-//! Owns: the refusals of tokens that cannot be verified, in words for the one who logs in.
-//! Never: verifies a signature, as [`SignedToken`] does; judges claims, as [`crate::claim_rules`] does.
+//! Produces user-facing errors for tokens that cannot be verified. Signatures are verified by [`SignedToken`], and
+//! claims are validated by [`crate::claim_rules`].
 
 use weft_identity::jwt::{SignatureAlgorithm, SignedToken, TokenFormError};
 
 use crate::error::LoginError;
 
-/// Reads the header of a token. `allowed`: algorithms that the auth method accepts; empty: all that use a public key.
+/// Parses a token's header and checks its algorithm against `allowed`. If `allowed` is empty, all supported public-key
+/// algorithms are accepted.
 pub(crate) fn parse_bearer<'t>(
     text: &'t str,
     allowed: &[SignatureAlgorithm],
@@ -20,12 +21,12 @@ pub(crate) fn parse_bearer<'t>(
     Ok(token)
 }
 
-/// Checks that the text has the compact form of a signed token, and returns it without surrounding white space.
+/// Checks that `text` is a signed JWT in compact serialization, and returns it with surrounding whitespace trimmed.
 pub(crate) fn check_form(text: &str) -> Result<&str, LoginError> {
     SignedToken::check_form(text).map_err(|error| refused_form(&error, &[]))
 }
 
-/// The refusal of a token that none of the issuer's keys verifies.
+/// Returns the error for a token that cannot be verified with any of the issuer's keys.
 pub(crate) fn unverified(token: &SignedToken<'_>) -> LoginError {
     let key = match token.key_id() {
         Some(id) => format!("key id {id:?}, algorithm {:?}", token.algorithm()),

@@ -1,8 +1,9 @@
-//! Binding rules: which permissions a verified login receives.
+//! Binding rules, which determine the permissions granted to a verified login.
 //!
-//! Owns: selectors, the templates of `BindName` and `BindVars`, and the names they may produce.
-//! Never: looks up a role or policy; it returns their names.
-//! Source: Consul HTTP API, "ACL Binding Rules".
+//! Evaluates selectors, expands the `BindName` and `BindVars` templates, and validates the resulting names. Roles and
+//! policies are returned by name without being looked up.
+//!
+//! See "ACL Binding Rules" in the Consul HTTP API docs.
 
 use std::sync::Arc;
 
@@ -15,29 +16,30 @@ use crate::error::LoginError;
 use crate::settings::MethodSettings;
 use crate::template::{self, VariableLookup};
 
-/// Maximum length of the name of a service, node or role.
+/// Maximum length of a service, node or role name.
 const NAME_BYTES_MAX: usize = 256;
-/// Maximum length of the name of a policy.
+/// Maximum length of a policy name.
 const POLICY_NAME_BYTES_MAX: usize = 128;
 
-/// Permissions for the token of a login.
+/// Permissions to attach to the ACL token created by a login.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LoginGrants {
-    /// Names of policies, in lower case where they come from a claim. There may be no such policy.
+    /// Policy names, with values from claims converted to lowercase. The policies may not exist.
     pub policies: Vec<String>,
-    /// Names of roles, in lower case where they come from a claim. There may be no such role.
+    /// Role names, with values from claims converted to lowercase. The roles may not exist.
     pub roles: Vec<String>,
     pub service_identities: Vec<v1::AclServiceIdentity>,
-    /// Without a datacenter: the caller sets its own.
+    /// Node identities. The datacenter is left empty for the caller to fill in.
     pub node_identities: Vec<v1::AclNodeIdentity>,
     pub templated_policies: Vec<v1::AclTemplatedPolicy>,
 }
 
-/// Returns what the rules that match the login grant. The login must be refused if that is nothing.
+/// Returns the permissions granted by the binding rules that match the login. If the result is empty, the caller must
+/// deny the login.
 ///
-/// `rules`: all binding rules of the auth method.
+/// `rules` must contain all binding rules of the auth method.
 ///
-/// Errors: [`LoginError::Denied`] if a matching rule computes an invalid name. As in Consul, one such rule refuses the
+/// Fails with [`LoginError::Denied`] if any matching rule produces an invalid name. As in Consul, this denies the whole
 /// login.
 pub fn bind(
     claims: &LoginClaims,
@@ -58,9 +60,9 @@ pub fn bind(
     Ok(grants)
 }
 
-/// Checks a binding rule as far as that is possible without its auth method.
+/// Validates the parts of a binding rule that do not depend on its auth method.
 ///
-/// Errors: [`LoginError::Invalid`].
+/// Fails with [`LoginError::Invalid`].
 pub fn check_binding_rule(rule: &v1::AclBindingRule) -> Result<(), LoginError> {
     let selector = IdentityKind::Token.check_selector(&rule.selector);
     let selector = selector
@@ -79,9 +81,10 @@ pub fn check_binding_rule(rule: &v1::AclBindingRule) -> Result<(), LoginError> {
     })
 }
 
-/// Checks a binding rule with its auth method: also that the method has the variables and selectors of the rule.
+/// Validates a binding rule against its auth method, including that the method provides the variables and selectors
+/// used by the rule.
 ///
-/// Errors: [`LoginError::Invalid`].
+/// Fails with [`LoginError::Invalid`].
 pub fn check_binding_rule_of_method(
     rule: &v1::AclBindingRule,
     method: &v1::AclAuthMethod,
@@ -111,14 +114,14 @@ fn check_rule(
     if rule.bind_name.is_empty() {
         return Err(LoginError::invalid_rule("no BindName is set"));
     }
-    // Any valid name stands for the value, to check the text around it.
+    // Substitute a valid placeholder for each variable, so that the rest of the template can be validated.
     let sample = |name: &str| has_variable(name).then(|| "sample".to_owned());
     let applied = LoginGrants::default().add(rule, &sample);
     applied.map_err(LoginError::invalid_rule)
 }
 
 impl LoginGrants {
-    /// Whether there are no permissions. The login must then be refused.
+    /// Returns `true` if no permissions were granted, in which case the login must be denied.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -146,7 +149,8 @@ impl LoginGrants {
             "role" => push_new(&mut self.roles, name(is_role_name)?),
             "service" => {
                 let identity = v1::AclServiceIdentity {
-                    // Only the rule can name a namespace, and not a claim with a slash.
+                    // Allow a namespace only if the rule itself contains a slash, so that a claim value cannot select a
+                    // namespace.
                     service_name: if rule.bind_name.contains('/') {
                         name(is_namespaced_identity_name)?
                     } else {
@@ -216,14 +220,15 @@ fn templated_policy(
     })
 }
 
-/// Replaces each `${variable}` by its value in lower case, as Consul does: names of services and nodes with rights by name
-/// have no capital letters.
+/// Replaces each `${variable}` with its lowercased value, as Consul does, because service and node identity names
+/// cannot contain uppercase letters.
 fn render(template: &str, variable: VariableLookup<'_>) -> Result<String, String> {
     let lower_case = |name: &str| variable(name).map(|value| value.to_lowercase());
     template::render(template, &lower_case)
 }
 
-/// Names of service and node identities: lower-case letters, digits, and inside also `-` and `_`.
+/// Returns `true` if `name` is a valid service or node identity name. Valid names consist of lowercase letters, digits,
+/// `-` and `_`, and start and end with a letter or digit.
 fn is_identity_name(name: &str) -> bool {
     let is_letter = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = name.as_bytes();
@@ -245,13 +250,14 @@ fn is_role_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
-/// Names of policies. Those that weft creates itself begin with `builtin/`.
+/// Returns `true` if `name` is a valid policy name. Built-in policies have the prefix `builtin/`.
 fn is_policy_name(name: &str) -> bool {
     let own = name.strip_prefix("builtin/").unwrap_or(name);
     name.len() <= POLICY_NAME_BYTES_MAX && is_role_name(own)
 }
 
-/// Values of templated policies are labels in rules: any text that a rule can contain without escapes.
+/// Returns `true` if `value` is a valid templated policy variable. The value becomes a label in ACL rules, so it must
+/// not require escaping.
 fn is_variable_value(value: &str) -> bool {
     let is_allowed = |c: char| !c.is_control() && c != '"' && c != '\\';
     (1..=NAME_BYTES_MAX).contains(&value.len()) && value.chars().all(is_allowed)

@@ -1,8 +1,9 @@
-//! Which verified tokens an auth method accepts: times, issuer and audience.
+//! Validates the time, issuer and audience claims of a token after its signature has been verified.
 //!
-//! Owns: the meaning of `BoundIssuer`, `BoundAudiences` and the three leeways, as in Consul.
-//! Never: reads a clock; `now` is a parameter.
-//! Source: Consul docs, "JSON Web Token (JWT) auth method"; RFC 7519 §4.1; OpenID Connect Core §3.1.3.7.
+//! Implements `BoundIssuer`, `BoundAudiences` and the three leeway settings with Consul's semantics. The caller passes
+//! in the current time.
+//!
+//! See "JSON Web Token (JWT) auth method" in the Consul docs, RFC 7519 §4.1 and OpenID Connect Core §3.1.3.7.
 
 use std::time::Duration;
 
@@ -17,20 +18,20 @@ use crate::error::LoginError;
 /// Rules for the standard claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClaimRules {
-    /// `BoundIssuer`; empty: not checked.
+    /// The `BoundIssuer` setting. If empty, the issuer is not checked.
     pub(crate) issuer: String,
-    /// `BoundAudiences`: the token must be for one of them.
+    /// The `BoundAudiences` setting. The token must list at least one of these audiences.
     pub(crate) audiences: Vec<String>,
-    /// Lifetime in seconds of a token without an expiry, from its issue.
+    /// Lifetime of a token with no `exp` claim, in seconds from its issue time.
     pub(crate) expiration_leeway: i64,
-    /// How many seconds before its expiry a token without any other time becomes valid.
+    /// For a token with no `iat` or `nbf` claim, the number of seconds before `exp` at which it becomes valid.
     pub(crate) not_before_leeway: i64,
-    /// Accepted difference between the clocks, in seconds.
+    /// Tolerated clock skew, in seconds.
     pub(crate) clock_skew_leeway: i64,
 }
 
 impl ClaimRules {
-    /// Checks a token whose keys are in the auth method or at its `JWKSURL`.
+    /// Validates the claims of a token that was verified with static keys or keys from `JWKSURL`.
     pub(crate) fn check(&self, claims: &Value, now: UnixMillis) -> Result<(), LoginError> {
         self.check_times(claims, now)?;
         if !self.issuer.is_empty() {
@@ -45,7 +46,8 @@ impl ClaimRules {
         self.check_audience(claims)
     }
 
-    /// Checks a token of an OpenID Connect provider, which must name its expiry and the provider's `issuer`.
+    /// Validates the claims of a token from an OpenID Connect provider. The token must have an `exp` claim, and its
+    /// issuer must equal `issuer`.
     pub(crate) fn check_of_provider(
         &self,
         claims: &Value,
@@ -175,7 +177,7 @@ fn check_issuer(claims: &Value, expected: &str) -> Result<(), LoginError> {
     ))
 }
 
-/// A time claim in seconds since 1970; 0 if it is absent.
+/// Returns a time claim as Unix seconds, or 0 if the claim is absent.
 fn seconds(claims: &Value, name: &str) -> Result<i64, LoginError> {
     let time = time_claim(claims, name);
     let time = time.map_err(|message| LoginError::denied("login.token.malformed", message))?;

@@ -1,8 +1,9 @@
-//! What a verified credential contains, in the form that binding rules use.
+//! The claims of a verified credential, in the form used by binding rules.
 //!
-//! Owns: the mapping of claims to names, and the selectors `value.…`, `list.…` and `serviceaccount.…`.
-//! Never: verifies anything.
-//! Source: Consul docs, "JSON Web Token (JWT) auth method", "Trusted Identity Attributes via Claim Mappings".
+//! Applies claim mappings and implements the `value.…`, `list.…` and `serviceaccount.…` selectors. The credential must
+//! already have been verified.
+//!
+//! See "JSON Web Token (JWT) auth method" and "Trusted Identity Attributes via Claim Mappings" in the Consul docs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +12,11 @@ use weft_catalog::filter::{self, RecordFilterError, Selectable, SelectedValue, S
 
 use crate::error::LoginError;
 
-/// The verified identity of a login, which binding rules are applied to.
+/// The verified identity of a login, against which binding rules are evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginClaims {
     identity: VerifiedIdentity,
-    /// Variables of `${…}` in binding rules.
+    /// Values available for `${…}` interpolation in binding rules.
     variables: BTreeMap<String, String>,
     meta: BTreeMap<String, String>,
 }
@@ -26,7 +27,7 @@ enum VerifiedIdentity {
     Kubernetes(ServiceAccount),
 }
 
-/// Claims of a token under the names that the auth method gives them. Absent claims have no entry.
+/// A token's claims, keyed by the names from the auth method's claim mappings. Absent claims have no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MappedClaims {
     values: BTreeMap<String, String>,
@@ -41,7 +42,8 @@ pub(crate) struct ServiceAccount {
     pub(crate) uid: String,
 }
 
-/// `ClaimMappings` and `ListClaimMappings` of an auth method: claim to name.
+/// An auth method's `ClaimMappings` and `ListClaimMappings`, each of which maps claims to the names used in binding
+/// rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClaimMappings {
     values: BTreeMap<String, String>,
@@ -62,7 +64,7 @@ impl LoginClaims {
         meta: BTreeMap<String, String>,
     ) -> Result<Self, LoginError> {
         let mapped = mappings.apply(claims)?;
-        // A mapped claim that the token lacks is an empty variable.
+        // If the token lacks a mapped claim, the variable is set to an empty string.
         let variables = mappings.values.values().map(|name| {
             let value = mapped.values.get(name).cloned().unwrap_or_default();
             (format!("value.{name}"), value)
@@ -86,8 +88,8 @@ impl LoginClaims {
         }
     }
 
-    /// `Meta` of the request that began a login in the browser, for the description of the token. Empty for other
-    /// logins, whose only request has it.
+    /// Returns the `Meta` from the request that started a browser login, for use in the token's description. Empty for
+    /// other login types, where the caller reads `Meta` directly from the login request.
     #[must_use]
     pub const fn meta(&self) -> &BTreeMap<String, String> {
         &self.meta
@@ -97,7 +99,7 @@ impl LoginClaims {
         self.variables.get(name).map(String::as_str)
     }
 
-    /// Whether a binding rule with this selector applies. An invalid selector never does.
+    /// Returns `true` if this login matches a binding rule's selector. An invalid selector never matches.
     pub(crate) fn matches(&self, selector: &str) -> bool {
         if selector.is_empty() {
             return true;
@@ -117,7 +119,7 @@ impl LoginClaims {
 }
 
 impl IdentityKind {
-    /// Checks a selector of a binding rule.
+    /// Validates a binding rule's selector for this kind of identity.
     pub(crate) fn check_selector(self, selector: &str) -> Result<(), RecordFilterError> {
         if selector.is_empty() {
             return Ok(());
@@ -131,7 +133,7 @@ impl IdentityKind {
 }
 
 impl ClaimMappings {
-    /// Errors: two claims have the same name.
+    /// Creates the mappings. Fails if two claims are mapped to the same name.
     pub(crate) fn new(
         values: BTreeMap<String, String>,
         lists: BTreeMap<String, String>,
@@ -147,13 +149,13 @@ impl ClaimMappings {
         Ok(Self { values, lists })
     }
 
-    /// Names of the variables that binding rules can use.
+    /// Returns the names of the variables available to binding rules.
     pub(crate) fn variables(&self) -> BTreeSet<String> {
         let names = self.values.values();
         names.map(|name| format!("value.{name}")).collect()
     }
 
-    /// Whether the token lacks a mapped claim.
+    /// Returns `true` if any mapped claim is missing from the token.
     pub(crate) fn is_incomplete(&self, claims: &Value) -> bool {
         let mut sources = self.values.keys().chain(self.lists.keys());
         sources.any(|source| find_claim(claims, source).is_none())
@@ -177,12 +179,12 @@ impl ClaimMappings {
     }
 }
 
-/// Finds a claim by JSON pointer (`/groups/0`), by its name, or by a path of names (`realm_access.roles`).
+/// Looks up a claim by JSON pointer (`/groups/0`), by name, or by dotted path (`realm_access.roles`).
 fn find_claim<'c>(claims: &'c Value, source: &str) -> Option<&'c Value> {
     let found = if source.starts_with('/') {
         claims.pointer(source)
     } else {
-        // Names of claims may contain dots, as in `https://example.com/groups`.
+        // Try the literal name first, because claim names may contain dots, as in `https://example.com/groups`.
         claims.get(source).or_else(|| {
             let mut names = source.split('.');
             names.try_fold(claims, |value, name| value.get(name))
@@ -191,7 +193,7 @@ fn find_claim<'c>(claims: &'c Value, source: &str) -> Option<&'c Value> {
     found.filter(|value| !value.is_null())
 }
 
-/// Text of a string, boolean or number; fractions are cut off, as in Consul.
+/// Converts a string, boolean or number claim to a string. Floats are truncated to integers, as in Consul.
 fn claim_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -204,7 +206,8 @@ fn claim_text(value: &Value) -> Option<String> {
     }
 }
 
-/// A single value counts as a list of one, because some providers write it so.
+/// Converts a claim to a list of strings. A scalar is treated as a one-element list, because some providers encode such
+/// lists as scalars.
 fn claim_list(value: &Value) -> Option<Vec<String>> {
     let items = match value {
         Value::Array(items) => items.as_slice(),
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_see_mapped_claims_as_text() {
+    fn selectors_match_mapped_claims_as_strings() {
         let claims = login(&json!({
             "email": "eve@example.com", "groups": ["dev", 7, ""], "https://example.com/admin": true,
             "org": {"id": 42, "team": "pay", "roles": "on-call"}, "secret": "not mapped",
@@ -325,11 +328,11 @@ mod tests {
             ("list.groups contains \"\"", false),
             ("\"on-call\" in list.roles", true),
             ("value.team matches \"^p\"", true),
-            // A claim that the token lacks.
+            // These selectors refer to a claim that is missing from the token.
             ("\"absent\" in value", false),
             ("value.absent is empty", true),
             ("value.absent == \"\"", false),
-            // Not mapped, of another type of auth method, and not a selector.
+            // An unmapped claim, a selector for a different auth method type, and a syntax error never match.
             ("value.secret == \"not mapped\"", false),
             ("not (serviceaccount.name == \"x\")", false),
             ("value.email ==", false),
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_of_another_type_refuses_the_login() {
+    fn login_is_denied_when_claim_has_wrong_type() {
         for claims in [
             json!({"email": ["a", "b"]}),
             json!({"email": {"address": "a"}}),
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn two_claims_cannot_have_one_name() {
+    fn mapping_two_claims_to_same_name_is_rejected() {
         let twice = map(&[("a", "x"), ("b", "x")]);
         let error = ClaimMappings::new(BTreeMap::new(), twice).unwrap_err();
         assert_eq!(

@@ -1,9 +1,9 @@
-//! Why a login, an auth method or a binding rule was refused.
+//! Errors for logins, auth methods and binding rules.
 
-/// A refusal. The message names who can act: the user, an operator, or the login provider.
+/// A login or validation error. The message indicates whether the user, an operator or the login provider needs to act.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
-    /// The login is refused. Another credential may be accepted.
+    /// The login was denied. It may succeed with a different credential.
     #[error("{message}")]
     Denied {
         /// Stable reason id, for `weft explain`.
@@ -27,7 +27,7 @@ pub enum LoginError {
 }
 
 impl LoginError {
-    /// Stable reason id, for `weft explain`.
+    /// Returns the stable reason id used by `weft explain`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

@@ -1,8 +1,9 @@
-//! Logins of Kubernetes service accounts.
+//! Logins with Kubernetes service account tokens.
 //!
-//! Owns: the calls of the Kubernetes API that review a token, and the reading of its response.
-//! Never: verifies a signature; the Kubernetes API does.
-//! Source: Consul docs, "Kubernetes auth method"; Kubernetes API, `TokenReview`.
+//! Submits the token to the Kubernetes `TokenReview` API and interprets the response. The signature is verified by the
+//! API server, not locally.
+//!
+//! See "Kubernetes auth method" in the Consul docs and `TokenReview` in the Kubernetes API reference.
 
 use bytes::Bytes;
 use http::Request;
@@ -17,12 +18,12 @@ use crate::provider::ProviderConnector;
 use crate::settings::KubernetesSettings;
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
-/// The token of this pod. The kubelet replaces it before it expires.
+/// Path of this pod's service account token. The kubelet rotates the token before it expires.
 pub(crate) const OWN_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-/// JSON pointer of the annotation that replaces the name of the service account.
+/// JSON pointer to the annotation that overrides the service account's name.
 const SERVICE_NAME: &str = "/metadata/annotations/consul.hashicorp.com~1service-name";
 
-/// Verifies the token of a service account.
+/// Verifies a service account token through the `TokenReview` API.
 pub(crate) async fn review(
     connector: &ProviderConnector,
     settings: &KubernetesSettings,
@@ -35,7 +36,7 @@ pub(crate) async fn review(
     });
     let review = call(connector, settings, TOKEN_REVIEWS, Some(body)).await?;
     let mut account = reviewed_account(&review)?;
-    // An API server that ignores audiences names none.
+    // Require the response to confirm an audience, because an API server that ignores audiences returns an empty list.
     let confirmed = review
         .pointer("/status/audiences")
         .and_then(Value::as_array);

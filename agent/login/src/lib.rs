@@ -1,9 +1,10 @@
-//! Logins with auth methods: verified credentials of other systems are exchanged for ACL permissions.
+//! Auth method logins, which exchange credentials from external systems for ACL permissions.
 //!
-//! Owns: the settings of the methods `jwt`, `oidc` and `kubernetes`, the keys of their providers, the verification of
-//! credentials, and the binding rules, which turn verified claims into [`LoginGrants`].
-//! Never: creates a token or reads the replicated state; the caller passes the auth method and its rules.
-//! Source: Consul docs, "Auth methods"; RFC 7515, 7517, 7519; OpenID Connect Core 1.0 and Discovery 1.0.
+//! This crate parses the settings of the `jwt`, `oidc` and `kubernetes` auth methods, fetches provider keys, verifies
+//! credentials, and applies binding rules to turn verified claims into [`LoginGrants`]. It does not create tokens or
+//! read the replicated state: the caller passes in the auth method and its rules.
+//!
+//! See "Auth methods" in the Consul docs, RFCs 7515, 7517 and 7519, and OpenID Connect Core 1.0 and Discovery 1.0.
 #![forbid(unsafe_code)]
 
 mod bearer_token;

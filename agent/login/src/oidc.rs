@@ -1,8 +1,9 @@
-//! Logins in the browser with OpenID Connect: the authorization code flow with PKCE.
+//! Browser logins using the OpenID Connect authorization code flow with PKCE.
 //!
-//! Owns: the address that the browser opens, the exchange of the code, and the checks of the ID token.
-//! Never: opens a browser or listens for its return; `weft login` does.
-//! Source: OpenID Connect Core 1.0, §3.1; RFC 6749, §4.1; RFC 7636 (PKCE).
+//! Builds the authorization URL, exchanges the authorization code, and validates the ID token. Opening the browser and
+//! listening for the redirect is left to `weft login`.
+//!
+//! See OpenID Connect Core 1.0 §3.1, RFC 6749 §4.1 and RFC 7636 (PKCE).
 
 mod metadata;
 mod state;
@@ -32,14 +33,14 @@ use crate::provider::{ProviderAddress, is_loopback};
 use crate::settings::{MethodSettings, OidcSettings};
 use crate::verifier::LoginVerifier;
 
-/// Time limit of a login, from the address for the browser to the callback.
+/// Maximum time between issuing the authorization URL and receiving the callback.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// Accepted difference between the clocks of two servers that serve one login.
+/// Tolerated clock skew between the server that starts a login and the server that completes it.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(60);
-/// Maximum length of a provider's error text in our messages.
+/// Maximum number of characters of a provider's error to include in an error message.
 const ERROR_CHARS_MAX: usize = 200;
 
-/// Response of the provider to the exchange of a code.
+/// The provider's response to an authorization code exchange.
 #[derive(Deserialize)]
 struct TokenResponse {
     id_token: Option<String>,
@@ -49,12 +50,14 @@ struct TokenResponse {
 }
 
 impl LoginVerifier {
-    /// Begins a login in the browser. Returns the address that the browser must open.
+    /// Starts a browser login and returns the authorization URL to open.
     ///
-    /// `client_nonce`: a random text that the client sends again with the callback. With at least 16 characters, any
-    /// server can complete the login; otherwise only this one can, until it restarts. `meta` describes the login.
+    /// `client_nonce` is a random string that the client sends again with the callback. If it has at least 16
+    /// characters, any server can complete the login. With a shorter nonce, only this server can complete the login,
+    /// and only until it restarts. `meta` describes the login.
     ///
-    /// Errors: [`LoginError::Denied`] if `redirect_uri` is not allowed, [`LoginError::Provider`].
+    /// Fails with [`LoginError::Denied`] if `redirect_uri` is not allowed, or with [`LoginError::Provider`] if the
+    /// provider's metadata is unavailable.
     pub async fn oidc_auth_url(
         &self,
         method: &v1::AclAuthMethod,
@@ -112,9 +115,10 @@ impl LoginVerifier {
         ))
     }
 
-    /// Completes a login in the browser with the `state` and the `code` that the provider has sent there.
+    /// Completes a browser login using the `state` and `code` from the provider's redirect.
     ///
-    /// Errors: [`LoginError::Denied`] if the user must begin again, [`LoginError::Provider`].
+    /// Fails with [`LoginError::Denied`] if the user must restart the login, or with [`LoginError::Provider`] if a
+    /// request to the provider fails.
     pub async fn oidc_callback(
         &self,
         method: &v1::AclAuthMethod,
@@ -171,7 +175,7 @@ impl LoginVerifier {
             .method("POST")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         match &settings.client_secret {
-            // A public client only identifies itself (RFC 6749 §4.1.3).
+            // A public client sends its id but no secret (RFC 6749 §4.1.3).
             None => fields.push(("client_id", id)),
             Some(secret) if metadata.wants_secret_in_form() => {
                 fields.extend([
@@ -216,8 +220,8 @@ impl LoginVerifier {
         Ok(claims)
     }
 
-    /// Adds claims that the provider has only at its `userinfo` endpoint. A failure is logged: the binding rules decide
-    /// with the claims that are known.
+    /// Adds claims that are available only from the provider's `userinfo` endpoint. On failure, logs a warning and
+    /// leaves `claims` unchanged, so binding rules are evaluated without the extra claims.
     async fn add_user_info(
         &self,
         settings: &OidcSettings,
@@ -229,7 +233,7 @@ impl LoginVerifier {
             return;
         };
         match self.user_info(settings, url, token).await {
-            // OpenID Connect Core §5.3.2: the response may be about this user only.
+            // Use the response only if its `sub` matches the ID token (OpenID Connect Core §5.3.2).
             Ok(info) if info.get("sub") == claims.get("sub") => add_missing(claims, info),
             Ok(_) => {
                 tracing::warn!(provider.url = %url, "ignored information about a different user than the user who is logging in");
@@ -294,7 +298,7 @@ fn read_tokens(
     endpoint: &ProviderAddress,
     response: &Response<Bytes>,
 ) -> Result<TokenResponse, LoginError> {
-    // Refusals have a body of the same form, whatever their status is (RFC 6749 §5.2).
+    // Parse the body regardless of the status code, because error responses are also JSON (RFC 6749 §5.2).
     let tokens: Option<TokenResponse> = serde_json::from_slice(response.body()).ok();
     let error = tokens.as_ref().and_then(|tokens| tokens.error.as_deref());
     let description = tokens
@@ -337,7 +341,7 @@ fn begin_again(why: &str) -> LoginError {
     LoginError::denied("login.oidc", message)
 }
 
-/// Whether the address is in the list. The port of loopback addresses does not count (RFC 8252 §7.3).
+/// Returns `true` if `uri` is an allowed redirect URI. The port is ignored for loopback addresses (RFC 8252 §7.3).
 fn is_allowed_redirect(uri: &str, allowed: &[String]) -> bool {
     let portless = without_loopback_port(uri);
     allowed.iter().any(|allowed| {
@@ -345,7 +349,7 @@ fn is_allowed_redirect(uri: &str, allowed: &[String]) -> bool {
     })
 }
 
-/// Scheme, host and path of a loopback address; `None` for others.
+/// Returns the scheme, host and path of a loopback URI, or `None` if `uri` is not a loopback URI.
 fn without_loopback_port(uri: &str) -> Option<(String, String, String)> {
     if uri.contains(['#', '@']) {
         return None;
@@ -365,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_go_to_listed_addresses_with_any_port_on_loopback() {
+    fn redirect_uri_must_match_allowlist_ignoring_loopback_port() {
         let allowed = [
             "http://localhost:8550/oidc/callback".to_owned(),
             "https://consul.example/ui/oidc/callback".to_owned(),

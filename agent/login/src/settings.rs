@@ -1,8 +1,9 @@
-//! Settings of auth methods: Consul's `Config` object as validated types.
+//! Parses an auth method's Consul-style `Config` object into validated types.
 //!
-//! Owns: which settings each type of auth method has, their defaults, and which exclude each other.
-//! Never: calls a provider. An auth method can be created while its provider is away.
-//! Source: Consul docs, "Auth methods": the configuration references of `jwt`, `oidc` and `kubernetes`.
+//! Defines the settings of each auth method type, their defaults, and which settings are mutually exclusive. Parsing
+//! never contacts the provider, so an auth method can be created while its provider is down.
+//!
+//! See the `jwt`, `oidc` and `kubernetes` configuration references under "Auth methods" in the Consul docs.
 
 mod reader;
 
@@ -19,69 +20,70 @@ use crate::error::LoginError;
 use crate::provider::ProviderAddress;
 use reader::SettingsReader;
 
-/// Types that weft supports, as in Consul's error text.
+/// The supported auth method types, formatted as in Consul's error message.
 const METHOD_TYPES: &str = "[jwt kubernetes oidc]";
-/// Default of `ExpirationLeeway` and `NotBeforeLeeway`, in seconds.
+/// Default for `ExpirationLeeway` and `NotBeforeLeeway`, in seconds.
 const TIME_LEEWAY_DEFAULT: i64 = 150;
-/// Default of `ClockSkewLeeway`, in seconds.
+/// Default for `ClockSkewLeeway`, in seconds.
 const CLOCK_SKEW_DEFAULT: i64 = 60;
 
-/// Settings by type of auth method.
+/// Validated settings of an auth method, with one variant per type.
 pub(crate) enum MethodSettings {
     Jwt(JwtSettings),
     Oidc(OidcSettings),
     Kubernetes(KubernetesSettings),
 }
 
-/// Settings that all methods with tokens have.
+/// Settings shared by the `jwt` and `oidc` auth methods.
 pub(crate) struct TokenSettings {
-    /// `JWTSupportedAlgs`; empty: all algorithms with a public key.
+    /// The `JWTSupportedAlgs` setting. If empty, all supported public-key algorithms are accepted.
     pub(crate) algorithms: Vec<SignatureAlgorithm>,
     pub(crate) rules: ClaimRules,
     pub(crate) mappings: ClaimMappings,
 }
 
-/// An auth method of type `jwt`.
+/// Settings of a `jwt` auth method.
 pub(crate) struct JwtSettings {
     pub(crate) keys: KeySource,
     pub(crate) token: TokenSettings,
 }
 
-/// Where the keys of an issuer are.
+/// Source of the issuer's public keys.
 pub(crate) enum KeySource {
-    /// `JWTValidationPubKeys`.
+    /// Static keys from `JWTValidationPubKeys`.
     Settings(KeySet),
-    /// `JWKSURL`.
+    /// Keys fetched from `JWKSURL`.
     KeySetUrl(ProviderAddress),
-    /// `OIDCDiscoveryURL`.
+    /// Keys located through `OIDCDiscoveryURL`.
     Discovery(ProviderAddress),
 }
 
-/// An auth method of type `oidc`: logins in the browser.
+/// Settings of an `oidc` auth method, which is used for browser logins.
 pub(crate) struct OidcSettings {
     pub(crate) discovery: ProviderAddress,
     pub(crate) client_id: String,
-    /// `None`: a public client, whose codes are protected by PKCE alone (RFC 6749 §2.1).
+    /// `None` for a public client (RFC 6749 §2.1), which relies on PKCE alone to protect authorization codes.
     pub(crate) client_secret: Option<Secret<String>>,
     pub(crate) scopes: Vec<String>,
     pub(crate) redirect_uris: Vec<String>,
     pub(crate) acr_values: Vec<String>,
-    /// `VerboseOIDCLogging`: logs the claims of each login at the level debug.
+    /// The `VerboseOIDCLogging` setting. If true, the claims of each login are logged at debug level.
     pub(crate) logs_claims: bool,
     pub(crate) token: TokenSettings,
 }
 
-/// An auth method of type `kubernetes`.
+/// Settings of a `kubernetes` auth method.
 pub(crate) struct KubernetesSettings {
     pub(crate) api: ProviderAddress,
-    /// `None`: the token of this server's pod.
+    /// Token used to call the Kubernetes API. If `None`, the service account token of this server's pod is used.
     pub(crate) service_account_jwt: Option<Secret<String>>,
-    /// Empty: that of the Kubernetes API.
+    /// Accepted token audiences. If empty, the Kubernetes API server's audience is used.
     pub(crate) audiences: Vec<String>,
 }
 
 impl MethodSettings {
-    /// Errors: [`LoginError::Invalid`] with the wrong setting.
+    /// Parses and validates an auth method's settings. Fails with a [`LoginError::Invalid`] that identifies the invalid
+    /// setting.
     pub(crate) fn parse(method: &v1::AclAuthMethod) -> Result<Self, LoginError> {
         match method.r#type.as_str() {
             "jwt" => jwt(&SettingsReader::open(method)?).map(Self::Jwt),
@@ -104,7 +106,7 @@ impl MethodSettings {
         }
     }
 
-    /// Names of the variables that binding rules can use.
+    /// Returns the names of the variables available to binding rules.
     pub(crate) fn variables(&self) -> BTreeSet<String> {
         match self {
             Self::Jwt(settings) => settings.token.mappings.variables(),
@@ -117,7 +119,7 @@ impl MethodSettings {
     }
 }
 
-/// The `Config` object with the names of settings as Consul documents them, and without those that are `null`.
+/// Returns the `Config` object as JSON, with keys capitalized as in Consul's documentation and `null` values removed.
 pub(crate) fn canonical_config(method: &v1::AclAuthMethod) -> Result<String, LoginError> {
     SettingsReader::open(method).map(|reader| reader.to_json())
 }
@@ -147,7 +149,7 @@ fn oidc(reader: &SettingsReader<'_>) -> Result<OidcSettings, LoginError> {
     if redirect_uris.is_empty() {
         return Err(reader.missing("AllowedRedirectURIs"));
     }
-    // PKCE is always used.
+    // The flag is validated but otherwise ignored, because PKCE is always used.
     reader.flag("OIDCClientUsePKCE")?;
     Ok(OidcSettings {
         discovery,
@@ -176,7 +178,7 @@ fn kubernetes(reader: &SettingsReader<'_>) -> Result<KubernetesSettings, LoginEr
     let service_account_jwt = Some(reader.text("ServiceAccountJWT")?)
         .filter(|token| !token.is_empty())
         .map(Secret::new);
-    // As kubectl does with an address without a scheme.
+    // Default to HTTPS if the address has no scheme, as kubectl does.
     if !host.contains("://") {
         host.insert_str(0, "https://");
     }
@@ -231,7 +233,7 @@ fn token(reader: &SettingsReader<'_>) -> Result<TokenSettings, LoginError> {
     })
 }
 
-/// The address in the setting `url`, verified with the certificates in `ca_certificates`.
+/// Builds a provider address from the settings named by `url` and `ca_certificates`. Returns `None` if both are unset.
 fn address(
     reader: &SettingsReader<'_>,
     url: &str,

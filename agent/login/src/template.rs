@@ -1,13 +1,13 @@
-//! Texts with variables, such as `team-${value.team}`.
+//! Expands string templates such as `team-${value.team}`.
 //!
-//! Owns: their syntax. Never: knows which variables there are.
+//! The caller supplies the variables.
 
-/// Returns the value of a variable; `None` if it does not exist.
+/// Callback that returns the value of a variable, or `None` if the variable does not exist.
 pub(crate) type VariableLookup<'f> = &'f dyn Fn(&str) -> Option<String>;
 
-/// Replaces each `${variable}` by its value.
+/// Replaces each `${variable}` with its value.
 ///
-/// Errors: the text is malformed, or names an unknown variable.
+/// Fails if the template is malformed or refers to an unknown variable.
 pub(crate) fn render(template: &str, variable: VariableLookup<'_>) -> Result<String, String> {
     let mut text = String::new();
     let mut rest = template;

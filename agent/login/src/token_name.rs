@@ -1,7 +1,8 @@
-//! `TokenNameFormat` of an auth method: names for the tokens of its logins.
+//! Expands an auth method's `TokenNameFormat` into a name for the ACL token created by a login.
 //!
-//! Owns: its variables. Never: stores a name; tokens have none of their own, so it begins their description.
-//! Source: Nomad HTTP API, "ACL Auth Methods", which has the same setting.
+//! Tokens have no name field, so the name is used as the start of the token's description.
+//!
+//! See "ACL Auth Methods" in the Nomad HTTP API docs, which describes the same setting.
 
 use weft_proto::v1;
 
@@ -10,11 +11,11 @@ use crate::error::LoginError;
 use crate::settings::MethodSettings;
 use crate::template::render;
 
-/// Maximum length of a name.
+/// Maximum length of a token name, in characters.
 const NAME_CHARS_MAX: usize = 256;
 
-/// The name of the token of a login; `None` if the method has no format, or if its claims have changed since the format
-/// was checked.
+/// Returns the name for the token created by a login. Returns `None` if the method has no `TokenNameFormat`, or if the
+/// format uses a variable that is no longer mapped.
 #[must_use]
 pub fn token_name(method: &v1::AclAuthMethod, claims: &LoginClaims) -> Option<String> {
     if method.token_name_format.is_empty() {
@@ -29,9 +30,9 @@ pub fn token_name(method: &v1::AclAuthMethod, claims: &LoginClaims) -> Option<St
     Some(name.take(NAME_CHARS_MAX).collect())
 }
 
-/// Checks the format of `method`.
+/// Validates the `TokenNameFormat` of `method`.
 ///
-/// Errors: [`LoginError::Invalid`].
+/// Fails with [`LoginError::Invalid`].
 pub(crate) fn check_token_name_format(
     method: &v1::AclAuthMethod,
     settings: &MethodSettings,
@@ -64,7 +65,7 @@ mod tests {
     use crate::claims::ClaimMappings;
 
     #[test]
-    fn a_name_has_the_values_of_the_login() {
+    fn token_name_interpolates_method_and_claim_variables() {
         let names = [("team".to_owned(), "team".to_owned())];
         let mappings = ClaimMappings::new(names.into(), BTreeMap::new()).unwrap();
         let claims = json!({"team": "Pay\n"});

@@ -1,7 +1,7 @@
-//! [`LoginVerifier`]: verifies credentials with the settings of an auth method.
+//! [`LoginVerifier`] verifies credentials according to the settings of an auth method.
 //!
-//! Owns: the caches of the providers' documents, and which steps each type of auth method has.
-//! Never: keeps anything about a user between two requests.
+//! It implements the verification steps for each auth method type and caches provider documents. No per-user state is
+//! kept between requests.
 
 use std::sync::Arc;
 
@@ -21,18 +21,18 @@ use crate::provider::{HTTPS_RULE, ProviderAddress, ProviderCache, ProviderConnec
 use crate::settings::{JwtSettings, KeySource, MethodSettings, canonical_config};
 use crate::token_name::check_token_name_format;
 
-/// Verifies logins. Clones share the cached keys of the providers.
+/// Verifies logins. Clones share the cache of provider keys.
 #[derive(Clone)]
 pub struct LoginVerifier {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) providers: Arc<LoginProviders>,
-    /// Protects logins in the browser whose client has no secret of its own.
+    /// Secret used to sign the state of a browser login if the client's nonce is missing or too short.
     pub(crate) state_secret: Arc<Secret<String>>,
-    /// `allow_open_http`: a `JWKSURL` of another machine may be without TLS.
+    /// The `allow_open_http` setting. If true, a `JWKSURL` may use plain HTTP for non-loopback hosts.
     allows_open_http: bool,
 }
 
-/// Access to all providers, with their cached documents.
+/// The connector and document caches shared by all login providers.
 pub(crate) struct LoginProviders {
     pub(crate) connector: ProviderConnector,
     key_sets: ProviderCache<KeySet>,
@@ -40,13 +40,13 @@ pub(crate) struct LoginProviders {
 }
 
 impl LoginVerifier {
-    /// Calls providers over the network.
+    /// Creates a verifier that contacts providers over the network.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self::with_client(clock, Arc::new(HttpProviderClient(AddressPolicy::Logins)))
     }
 
-    /// Like [`Self::new`], and fetches the keys at a `JWKSURL` without TLS, too, as Nomad offers them by default.
+    /// Like [`Self::new`], but also allows a plain HTTP `JWKSURL`, which is how Nomad serves its keys by default.
     #[must_use]
     pub fn with_open_http(clock: Arc<dyn Clock>) -> Self {
         Self {
@@ -70,7 +70,7 @@ impl LoginVerifier {
         }
     }
 
-    /// Calls providers through `client`.
+    /// Creates a verifier that contacts providers through `client`.
     #[must_use]
     pub fn with_client(clock: Arc<dyn Clock>, client: Arc<dyn ProviderClient>) -> Self {
         let connector = ProviderConnector::new(client);
@@ -83,7 +83,7 @@ impl LoginVerifier {
             ),
             connector,
         };
-        // Two random UUIDs have 244 random bits.
+        // Two random UUIDs provide 244 bits of entropy.
         let secret = [ids::new_uuid(), ids::new_uuid()].concat();
         Self {
             clock,
@@ -93,10 +93,10 @@ impl LoginVerifier {
         }
     }
 
-    /// Checks the type and the settings of an auth method, and returns the settings as canonical JSON. Does not call
-    /// the provider, which may be away at the moment.
+    /// Validates an auth method's type and settings, and returns the settings as canonical JSON. Does not contact the
+    /// provider, which may be temporarily unavailable.
     ///
-    /// Errors: [`LoginError::Invalid`] with the wrong setting.
+    /// Fails with a [`LoginError::Invalid`] that identifies the invalid setting.
     pub fn check_method(&self, method: &v1::AclAuthMethod) -> Result<String, LoginError> {
         let settings = MethodSettings::parse(method)?;
         if let MethodSettings::Jwt(settings) = &settings {
@@ -108,8 +108,8 @@ impl LoginVerifier {
 
     /// Verifies a bearer token for an auth method of type `jwt` or `kubernetes`.
     ///
-    /// Errors: [`LoginError::Denied`] if the token is refused, [`LoginError::Provider`] if its issuer cannot be
-    /// reached.
+    /// Fails with [`LoginError::Denied`] if the token is rejected, or with [`LoginError::Provider`] if its issuer is
+    /// unreachable.
     pub async fn verify(
         &self,
         method: &v1::AclAuthMethod,
@@ -162,7 +162,7 @@ impl LoginVerifier {
 }
 
 impl LoginProviders {
-    /// Metadata of the OpenID Connect provider whose issuer is `discovery`.
+    /// Returns the metadata of the OpenID Connect provider at the issuer URL `discovery`.
     pub(crate) async fn metadata(
         &self,
         discovery: &ProviderAddress,
@@ -178,7 +178,7 @@ impl LoginProviders {
         Ok(metadata)
     }
 
-    /// Returns the claims of a token that a key at the address `key_set` has signed.
+    /// Verifies the token's signature with the keys published at `key_set`, and returns its claims.
     pub(crate) async fn verify_signature(
         &self,
         token: &SignedToken<'_>,
@@ -188,7 +188,7 @@ impl LoginProviders {
         if let Some(claims) = token.verify(&known) {
             return Ok(claims);
         }
-        // The provider may have new keys.
+        // Refetch the key set, because the provider may have rotated its keys.
         let newest = self.key_sets.get(key_set, Some(&known)).await?;
         token.verify(&newest).ok_or_else(|| unverified(token))
     }

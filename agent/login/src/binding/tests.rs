@@ -26,7 +26,7 @@ fn templated(template: &str, variables: &[(&str, &str)]) -> v1::AclBindingRule {
     }
 }
 
-/// A login of the team `pay` with the service `Web-1`.
+/// Returns the claims for a login with team `pay` and service `Web-1`.
 fn login() -> LoginClaims {
     let names = ["team", "service", "node"].map(|name| (name.to_owned(), name.to_owned()));
     let mappings = ClaimMappings::new(names.into(), BTreeMap::new()).unwrap();
@@ -40,7 +40,7 @@ fn grants(rules: Vec<v1::AclBindingRule>) -> Result<LoginGrants, LoginError> {
 }
 
 #[test]
-fn every_matching_rule_adds_its_grant_once() {
+fn grants_from_matching_rules_are_merged_without_duplicates() {
     let granted = grants(vec![
         rule("role", "team-${value.team}", "value.team == pay"),
         rule("role", "team-${ value.team }", ""),
@@ -67,11 +67,11 @@ fn every_matching_rule_adds_its_grant_once() {
 }
 
 #[test]
-fn a_login_that_no_rule_matches_receives_nothing() {
+fn login_without_matching_rule_is_granted_nothing() {
     assert!(grants(Vec::new()).unwrap().is_empty());
     let others = vec![rule("role", "admins", "value.team == ops")];
     assert!(grants(others).unwrap().is_empty());
-    // A rule that became invalid grants nothing either.
+    // A rule with an invalid selector also grants nothing.
     assert!(
         grants(vec![rule("role", "admins", "value.team ==")])
             .unwrap()
@@ -80,9 +80,9 @@ fn a_login_that_no_rule_matches_receives_nothing() {
 }
 
 #[test]
-fn a_rule_that_computes_an_invalid_name_refuses_the_login() {
+fn login_is_denied_when_rule_produces_invalid_name() {
     for broken in [
-        // The token has no claim `node`, so the name is empty.
+        // The token has no `node` claim, so the name is empty.
         rule("node", "${value.node}", ""),
         rule("service", "${value.service}-", ""),
         rule("role", "${value.unknown}", ""),
@@ -95,7 +95,7 @@ fn a_rule_that_computes_an_invalid_name_refuses_the_login() {
 }
 
 #[test]
-fn rules_are_checked_before_they_are_stored() {
+fn validation_rejects_malformed_binding_rules() {
     for (rule, expected) in [
         (
             rule("role", "team-${value.team}", "\"a\" in list.groups"),
@@ -153,7 +153,7 @@ fn rules_are_checked_before_they_are_stored() {
 }
 
 #[test]
-fn the_auth_method_limits_selectors_and_variables() {
+fn selectors_and_variables_are_validated_against_auth_method() {
     let config = json!({
         "JWKSURL": "https://login.example/keys", "ClaimMappings": {"team": "team"},
     });

@@ -1,12 +1,12 @@
-//! Metadata of an OpenID Connect provider.
+//! OpenID Connect provider metadata: the provider's endpoints and supported client authentication methods.
 //!
-//! Owns: its endpoints, and how the client proves itself there.
-//! Never: decides whether an endpoint is allowed; [`crate::provider::ProviderAddress`] does.
-//! Source: OpenID Connect Discovery 1.0, §3.
+//! Endpoint URLs are validated by [`crate::provider::ProviderAddress`].
+//!
+//! See OpenID Connect Discovery 1.0 §3.
 
 use serde::Deserialize;
 
-/// The fields that logins need.
+/// The subset of the provider's metadata that is needed for logins.
 #[derive(Debug, Deserialize)]
 pub(crate) struct ProviderMetadata {
     pub(crate) issuer: String,
@@ -24,8 +24,8 @@ impl ProviderMetadata {
         })
     }
 
-    /// Whether the client's secret belongs in the form, because the provider does not accept it in a header. Without
-    /// the list of methods, it must accept the header.
+    /// Returns `true` if the client secret must be sent in the form body because the provider does not support HTTP
+    /// Basic authentication. A provider that lists no methods is required to support Basic.
     pub(super) fn wants_secret_in_form(&self) -> bool {
         let methods = self.token_endpoint_auth_methods_supported.as_ref();
         methods.is_some_and(|methods| {

@@ -1,8 +1,9 @@
-//! The `state` parameter of a login in the browser.
+//! The `state` parameter of a browser login.
 //!
-//! Owns: what a server must know at the callback. It travels with the browser, so that any server can complete the
-//! login and none has to store it. A key that the provider and the browser do not know protects it.
-//! Never: contains a secret. The PKCE verifier and the nonce are derived from the state by that key.
+//! The state carries everything a server needs to handle the callback, so servers store nothing and any server can
+//! complete the login. It is authenticated with an HMAC key that is unknown to both the provider and the browser.
+//!
+//! The state contains no secrets. The PKCE verifier and the nonce are derived from it using the HMAC key.
 
 use std::collections::BTreeMap;
 
@@ -14,41 +15,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LoginError;
 
-/// Length from which a client nonce is secret enough by itself.
+/// Minimum length at which a client nonce is strong enough to be used as the HMAC key on its own.
 const CLIENT_NONCE_CHARS_MIN: usize = 16;
-/// Maximum length of the state in the URL: providers and browsers limit the whole URL.
+/// Maximum length of the encoded state. Providers and browsers limit the length of the URL that carries it.
 const STATE_CHARS_MAX: usize = 2_048;
 
-/// A login that has begun.
+/// A browser login in progress.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct BrowserLogin {
     #[serde(rename = "r")]
     pub(super) redirect_uri: String,
-    /// Unix time in milliseconds.
+    /// Time at which the login started, in Unix milliseconds.
     #[serde(rename = "t")]
     pub(super) began_millis: u64,
     #[serde(rename = "m")]
     pub(super) meta: BTreeMap<String, String>,
 }
 
-/// Parameters of a login that follow from its state.
+/// The signed `state` of a login, and the parameters derived from it.
 pub(super) struct SealedLogin {
     pub(super) state: String,
-    /// Must be in the ID token.
+    /// Nonce that the ID token must contain.
     pub(super) nonce: String,
-    /// PKCE: proves to the provider that the exchange of the code comes from us.
+    /// PKCE code verifier, which proves to the provider that the code exchange comes from the client that started the
+    /// login.
     pub(super) code_verifier: String,
     pub(super) code_challenge: String,
 }
 
-/// Derives the parameters of logins with one auth method and client nonce.
+/// HMAC key that signs the login state and derives its parameters. Specific to one auth method and client nonce.
 pub(super) struct BrowserLoginKey {
     key: hmac::Key,
     method: String,
 }
 
 impl BrowserLoginKey {
-    /// `server_secret` replaces a client nonce that is absent or short. Other servers do not know it.
+    /// Creates the key. If the client nonce is missing or short, it is combined with `server_secret`, which is known
+    /// only to this server.
     pub(super) fn new(method: &str, client_nonce: &str, server_secret: &str) -> Self {
         let key = if client_nonce.len() >= CLIENT_NONCE_CHARS_MIN {
             client_nonce.to_owned()
@@ -61,7 +64,7 @@ impl BrowserLoginKey {
         }
     }
 
-    /// Errors: `meta` is too long for a URL.
+    /// Encodes and signs `login`. Fails if `meta` makes the state too long for a URL.
     pub(super) fn seal(&self, login: &BrowserLogin) -> Result<SealedLogin, LoginError> {
         let json = serde_json::to_vec(login).unwrap_or_default();
         let login = URL_SAFE_NO_PAD.encode(json);
@@ -74,7 +77,7 @@ impl BrowserLoginKey {
         Ok(self.derive(&login))
     }
 
-    /// Returns the login that this key has sealed; `None` if the state is from another key or was changed.
+    /// Verifies and decodes `state`. Returns `None` if it was signed with a different key or has been modified.
     pub(super) fn open(&self, state: &str) -> Option<(BrowserLogin, SealedLogin)> {
         let (login, tag) = state.split_once('.')?;
         let tag = URL_SAFE_NO_PAD.decode(tag).ok()?;
@@ -121,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_client_and_auth_method_can_continue_a_login() {
+    fn state_is_bound_to_client_nonce_and_auth_method() {
         let state = key("okta", NONCE, "server 1").seal(&login()).unwrap().state;
-        // Any server can, because the client's nonce is long.
+        // A different server can verify the state, because the client nonce is long enough.
         let (opened, _) = key("okta", NONCE, "server 2").open(&state).unwrap();
         assert_eq!(opened, login());
         let other = NONCE.replace('3', "4");
@@ -134,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_long_nonce_only_the_same_server_can_continue_a_login() {
+    fn state_is_bound_to_server_when_client_nonce_is_short() {
         for nonce in ["", "short"] {
             let state = key("okta", nonce, "server 1").seal(&login()).unwrap().state;
             assert!(key("okta", nonce, "server 1").open(&state).is_some());
@@ -143,17 +146,17 @@ mod tests {
     }
 
     #[test]
-    fn derived_parameters_differ_and_have_the_form_of_pkce() {
+    fn nonce_and_code_verifier_are_distinct_and_not_leaked_in_state() {
         let sealed = key("okta", NONCE, "").seal(&login()).unwrap();
         assert!(!sealed.state.contains(&sealed.nonce));
         assert!(!sealed.state.contains(&sealed.code_verifier));
         assert_ne!(sealed.nonce, sealed.code_verifier);
-        // RFC 7636 §4.1: 43 to 128 characters.
+        // RFC 7636 §4.1 requires a code verifier of 43 to 128 characters.
         assert_eq!(sealed.code_verifier.len(), 43);
     }
 
     #[test]
-    fn meta_that_does_not_fit_into_a_url_is_refused() {
+    fn meta_too_long_for_url_is_rejected() {
         let mut login = login();
         login
             .meta

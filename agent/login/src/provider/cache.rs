@@ -1,7 +1,7 @@
-//! Documents of providers: key sets and OpenID Connect metadata.
+//! Cache for documents fetched from login providers, namely key sets and OpenID Connect metadata.
 //!
-//! Owns: how long a document is used, how often a provider is called, and what happens while it does not respond.
-//! Never: knows what a document contains.
+//! Handles expiry, rate-limits fetches, and serves stale documents while a provider is unavailable. The cache is
+//! generic over the document type.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,24 +16,25 @@ use weft_proto::clock::Clock;
 use super::{ProviderAddress, ProviderConnector};
 use crate::error::LoginError;
 
-/// How long a document is used before it is fetched again, if the provider names no time.
+/// Cache TTL used if the provider's response has no `max-age`.
 const FRESH_DEFAULT: Duration = Duration::from_secs(10 * 60);
-/// Least time that a document is used, whatever the provider's headers are.
+/// Minimum cache TTL, regardless of the provider's response headers.
 const FRESH_MIN: Duration = Duration::from_secs(60);
-/// Longest time that a document is used. A key that the provider withdraws is accepted for this long at most.
+/// Maximum cache TTL. This bounds how long a key is still accepted after a reachable provider has removed it.
 const FRESH_MAX: Duration = Duration::from_secs(60 * 60);
-/// How long a document stays in use after that, while the provider does not respond.
+/// How long an expired document may still be used while the provider is unavailable.
 const STALE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Pause after a failed fetch, during which logins use the known document without waiting for the provider.
+/// Backoff after a failed fetch. During this time, logins use the cached document without contacting the provider.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// Fetches of one document that may follow each other directly, so that new keys work at once.
+/// Burst size of the per-document fetch rate limit. Allowing a burst lets newly rotated keys work immediately.
 const FETCHES_AT_ONCE: u32 = 4;
-/// Time between further fetches. Invalid tokens cannot cause more of them.
+/// Minimum interval between fetches once the burst is used up. This prevents invalid tokens from flooding the provider
+/// with requests.
 const FETCH_INTERVAL: Duration = Duration::from_secs(15);
-/// Maximum number of documents. Beyond it, the least recently used one is dropped.
+/// Maximum number of cached documents. When the cache is full, the least recently used document is evicted.
 const DOCUMENTS_MAX: usize = 256;
 
-/// Fetches and keeps documents of one type, by address.
+/// Fetches and caches documents of one type, keyed by address.
 pub(crate) struct ProviderCache<T> {
     connector: ProviderConnector,
     clock: Arc<dyn Clock>,
@@ -49,7 +50,7 @@ struct CacheEntry<T> {
 
 struct CacheEntryState<T> {
     known: Option<KnownDocument<T>>,
-    /// Error of the last fetch; `None` if it succeeded.
+    /// Error from the last fetch, or `None` if it succeeded.
     failure: Option<LoginError>,
     /// Number of completed fetches.
     attempts: u64,
@@ -79,10 +80,10 @@ impl<T> ProviderCache<T> {
 
     /// Returns the document at `address`, from the cache if possible.
     ///
-    /// `rejected`: a document of this cache that lacks what the caller needs. A newer one is fetched if the limit
-    /// allows; otherwise the same one is returned.
+    /// `rejected` is a previously returned document that the caller found insufficient, for example because a key is
+    /// missing. It is refetched if the rate limit allows, and returned again otherwise.
     ///
-    /// Errors: [`LoginError::Provider`] if the provider does not respond and no usable document is known.
+    /// Fails with [`LoginError::Provider`] if the provider is unavailable and no usable document is cached.
     pub(crate) async fn get(
         &self,
         address: &ProviderAddress,
@@ -99,7 +100,7 @@ impl<T> ProviderCache<T> {
         let _fetching = entry.fetching.lock().await;
         let may_fetch = {
             let mut state = entry.state.lock();
-            // If another login has completed a fetch since, its result counts for this one too.
+            // If a concurrent login completed a fetch while this one waited for the lock, reuse that result.
             state.attempts == attempts && state.limit.take(self.clock.monotonic())
         };
         if may_fetch {
@@ -188,7 +189,8 @@ impl<T> CacheEntryState<T> {
     fn best_known(&self, now: Duration, rejected: Option<&Arc<T>>) -> Result<Arc<T>, LoginError> {
         let known = self.known.as_ref().filter(|known| now < known.usable_until);
         match (known, &self.failure) {
-            // While the provider does not respond, a rejected document may be outdated: that is the provider's failure.
+            // If the refetch failed, a document that the caller rejected may be stale, so return the provider's error
+            // instead of that document.
             (Some(known), failure) if failure.is_none() || !is_same(&known.document, rejected) => {
                 Ok(Arc::clone(&known.document))
             }
@@ -207,7 +209,8 @@ fn is_same<T>(document: &Arc<T>, rejected: Option<&Arc<T>>) -> bool {
     rejected.is_some_and(|rejected| Arc::ptr_eq(document, rejected))
 }
 
-/// How long a response may be used: `max-age` of its `Cache-Control` header, within the bounds (RFC 9111 §5.2.2).
+/// Returns the cache TTL for a response: the `max-age` from its `Cache-Control` header (RFC 9111 §5.2.2), clamped to
+/// the allowed range.
 fn fresh_for(headers: &HeaderMap) -> Duration {
     let values = headers.get_all(CACHE_CONTROL).iter();
     let directives: Vec<String> = values
@@ -228,10 +231,10 @@ fn fresh_for(headers: &HeaderMap) -> Duration {
     })
 }
 
-/// Allows [`FETCHES_AT_ONCE`] fetches, and then one in each [`FETCH_INTERVAL`].
+/// Rate limiter that allows a burst of [`FETCHES_AT_ONCE`] fetches, then one fetch per [`FETCH_INTERVAL`].
 #[derive(Default)]
 struct FetchLimit {
-    /// Time at which the allowance is complete again.
+    /// Time at which the full burst is available again.
     full_at: Duration,
 }
 
@@ -251,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caching_headers_count_within_bounds() {
+    fn ttl_from_cache_control_header_is_clamped() {
         for (header, seconds) in [
             ("public, max-age=1800", 1_800),
             ("Max-Age=\"1800\"", 1_800),
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn fetches_are_limited_to_a_few_at_once_and_then_one_in_15_seconds() {
+    fn fetch_limit_allows_burst_then_one_fetch_per_15_seconds() {
         let mut limit = FetchLimit::default();
         let now = Duration::from_secs(1_000);
         assert!((0..4).all(|_| limit.take(now)));

@@ -1,7 +1,7 @@
-//! Calls to login providers: identity providers and the Kubernetes API.
+//! HTTP requests to login providers, which are identity providers and the Kubernetes API.
 //!
-//! Owns: which addresses are allowed, the time limit of a call, and errors that name the provider.
-//! Never: follows redirects or interprets a response.
+//! Validates provider addresses, enforces a request timeout, and builds errors that identify the provider. Redirects
+//! are not followed, and callers interpret the responses.
 
 mod cache;
 
@@ -20,12 +20,12 @@ pub(crate) use cache::ProviderCache;
 
 use crate::error::LoginError;
 
-/// Time limit of one call, from the connection to the end of the response.
+/// Timeout for a request, from connecting until the response has been fully read.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const HTTPS_RULE: &str =
     "must begin with https:// (http:// only for loopback addresses)";
 
-/// Address of a provider, with the CA certificates that verify it.
+/// A provider's URL and the CA certificates used to verify its TLS certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProviderAddress {
     url: String,
@@ -33,7 +33,8 @@ pub(crate) struct ProviderAddress {
 }
 
 impl ProviderAddress {
-    /// Errors: why this address or these certificates cannot be used.
+    /// Creates an address. Fails if the URL or the certificates are invalid, or if the URL uses plain HTTP for a
+    /// non-loopback host.
     pub(crate) fn new(url: &str, ca_certificates: &str) -> Result<Self, String> {
         let address = Self::of_key_set(url, ca_certificates)?;
         if address.is_protected() {
@@ -43,13 +44,14 @@ impl ProviderAddress {
         }
     }
 
-    /// Whether a response is safe from being read or changed on the network.
+    /// Returns `true` if the address uses HTTPS or loopback, so that responses cannot be read or modified in transit.
     pub(crate) fn is_protected(&self) -> bool {
         let uri: Uri = self.url.parse().unwrap_or_default();
         uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback)
     }
 
-    /// Like [`Self::new`], but also without TLS: public keys are no secret, and the agent's settings decide.
+    /// Like [`Self::new`], but also accepts plain HTTP. Public keys are not secret, and the agent's settings determine
+    /// whether plain HTTP is allowed.
     pub(crate) fn of_key_set(url: &str, ca_certificates: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| format!("{url:?} is not a URL"))?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
@@ -72,7 +74,7 @@ impl ProviderAddress {
         &self.url
     }
 
-    /// An endpoint below this address. `path` begins with a slash.
+    /// Returns this address with `path` appended. `path` must start with a slash.
     pub(crate) fn with_path(&self, path: &str) -> Self {
         Self {
             url: format!("{}{path}", self.url.trim_end_matches('/')),
@@ -80,7 +82,8 @@ impl ProviderAddress {
         }
     }
 
-    /// An endpoint that the provider itself has named. It must be encrypted if this address is.
+    /// Validates an endpoint URL advertised by the provider. If this address uses HTTPS, the endpoint must use HTTPS
+    /// too.
     pub(crate) fn endpoint(&self, url: &str) -> Result<Self, LoginError> {
         let endpoint = Self::new(url, "").map_err(|error| self.unusable_response(&error))?;
         if self.url.starts_with("https:") && !url.starts_with("https:") {
@@ -103,7 +106,7 @@ impl ProviderAddress {
         }
     }
 
-    /// The provider responded, but not as its protocol requires.
+    /// Builds the error for a response that violates the provider's protocol.
     pub(crate) fn unusable_response(&self, error: &str) -> LoginError {
         LoginError::Provider {
             reason: "login.provider.response",
@@ -140,7 +143,7 @@ impl ProviderAddress {
     }
 }
 
-/// Calls providers within the time limit.
+/// Sends requests to providers, with a timeout.
 #[derive(Clone)]
 pub(crate) struct ProviderConnector(Arc<dyn ProviderClient>);
 
@@ -149,7 +152,7 @@ impl ProviderConnector {
         Self(client)
     }
 
-    /// Sends a request, to which this adds the address.
+    /// Sends `request` to `address`.
     pub(crate) async fn call(
         &self,
         address: &ProviderAddress,
@@ -159,7 +162,7 @@ impl ProviderConnector {
         let body: Bytes = body.into();
         let request = request
             .uri(address.url.as_str())
-            // The API server of Kubernetes offers its keys only with the second type.
+            // The Kubernetes API server serves its keys only as `application/jwk-set+json`.
             .header(ACCEPT, "application/json, application/jwk-set+json")
             .body(body);
         let mut request = request.map_err(|error| address.unreachable(&error.to_string()))?;

@@ -1,8 +1,7 @@
-//! Reads the `Config` object of an auth method.
+//! Reads raw values from an auth method's `Config` object.
 //!
-//! Owns: the names of all settings, and the values that Consul accepts for them: a single text for a list, a number or
-//! text for a duration.
-//! Never: knows what a setting means.
+//! Lists the names of all settings and accepts the same loose types as Consul: a single string in place of a list, and
+//! either a number or a string for a duration. The parent module interprets the values.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +16,7 @@ const OIDC: &[&str] = &["oidc"];
 const TOKENS: &[&str] = &["jwt", "oidc"];
 const KUBERNETES: &[&str] = &["kubernetes"];
 
-/// All settings, with the types of auth methods that have them.
+/// All settings, each with the auth method types that support it.
 const SETTINGS: [(&str, &[&str]); 24] = [
     ("JWTSupportedAlgs", TOKENS),
     ("BoundAudiences", TOKENS),
@@ -45,14 +44,15 @@ const SETTINGS: [(&str, &[&str]); 24] = [
     ("Audiences", KUBERNETES),
 ];
 
-/// The settings of one auth method, by their documented names.
+/// The settings of one auth method, keyed by canonical name.
 pub(super) struct SettingsReader<'m> {
     method_type: &'m str,
     values: BTreeMap<&'static str, Value>,
 }
 
 impl<'m> SettingsReader<'m> {
-    /// Errors: the settings are no JSON object, or have names that this type of auth method does not know.
+    /// Parses an auth method's `Config`. Fails if it is not a JSON object, or contains keys that this auth method type
+    /// does not support.
     pub(super) fn open(method: &'m v1::AclAuthMethod) -> Result<Self, LoginError> {
         let config = match method.config_json.as_str() {
             "" | "null" => "{}",
@@ -116,7 +116,7 @@ impl<'m> SettingsReader<'m> {
         Ok(text)
     }
 
-    /// Empty if it is not set.
+    /// Returns a string setting, or an empty string if it is not set.
     pub(super) fn text(&self, name: &str) -> Result<String, LoginError> {
         match self.values.get(name) {
             None => Ok(String::new()),
@@ -155,13 +155,13 @@ impl<'m> SettingsReader<'m> {
         }
     }
 
-    /// A leeway in seconds. As in Consul, 0 is the default and a negative value disables it.
+    /// Returns a leeway setting in seconds. As in Consul, 0 selects `default` and a negative value disables the leeway.
     pub(super) fn leeway(&self, name: &str, default: i64) -> Result<i64, LoginError> {
         let text = self.text(name)?;
         if text.is_empty() {
             return Ok(default);
         }
-        // Numbers are nanoseconds, as Go writes durations.
+        // A bare number is in nanoseconds, which is how Go serializes durations.
         let nanos = text.parse().or_else(|_| duration::parse_nanos(&text));
         match nanos.map_err(|_| wrong_type(name, "a duration such as \"150s\""))? {
             0 => Ok(default),
@@ -179,7 +179,7 @@ fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-/// Whether a value is the one that Go writes for a field that is not set.
+/// Returns `true` if `value` is a Go zero value, which Go clients send for unset fields.
 fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,

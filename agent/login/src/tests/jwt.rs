@@ -1,7 +1,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_token_that_a_key_of_the_provider_signed_is_accepted() {
+async fn token_signed_by_provider_key_is_accepted() {
     for algorithm in ["RS256", "ES256", "ES384", "ES512", "EdDSA"] {
         let key = SigningKey::with_algorithm("k1", algorithm);
         let login = TestLogin::new();
@@ -13,7 +13,7 @@ async fn a_token_that_a_key_of_the_provider_signed_is_accepted() {
             let claims = login.log_in(&config, &token).await.unwrap();
             assert_eq!(claims.variable("value.team"), Some("pay"), "{algorithm}");
         }
-        // A token does not have to name its key, and a file ends with a new line.
+        // The `kid` header is optional, and a token read from a file may end with a newline.
         let nameless = key.sign_with_header(&json!({"alg": algorithm}), &claims(&json!({})));
         let nameless = format!("{nameless}\n");
         assert_eq!(login.refusal(&key_set_config(), &nameless).await, "");
@@ -21,7 +21,7 @@ async fn a_token_that_a_key_of_the_provider_signed_is_accepted() {
 }
 
 #[tokio::test]
-async fn tokens_without_a_signature_by_a_public_key_are_refused() {
+async fn token_without_valid_asymmetric_signature_is_rejected() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     login.provider.publish(&[&key]);
@@ -39,12 +39,12 @@ async fn tokens_without_a_signature_by_a_public_key_are_refused() {
         (unsigned, "login.token.algorithm"),
         (with_header(json!({"alg": "None"})), "login.token.algorithm"),
         (with_header(json!({"kid": "k1"})), "login.token.algorithm"),
-        // The public key as the secret of a symmetric algorithm.
+        // Reject symmetric algorithms, which would use the public key as the HMAC secret.
         (
             with_header(json!({"alg": "HS256", "kid": "k1"})),
             "login.token.algorithm",
         ),
-        // Another algorithm than that of the key.
+        // The algorithm in the header does not match the key.
         (
             with_header(json!({"alg": "RS256", "kid": "k1"})),
             "login.token.signature",
@@ -78,7 +78,7 @@ async fn tokens_without_a_signature_by_a_public_key_are_refused() {
 }
 
 #[tokio::test]
-async fn keys_for_other_purposes_verify_nothing() {
+async fn key_with_wrong_use_or_algorithm_does_not_verify_token() {
     let key = SigningKey::new("k1");
     let token = key.sign(&claims(&json!({})));
     for (name, value) in [
@@ -98,7 +98,7 @@ async fn keys_for_other_purposes_verify_nothing() {
 }
 
 #[tokio::test]
-async fn supported_algorithms_can_be_limited() {
+async fn accepted_algorithms_can_be_restricted() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     let mut config = json!({"JWTValidationPubKeys": [key.pem()], "JWTSupportedAlgs": ["RS256"]});
@@ -112,7 +112,7 @@ async fn supported_algorithms_can_be_limited() {
 }
 
 #[tokio::test]
-async fn times_are_checked_with_consuls_leeways() {
+async fn time_claims_are_checked_with_consul_leeways() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     let config =
@@ -129,10 +129,10 @@ async fn times_are_checked_with_consuls_leeways() {
         (json!(0), json!({"nbf": NOW + 61}), early),
         (json!(0), json!({"iat": NOW + 61}), early),
         (json!(0), json!({"exp": (NOW + 10) as f64 + 0.5}), ""),
-        // Without an expiry, a token is valid for 150 seconds after its issue, plus the skew.
+        // A token with no `exp` is valid for 150 seconds after it was issued, plus the clock skew leeway.
         (json!(0), json!({"exp": null, "iat": NOW - 210}), ""),
         (json!(0), json!({"exp": null, "iat": NOW - 211}), expired),
-        // With nothing but an expiry, it is valid for the 150 seconds before it.
+        // A token with only `exp` becomes valid 150 seconds before it expires.
         (json!(0), json!({"iat": null, "exp": NOW + 210}), ""),
         (json!(0), json!({"iat": null, "exp": NOW + 211}), early),
         (
@@ -160,7 +160,7 @@ async fn times_are_checked_with_consuls_leeways() {
 }
 
 #[tokio::test]
-async fn a_missing_time_claim_is_named_instead_of_the_clocks() {
+async fn error_mentions_missing_time_claim_instead_of_clock_skew() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     for (times, expected, setting) in [
@@ -186,7 +186,7 @@ async fn a_missing_time_claim_is_named_instead_of_the_clocks() {
 }
 
 #[tokio::test]
-async fn issuer_and_audience_must_be_those_of_the_auth_method() {
+async fn issuer_and_audience_must_match_auth_method() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     let config = json!({
@@ -206,14 +206,14 @@ async fn issuer_and_audience_must_be_those_of_the_auth_method() {
         let found = login.refusal(&config, &key.sign(&claims(&changes))).await;
         assert_eq!(found, expected, "{changes}");
     }
-    // A token for another audience is not accepted just because the auth method names no audience.
+    // A token with an `aud` claim is rejected if the auth method has no `BoundAudiences`.
     let config = json!({"JWTValidationPubKeys": [key.pem()]});
     let token = key.sign(&claims(&json!({"aud": "web"})));
     assert_eq!(login.refusal(&config, &token).await, "login.token.audience");
 }
 
 #[tokio::test]
-async fn keys_are_found_by_discovery() {
+async fn keys_are_fetched_through_oidc_discovery() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();
     login.provider.publish(&[&key]);
@@ -235,7 +235,7 @@ async fn keys_are_found_by_discovery() {
         let found = login.refusal(&config, &discovered(changes)).await;
         assert_eq!(found, expected);
     }
-    // Metadata of another issuer, or with keys at an address without encryption.
+    // Metadata is rejected if the issuer does not match or `jwks_uri` does not use HTTPS.
     for (name, value) in [
         ("issuer", "https://login.example/"),
         ("jwks_uri", "http://login.example/keys"),

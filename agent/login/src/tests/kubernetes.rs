@@ -30,7 +30,7 @@ async fn log_in(login: &TestLogin, token: &str) -> Result<LoginClaims, LoginErro
 }
 
 #[tokio::test]
-async fn a_service_account_is_known_by_the_review_of_its_token() {
+async fn service_account_is_identified_by_token_review() {
     let login = reviewed(&valid_status());
     let claims = log_in(&login, "pod.a.b").await.unwrap();
     assert!(claims.matches("serviceaccount.namespace == prod and serviceaccount.name == web"));
@@ -47,7 +47,7 @@ async fn a_service_account_is_known_by_the_review_of_its_token() {
 }
 
 #[tokio::test]
-async fn with_audiences_the_api_must_confirm_one() {
+async fn token_review_must_confirm_configured_audience() {
     for (confirmed, is_accepted) in [
         (json!(["weft"]), true),
         (json!(["vault"]), false),
@@ -72,7 +72,7 @@ async fn with_audiences_the_api_must_confirm_one() {
 }
 
 #[tokio::test]
-async fn an_annotation_replaces_the_name() {
+async fn annotation_overrides_service_account_name() {
     let login = reviewed(&valid_status());
     let annotations = json!({"consul.hashicorp.com/service-name": "frontend"});
     let account = json!({"metadata": {"annotations": annotations}});
@@ -82,7 +82,7 @@ async fn an_annotation_replaces_the_name() {
 }
 
 #[tokio::test]
-async fn other_tokens_are_refused() {
+async fn login_without_valid_service_account_token_is_rejected() {
     let person = json!({"authenticated": true, "user": {"username": "eve"}});
     let failed = json!({"authenticated": false, "error": "token expired"});
     for (status, cause) in [
@@ -94,7 +94,7 @@ async fn other_tokens_are_refused() {
         assert_eq!(error.reason(), "login.kubernetes");
         assert!(error.to_string().contains(cause), "{error}");
     }
-    // Text that is no token does not reach the provider.
+    // A string that is not a JWT is rejected without calling the Kubernetes API.
     let login = reviewed(&valid_status());
     let error = log_in(&login, "password").await.unwrap_err();
     assert_eq!(error.reason(), "login.token.malformed");
@@ -102,7 +102,7 @@ async fn other_tokens_are_refused() {
 }
 
 #[tokio::test]
-async fn a_refused_reviewer_is_the_operators_fault() {
+async fn forbidden_token_review_is_reported_as_provider_error() {
     let login = reviewed(&valid_status());
     login
         .provider

@@ -1,4 +1,4 @@
-//! Logins against a provider in memory, with keys that the tests create.
+//! Login tests that use an in-memory provider and generated signing keys.
 
 mod jwt;
 mod kubernetes;
@@ -36,7 +36,7 @@ enum Availability {
     Slow,
 }
 
-/// A provider with fixed responses by URL.
+/// A fake provider that returns a canned response for each URL.
 #[derive(Default)]
 struct TestProvider {
     availability: Mutex<Availability>,
@@ -128,7 +128,7 @@ impl TestLogin {
         self.verifier.verify(&method("jwt", config), token).await
     }
 
-    /// Reason id of the refusal; empty if the login succeeds.
+    /// Attempts a login and returns the error's reason id, or an empty string on success.
     async fn refusal(&self, config: &Value, token: &str) -> &'static str {
         let login = self.log_in(config, token).await;
         login.err().map_or("", |error| error.reason())
@@ -144,12 +144,12 @@ fn method(method_type: &str, config: &Value) -> v1::AclAuthMethod {
     }
 }
 
-/// An auth method that fetches its keys.
+/// Returns the config of an auth method that fetches its keys from `JWKSURL`.
 fn key_set_config() -> Value {
     json!({"JWKSURL": KEYS_URL, "ClaimMappings": {"team": "team"}})
 }
 
-/// Claims that are valid for ten minutes, with changes. `null` removes a claim.
+/// Returns claims that are valid for ten minutes, with `changes` applied on top. A `null` value removes a claim.
 fn claims(changes: &Value) -> Value {
     let mut claims = json!({
         "iss": "https://login.example", "sub": "eve", "team": "pay", "iat": NOW, "exp": NOW + 600,

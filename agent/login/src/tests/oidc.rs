@@ -31,7 +31,7 @@ impl BrowserTest {
         Self { login, key, method }
     }
 
-    /// Begins a login and returns the parameters of the address for the browser.
+    /// Starts a login and returns the query parameters of the authorization URL.
     async fn begin(&self) -> BTreeMap<String, String> {
         let meta = BTreeMap::from([("host".into(), "laptop".into())]);
         let verifier = &self.login.verifier;
@@ -76,7 +76,7 @@ fn id_token(nonce: &str, changes: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_user_logs_in_with_the_browser() {
+async fn browser_login_succeeds_end_to_end() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
     for (name, value) in [
@@ -115,7 +115,7 @@ async fn a_user_logs_in_with_the_browser() {
 }
 
 #[tokio::test]
-async fn a_public_client_sends_its_id_and_the_code_verifier_but_no_secret() {
+async fn public_client_sends_id_and_code_verifier_without_secret() {
     for secret in [json!(null), json!("")] {
         let mut test = BrowserTest::new();
         let mut config: Value = serde_json::from_str(&test.method.config_json).unwrap();
@@ -152,7 +152,7 @@ async fn a_public_client_sends_its_id_and_the_code_verifier_but_no_secret() {
 }
 
 #[tokio::test]
-async fn a_login_that_was_changed_or_took_too_long_begins_again() {
+async fn tampered_or_expired_login_is_rejected() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
     let state = &received_requests["state"];
@@ -175,7 +175,7 @@ async fn a_login_that_was_changed_or_took_too_long_begins_again() {
 }
 
 #[tokio::test]
-async fn the_id_token_must_be_for_this_client() {
+async fn id_token_audience_issuer_and_expiry_are_validated() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
     for (changes, expected) in [
@@ -194,14 +194,14 @@ async fn the_id_token_must_be_for_this_client() {
 }
 
 #[tokio::test]
-async fn missing_claims_are_read_from_the_provider() {
+async fn missing_claims_are_fetched_from_userinfo_endpoint() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
     test.answer_code(&id_token(
         &received_requests["nonce"],
         &json!({"groups": null, "team": "pay"}),
     ));
-    // Without them the login goes on, and the binding rules decide.
+    // If the `userinfo` request fails, the login succeeds without the missing claims.
     let claims = test
         .complete(&received_requests["state"], CLIENT_NONCE)
         .await
@@ -220,7 +220,7 @@ async fn missing_claims_are_read_from_the_provider() {
 }
 
 #[tokio::test]
-async fn refusals_of_the_provider_name_the_party_that_can_act() {
+async fn token_endpoint_errors_distinguish_user_from_operator_problems() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
     let provider = &test.login.provider;
@@ -247,7 +247,7 @@ async fn refusals_of_the_provider_name_the_party_that_can_act() {
 }
 
 #[tokio::test]
-async fn each_type_of_auth_method_has_its_own_way_to_log_in() {
+async fn wrong_login_flow_or_redirect_uri_is_rejected() {
     let test = BrowserTest::new();
     let verifier = &test.login.verifier;
     let with_token = verifier.verify(&test.method, "a.b.c").await.unwrap_err();

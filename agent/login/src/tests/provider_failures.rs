@@ -1,6 +1,6 @@
 use super::*;
 
-/// Seconds that fetched keys are used without asking the provider again.
+/// How long fetched keys are cached, in seconds.
 const FRESH: u64 = 600;
 const DAY: u64 = 86_400;
 
@@ -10,7 +10,7 @@ fn valid_at(login: &TestLogin, key: &SigningKey) -> String {
 }
 
 #[tokio::test]
-async fn new_keys_of_the_provider_work_at_once() {
+async fn rotated_provider_keys_take_effect_immediately() {
     let old = SigningKey::new("1");
     let new = SigningKey::new("2");
     let newest = SigningKey::new("3");
@@ -22,13 +22,13 @@ async fn new_keys_of_the_provider_work_at_once() {
     assert_eq!(login.refusal(&config, &valid_at(&login, &new)).await, "");
     login.provider.publish(&[&newest]);
     assert_eq!(login.refusal(&config, &valid_at(&login, &newest)).await, "");
-    // The withdrawn keys are forgotten with it.
+    // Refetching the key set also drops the keys that the provider has removed.
     let refusal = login.refusal(&config, &valid_at(&login, &old)).await;
     assert_eq!(refusal, "login.token.signature");
 }
 
 #[tokio::test]
-async fn keys_are_fetched_once_for_many_logins() {
+async fn keys_are_fetched_once_per_cache_ttl() {
     let key = SigningKey::new("1");
     let login = TestLogin::new();
     login.provider.publish(&[&key]);
@@ -44,7 +44,7 @@ async fn keys_are_fetched_once_for_many_logins() {
 }
 
 #[tokio::test]
-async fn tokens_with_unknown_keys_cause_few_requests() {
+async fn refetches_for_unknown_keys_are_rate_limited() {
     let key = SigningKey::new("1");
     let unknown = SigningKey::new("?");
     let login = TestLogin::new();
@@ -56,7 +56,7 @@ async fn tokens_with_unknown_keys_cause_few_requests() {
         assert_eq!(refusal, "login.token.signature");
     }
     assert_eq!(login.provider.requests_to(KEYS_URL), 4);
-    // Users with valid tokens notice nothing.
+    // Logins with valid tokens are not affected by the rate limit.
     assert_eq!(
         login
             .refusal(&key_set_config(), &valid_at(&login, &key))
@@ -71,7 +71,7 @@ async fn tokens_with_unknown_keys_cause_few_requests() {
 }
 
 #[tokio::test]
-async fn known_keys_are_used_for_a_day_while_the_provider_is_away() {
+async fn cached_keys_are_used_for_one_day_while_provider_is_down() {
     let key = SigningKey::new("1");
     let new = SigningKey::new("2");
     let login = TestLogin::new();
@@ -83,7 +83,8 @@ async fn known_keys_are_used_for_a_day_while_the_provider_is_away() {
         login.advance(3_600);
         assert_eq!(login.refusal(&config, &valid_at(&login, &key)).await, "");
     }
-    // The token may be valid: its key cannot be fetched.
+    // A token with an unknown key may be valid, so the error reports the unreachable provider rather than a bad
+    // signature.
     let refusal = login.refusal(&config, &valid_at(&login, &new)).await;
     assert_eq!(refusal, "login.provider.unreachable");
     login.advance(2 * 3_600);
@@ -95,7 +96,7 @@ async fn known_keys_are_used_for_a_day_while_the_provider_is_away() {
 }
 
 #[tokio::test]
-async fn a_provider_that_was_never_reached_is_named() {
+async fn error_for_unreachable_provider_includes_url_and_cause() {
     let key = SigningKey::new("1");
     let login = TestLogin::new();
     login.provider.set(Availability::Away);
@@ -124,7 +125,7 @@ async fn a_provider_that_was_never_reached_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_provider_delays_a_login_by_five_seconds_at_most() {
+async fn request_to_slow_provider_times_out_after_five_seconds() {
     let key = SigningKey::new("1");
     let login = TestLogin::new();
     login.provider.set(Availability::Slow);
@@ -145,7 +146,7 @@ async fn a_slow_provider_delays_a_login_by_five_seconds_at_most() {
 }
 
 #[tokio::test]
-async fn unusable_responses_name_their_cause() {
+async fn error_for_invalid_provider_response_includes_cause() {
     let key = SigningKey::new("1");
     let enough = json!({"keys": [key.jwk()]});
     for (status, body, cause) in [

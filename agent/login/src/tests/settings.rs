@@ -12,7 +12,7 @@ fn check(method_type: &str, config: &Value) -> Result<String, String> {
 }
 
 #[test]
-fn settings_keep_their_values_and_receive_their_documented_names() {
+fn canonical_config_normalizes_names_and_preserves_values() {
     let config = json!({
         "jwksurl": KEYS_URL, "BoundAudiences": "weft", "ExpirationLeeway": 1_000_000_000, "JWKSCACert": null,
         "OIDCClientID": "",
@@ -28,7 +28,7 @@ fn settings_keep_their_values_and_receive_their_documented_names() {
 }
 
 #[test]
-fn names_of_tokens_use_variables_that_the_method_has() {
+fn token_name_format_rejects_unknown_variables() {
     let check = |format: &str| {
         let config = json!({"JWKSURL": KEYS_URL, "ClaimMappings": {"team": "team"}});
         let mut method = method("jwt", &config);
@@ -43,7 +43,7 @@ fn names_of_tokens_use_variables_that_the_method_has() {
 }
 
 #[test]
-fn wrong_settings_are_named() {
+fn error_identifies_invalid_setting() {
     let key = SigningKey::new("k").pem();
     let oidc = json!({
         "OIDCDiscoveryURL": "https://login.example", "OIDCClientID": "weft", "OIDCClientSecret": "s",
@@ -149,7 +149,7 @@ fn wrong_settings_are_named() {
 }
 
 #[test]
-fn keys_over_http_are_allowed_from_loopback_addresses() {
+fn http_jwks_url_is_allowed_for_loopback_addresses() {
     for host in ["localhost", "127.0.0.1:8080", "[::1]:8080"] {
         let config = json!({"JWKSURL": format!("http://{host}/keys")});
         assert!(check("jwt", &config).is_ok(), "{host}");
@@ -157,7 +157,7 @@ fn keys_over_http_are_allowed_from_loopback_addresses() {
 }
 
 #[test]
-fn a_certificate_can_stand_for_its_public_key() {
+fn certificate_is_accepted_in_place_of_public_key() {
     let now = TestClock::default().wall();
     let ca = create_ca(&CaRequest::new("consul"), now).unwrap();
     let config = json!({"JWTValidationPubKeys": [ca.certificate]});

@@ -18,7 +18,7 @@ enum PrivateKey {
     Edwards(Ed25519KeyPair),
 }
 
-/// A key of a provider. Signs tokens without the library that verifies them.
+/// A test provider's signing key. Signs tokens without using the JWT library that verifies them.
 pub(super) struct SigningKey {
     pub(super) id: String,
     pub(super) algorithm: &'static str,
