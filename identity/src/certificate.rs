@@ -1,4 +1,4 @@
-//! Reading of X.509 certificates into plain fields.
+//! Parses X.509 certificates into a plain struct.
 
 use std::net::IpAddr;
 
@@ -7,14 +7,16 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// The extension with the grant of a machine. Like the arcs below 1.2.840.113556.1.8000.2554 in general, it is made of a random
-/// UUID and needs no registration. Unlike those below 2.25, its numbers are small enough for all TLS libraries.
+/// OID of the certificate extension that carries an agent's `MachineGrant`.
+///
+/// OIDs under 1.2.840.113556.1.8000.2554 are derived from a random UUID and need no registration. Unlike UUID-based
+/// OIDs under 2.25, their components are small enough for all TLS libraries.
 pub(crate) const GRANT_OID: &[u64] = &[
     1, 2, 840, 113_556, 1, 8_000, 2_554, 2_964, 22_332, 33_915, 18_285, 48_513, 7_461_916,
     11_842_204,
 ];
 
-/// Fields of a peer's certificate, which is already verified.
+/// Fields parsed from a peer's certificate. The certificate must be verified separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFields {
     /// Common name of the subject; empty if there is none.
@@ -22,25 +24,25 @@ pub struct CertificateFields {
     /// Distinguished names, such as `O=Example, CN=Example CA`.
     pub subject: String,
     pub issuer: String,
-    /// In lower case.
+    /// DNS SANs, in lowercase.
     pub dns_names: Vec<String>,
     pub addresses: Vec<IpAddr>,
-    /// All URIs, including the SPIFFE id.
+    /// All URI SANs, including the SPIFFE id.
     pub uris: Vec<String>,
-    /// SHA-256 of the DER form, 64 hex digits.
+    /// SHA-256 of the DER-encoded certificate, as 64 hex digits.
     pub fingerprint: String,
-    /// SHA-256 of the public key (DER of the `SubjectPublicKeyInfo`).
+    /// SHA-256 of the DER-encoded `SubjectPublicKeyInfo`.
     pub key_hash: Vec<u8>,
-    /// Start of validity, Unix time in seconds.
+    /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
-    /// In the certificate of an agent: its encoded `MachineGrant`; empty: it has none.
+    /// The encoded `MachineGrant` from an agent's certificate. Empty if the certificate has no grant.
     pub grant: Vec<u8>,
 }
 
 impl CertificateFields {
-    /// Parses a certificate; `None` if it is not valid X.509.
+    /// Parses a certificate. Returns `None` if it is not valid X.509.
     #[must_use]
     pub fn read(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -80,20 +82,20 @@ impl CertificateFields {
         Some(facts)
     }
 
-    /// Parses the first certificate of a PEM file; `None` if there is none.
+    /// Parses the first certificate in a PEM file. Returns `None` if the file contains no valid certificate.
     #[must_use]
     pub fn read_pem(pem: &[u8]) -> Option<Self> {
         use rustls_pki_types::pem::PemObject as _;
         Self::read(&CertificateDer::from_pem_slice(pem).ok()?)
     }
 
-    /// Whether the certificate's validity has ended.
+    /// Returns `true` if the certificate has expired.
     #[must_use]
     pub fn is_expired(&self, now: weft_proto::ids::UnixMillis) -> bool {
         i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX) > self.not_after
     }
 
-    /// The node and the datacenter for which a join token has issued the certificate, by its DNS name
+    /// Returns the node name and datacenter of a certificate issued for a join token. Both are parsed from the DNS name
     /// `<node>.client.<dc>.<domain>`.
     #[must_use]
     pub fn agent_node(&self, domain: &str) -> Option<(&str, &str)> {
@@ -105,8 +107,8 @@ impl CertificateFields {
         })
     }
 
-    /// Whether the certificate belongs to a server of that datacenter: it has the DNS name `server.<dc>.<domain>`, or
-    /// the wildcard `*.<dc>.<domain>` that includes it.
+    /// Returns `true` if this is a server certificate for `datacenter`, meaning that it has the DNS name
+    /// `server.<dc>.<domain>` or the wildcard `*.<dc>.<domain>`.
     #[must_use]
     pub fn is_server(&self, datacenter: &str, domain: &str) -> bool {
         self.server_datacenters(domain)
@@ -114,7 +116,7 @@ impl CertificateFields {
             || self.dns_names.contains(&server_name(datacenter, domain))
     }
 
-    /// The datacenters to whose servers the certificate belongs, by its DNS names `server.<dc>.<domain>`.
+    /// Returns the datacenters for which this is a server certificate, based on its `server.<dc>.<domain>` DNS names.
     #[must_use]
     pub fn server_datacenters(&self, domain: &str) -> Vec<String> {
         let names = self.dns_names.iter();
@@ -125,7 +127,8 @@ impl CertificateFields {
     }
 }
 
-/// The datacenter in `server.<dc>.<domain>` or `*.<dc>.<domain>`; `None` for other names. `name` is in lower case.
+/// Extracts the datacenter from `server.<dc>.<domain>` or `*.<dc>.<domain>`. Returns `None` for any other name. `name`
+/// must be lowercase.
 pub(crate) fn server_datacenter<'n>(name: &'n str, domain: &str) -> Option<&'n str> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let datacenter = name
@@ -136,7 +139,7 @@ pub(crate) fn server_datacenter<'n>(name: &'n str, domain: &str) -> Option<&'n s
     (!datacenter.is_empty() && !datacenter.contains('.')).then_some(datacenter)
 }
 
-/// `server.<dc>.<domain>`, in lower case and without a trailing dot.
+/// Returns `server.<dc>.<domain>`, in lowercase and without a trailing dot.
 #[must_use]
 pub fn server_name(datacenter: &str, domain: &str) -> String {
     format!("server.{datacenter}.{}", domain.trim_matches('.')).to_ascii_lowercase()
@@ -162,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_role_names_belong_to_a_datacenter() {
+    fn datacenter_is_parsed_only_from_server_or_wildcard_names() {
         for (name, datacenter) in [
             ("server.dc2.consul", Some("dc2")),
             ("*.dc2.consul", Some("dc2")),

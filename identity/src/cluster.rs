@@ -1,9 +1,10 @@
-//! Initial key material of a cluster, written by `weft init`.
+//! Generates a new cluster's key material for `weft init`.
 //!
-//! Owns: one CA with its signers, a certificate per server, the gossip key, the first ACL tokens, and a configuration per server that uses
-//! them (with Consul's configuration keys).
-//! Never: replaces a file unless forced; prints a key; writes the CA's key anywhere but in the first directory, from
-//! where the operator moves it to a safe place.
+//! The output consists of a CA and its intermediates, the gossip key, the initial ACL tokens, and a certificate and
+//! Consul-compatible configuration file for each server.
+//!
+//! Existing files are replaced only with `-force`, and keys are never printed. The CA's private key is written only to
+//! the top-level output directory, from which the operator should move it to safe storage.
 
 mod first_tokens;
 
@@ -25,7 +26,7 @@ use crate::secret::Secret;
 use first_tokens::FirstTokens;
 pub use first_tokens::TokenWithSecret;
 
-/// Maximum number of servers of a cluster: more would slow down every write without making it safer.
+/// Maximum number of servers in a cluster. More servers would slow down every write without improving safety.
 pub const SERVERS_MAX: usize = 9;
 /// File name of a server's configuration.
 pub const CONFIG_FILE: &str = "weft.hcl";
@@ -33,9 +34,9 @@ pub const CONFIG_FILE: &str = "weft.hcl";
 /// A server of the cluster to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedServer {
-    /// Node name; also the name of its directory.
+    /// Node name, which is also used as the name of the server's output directory.
     pub name: String,
-    /// Address that the other servers reach it by, if already known.
+    /// Address at which the other servers can reach this server, if already known.
     pub address: Option<IpAddr>,
 }
 
@@ -44,26 +45,27 @@ pub struct PlannedServer {
 pub struct InitRequest {
     /// Output directory, created with mode 0700.
     pub directory: PathBuf,
-    /// Path of the files on the servers; the configurations refer to it.
+    /// Directory in which the files will be installed on the servers. Paths in the generated configurations point here.
     pub install_directory: PathBuf,
-    /// `data_dir` in the configurations.
+    /// Value of `data_dir` in the generated configurations.
     pub data_dir: PathBuf,
     pub datacenter: String,
     pub domain: String,
-    /// The servers, the local one first. One server makes a single-server cluster.
+    /// The cluster's servers, starting with the local server. A single entry creates a single-server cluster.
     pub servers: Vec<PlannedServer>,
-    /// Lifetime of the server certificates in days; the CA's is at least as long, and at least five years.
+    /// Lifetime of the server certificates, in days. The CA is valid for this long or for five years, whichever is
+    /// longer.
     pub days: u32,
-    /// Enable ACLs with default policy `deny`, and create the first tokens.
+    /// Whether to enable ACLs with the default policy `deny` and create the initial tokens.
     pub acl: bool,
-    /// `ports.https`; −1 disables HTTPS.
+    /// Value of `ports.https`. A value of -1 disables HTTPS.
     pub https_port: i32,
-    /// Replace files of an earlier run. Certificates from that run stop working.
+    /// Whether to overwrite files from an earlier run, which invalidates that run's certificates.
     pub force: bool,
 }
 
 impl InitRequest {
-    /// Default parameters for a cluster of the given servers in `directory`.
+    /// Creates a request with default parameters that writes files for `servers` to `directory`.
     #[must_use]
     pub fn new(directory: &Path, servers: Vec<PlannedServer>) -> Self {
         Self {
@@ -81,23 +83,24 @@ impl InitRequest {
     }
 }
 
-/// What was created, for the output of the command.
+/// Summary of the generated files, used for the command's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitSummary {
     pub ca_file: PathBuf,
-    /// The CA's private key: to be kept off the servers.
+    /// The CA's private key, which should not be stored on the servers.
     pub ca_key_file: PathBuf,
-    /// Certificate and key of the operator, for using the command line over HTTPS.
+    /// The operator's certificate and key, for using the CLI over HTTPS.
     pub cli: (PathBuf, PathBuf),
-    /// One bundle per server. Only that of a single server that stays in the output directory is beside the CA's key.
+    /// One bundle per server. Each bundle has its own subdirectory, away from the CA's key, unless a single server is
+    /// installed directly in the output directory.
     pub servers: Vec<ServerBundle>,
-    /// Every file written.
+    /// Paths of all files that were written.
     pub files: Vec<PathBuf>,
     /// Lifetime of the server certificates in days.
     pub days: u32,
-    /// Servers without a known address: the operator must complete `retry_join` for them.
+    /// Servers with no known address. The operator must add their addresses to `retry_join`.
     pub without_address: Vec<String>,
-    /// The operator's token, which may do everything; `None` without ACLs. No file contains its secret.
+    /// The operator's management token, or `None` if ACLs are disabled. Its secret is not written to any file.
     pub management_token: Option<TokenWithSecret>,
 }
 
@@ -106,16 +109,16 @@ pub struct InitSummary {
 pub struct ServerBundle {
     /// Node name.
     pub name: String,
-    /// Copy the content of this directory to `install_directory` on that server.
+    /// Directory with the files to copy to `install_directory` on the server.
     pub directory: PathBuf,
     /// The configuration file in `directory`.
     pub config: PathBuf,
 }
 
-/// Why `weft init` failed.
+/// Error returned when `weft init` fails.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// A file of an earlier run exists. Nothing was written.
+    /// A file from an earlier run already exists. Nothing was written.
     #[error(
         "{path} already exists: the cluster has key material; -force creates a new CA, and previously issued certificates stop working"
     )]
@@ -126,20 +129,20 @@ pub enum InitError {
     /// The list of servers is invalid. Nothing was written.
     #[error("-servers: {reason}")]
     Servers { reason: String },
-    /// A CA or certificate could not be created. Files written before remain; run again with -force.
+    /// A CA or certificate could not be created. Any files already written are left in place, so retry with `-force`.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// A file could not be written. Files written before remain; run again with -force.
+    /// A file could not be written. Any files already written are left in place, so retry with `-force`.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The system gives no randomness. Nothing was written.
+    /// The system's random number generator failed. Nothing was written.
     #[error("cannot generate the gossip key: the system's random number generator failed")]
     Randomness,
 }
 
-/// Creates all key material and writes the files. `now` is the wall-clock time.
+/// Generates all key material and writes the files. `now` is the wall-clock time.
 ///
-/// Errors: the variants of [`InitError`] document whether anything was written.
+/// Each [`InitError`] variant documents whether any files were written.
 pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitError> {
     check_servers(&request.servers)?;
     let plan = InitFiles::new(request);
@@ -235,7 +238,8 @@ struct InitFiles {
     ca: (PathBuf, PathBuf),
     cli: (PathBuf, PathBuf),
     servers: Vec<ServerFiles>,
-    /// The first server's files once more, in the output directory: it can be started from there.
+    /// A second copy of the first server's files in the output directory, so that this server can be started from
+    /// there.
     in_place: Option<ServerFiles>,
 }
 
@@ -244,7 +248,7 @@ struct ServerFiles {
     directory: PathBuf,
     ca: PathBuf,
     pair: (PathBuf, PathBuf),
-    /// Certificate and key that sign certificates of agents with join tokens.
+    /// Certificate and key of the intermediate CA that issues certificates to agents joining with a token.
     signer: (PathBuf, PathBuf),
     config: PathBuf,
 }
@@ -358,7 +362,7 @@ fn certificate(
     let mut wanted = CertRequest::new(kind, &request.datacenter, &request.domain);
     wanted.days = request.days;
     if let Some(seat) = seat {
-        // A week apart, so that a missed renewal does not end all servers at once.
+        // Stagger expiry dates by a week, so that a missed renewal does not take down all servers at once.
         let earlier = request
             .servers
             .iter()
@@ -509,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn three_servers_get_what_they_need_and_trust_each_other() {
+    fn init_creates_working_bundles_for_three_servers() {
         let now = SystemClock::new().wall();
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("weft.d");
@@ -574,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_get_the_hash_of_the_first_token_and_a_token_of_their_own() {
+    fn server_config_has_management_token_hash_and_unique_agent_token() {
         let now = UnixMillis(1_800_000_000_000);
         let root = tempfile::tempdir().unwrap();
         let mut request = InitRequest::new(root.path(), seats(&[("s1", None), ("s2", None)]));
@@ -611,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_replaced_unless_forced() {
+    fn existing_files_are_not_overwritten_unless_forced() {
         let root = tempfile::tempdir().unwrap();
         let now = UnixMillis(1_800_000_000_000);
         let mut request = InitRequest::new(root.path(), seats(&[("s1", None)]));
@@ -629,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_requests_write_nothing() {
+    fn invalid_request_writes_no_files() {
         let root = tempfile::tempdir().unwrap();
         let now = UnixMillis(1_800_000_000_000);
         let check = |servers: Vec<PlannedServer>, datacenter: &str, word: &str| {

@@ -1,7 +1,8 @@
-//! The CA of servers and agents over the years: its signer, and its replacement by another CA (ADR 60).
+//! Lifecycle of the cluster CA, which issues server and agent certificates (ADR 60).
 //!
-//! Owns: the signer's certificate, which CA has issued a chain, and how the cluster's record of its CAs changes.
-//! Never: knows which machines there are, or reads a clock.
+//! Creates the intermediate that renews server certificates, finds the CA that issued a chain, and updates the
+//! cluster's CA record when the CA is replaced. This module does not track machines, and the caller passes in the
+//! current time.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,16 +20,16 @@ use crate::pki::{self, PemKeyPair, PkiError};
 use crate::tls::{TrustedClients, TrustedServers};
 use crate::{CertificateFields, Secret};
 
-/// Authenticated with the signer's key wherever it is sealed.
+/// Associated data used when sealing the private key of the cluster's signing intermediate.
 pub const SIGNER_KEY_PURPOSE: &str = "cluster signer";
-/// Maximum number of replaced CAs that are still trusted, and of retired ones.
+/// Limits on the number of replaced CAs that are still trusted, and on the number of retired CAs.
 const EARLIER_ROOTS_MAX: usize = 3;
 const RETIRED_ROOTS_MAX: usize = 256;
 
-/// A certificate in DER.
+/// A DER-encoded certificate.
 pub type DerCertificate = CertificateDer<'static>;
 
-/// Why a CA cannot become that of the cluster.
+/// Error returned when a CA cannot replace the cluster's current CA.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaReplacementError {
     #[error(
@@ -41,13 +42,14 @@ pub enum CaReplacementError {
     TooMany,
 }
 
-/// The certificates in PEM texts; anything else is skipped.
+/// Parses all certificates from the given PEM inputs, skipping any other content.
 pub fn certificates<T: AsRef<[u8]>>(texts: impl IntoIterator<Item = T>) -> Vec<DerCertificate> {
     let parse = |text: T| Vec::from_iter(CertificateDer::pem_slice_iter(text.as_ref()).flatten());
     texts.into_iter().flat_map(parse).collect()
 }
 
-/// Eight hex digits that name a CA by its key. For people and for gossip, never for a decision about trust.
+/// Returns a short id for a CA, made of the first eight hex digits of its public key hash. The id is for display and
+/// gossip only, and must not be used for trust decisions.
 #[must_use]
 pub fn short_id(root: &DerCertificate) -> String {
     CertificateFields::read(root)
@@ -55,14 +57,15 @@ pub fn short_id(root: &DerCertificate) -> String {
         .unwrap_or_default()
 }
 
-/// Whether two certificates are of the same CA, perhaps with different lifetimes.
+/// Returns `true` if two CA certificates have the same public key. Their validity periods may differ.
 #[must_use]
 pub fn is_same_ca(one: &DerCertificate, other: &DerCertificate) -> bool {
     let key = |root| CertificateFields::read(root).map(|fields| fields.key_hash);
     key(one) == key(other)
 }
 
-/// The root to which `chain` leads at this time. `None` for the time: the start of the chain's validity.
+/// Returns the root in `roots` that verifies `chain` at time `at`. If `at` is `None`, uses the time at which the chain
+/// became valid.
 #[must_use]
 pub fn issuer_among<'r>(
     chain: &[DerCertificate],
@@ -89,23 +92,26 @@ pub fn issuer_among<'r>(
     })
 }
 
-/// The roots of the record that are trusted.
+/// Returns the trusted roots in `record`: the current root, and replaced roots that have not been retired.
 #[must_use]
 pub fn trusted_roots(record: &ClusterCa) -> Vec<DerCertificate> {
     certificates([&record.root].into_iter().chain(&record.earlier_roots))
 }
 
-/// Whether the record is about the CA of this chain, or about its successors. Otherwise it has come with the snapshot of another
-/// cluster, or the operator has changed the CA by hand.
+/// Returns `true` if `chain` was issued by a current, replaced or retired root in `record`.
+///
+/// A mismatch means that the record was restored from another cluster's snapshot, or that the operator replaced the CA
+/// manually.
 #[must_use]
 pub fn is_record_of(record: &ClusterCa, chain: &[DerCertificate]) -> bool {
     let roots = [trusted_roots(record), certificates(&record.retired_roots)].concat();
     issuer_among(chain, &roots, None).is_some()
 }
 
-/// The record with `root` as its CA. The one before stays trusted, and its signer stays in use.
+/// Returns a copy of `record` with `root` as the current CA. The previous CA remains trusted, and its signing
+/// intermediate remains in use.
 ///
-/// Errors: [`CaReplacementError`].
+/// Fails with [`CaReplacementError`] if `root` was retired or the record would contain too many CAs.
 pub fn with_root(
     record: &ClusterCa,
     root: &DerCertificate,
@@ -134,10 +140,11 @@ pub fn with_root(
     })
 }
 
-/// Creates the intermediate with which servers renew certificates. It ends with `ca`, and signs no further CA. `named` are
-/// the files of the CA, for error texts.
+/// Creates the intermediate CA that servers use to renew certificates. It expires together with `ca` and cannot sign
+/// further CAs.
 ///
-/// Errors: as [`pki::create_cert`].
+/// `named` contains the CA's file paths, which are used only in error messages. Returns the same errors as
+/// [`pki::create_cert`].
 pub fn create_server_signer(
     ca: &PemKeyPair,
     named: (&Path, &Path),
@@ -164,7 +171,8 @@ pub fn create_server_signer(
     })
 }
 
-/// Certificate and key of the signer that `weft init` writes beside a server's `ca_file`.
+/// Returns the certificate and key paths of the signing intermediate, which `weft init` writes next to a server's
+/// `ca_file`.
 #[must_use]
 pub fn server_signer_files(ca_file: &Path) -> (PathBuf, PathBuf) {
     (
@@ -180,7 +188,7 @@ mod tests {
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
-    /// A new CA, and the chain of a server that its signer has signed.
+    /// Creates a CA, and a server certificate chain issued through its signing intermediate.
     fn ca_and_chain() -> (DerCertificate, Vec<DerCertificate>) {
         let named = (Path::new("ca"), Path::new("key"));
         let ca = pki::create_ca(&CaRequest::new("consul"), NOW).unwrap();
@@ -194,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_belongs_to_the_ca_that_has_signed_it_whatever_else_it_contains() {
+    fn issuer_lookup_ignores_unrelated_certificates_in_chain() {
         let (old, chain) = ca_and_chain();
         let (new, other) = ca_and_chain();
         let roots = [new, old];
@@ -208,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_ca_stays_trusted_until_it_is_retired_and_never_returns() {
+    fn replaced_ca_remains_trusted_and_retired_ca_cannot_be_reused() {
         let (old, chain) = ca_and_chain();
         let (new, _) = ca_and_chain();
         let first = with_root(&ClusterCa::default(), &old).unwrap();

@@ -1,4 +1,4 @@
-//! Files of keys and certificates: their modes, a limit for reading, and errors with a remedy.
+//! Reads and writes key and certificate files, with explicit permissions, a size limit and actionable error messages.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
@@ -6,11 +6,11 @@ use std::path::Path;
 
 use weft_base::ShellCommand;
 use weft_base::platform;
-/// Mode of files with private keys.
+/// Mode for files that contain private keys.
 pub const PRIVATE_FILE: u32 = 0o600;
-/// Mode of files without secrets.
+/// Mode for files that contain no secrets.
 pub const PUBLIC_FILE: u32 = 0o644;
-/// Mode of directories with private keys.
+/// Mode for directories that contain private keys.
 pub const PRIVATE_DIRECTORY: u32 = 0o700;
 /// Maximum size of a PEM or key file in bytes.
 pub const FILE_MAX_BYTES: u64 = 1 << 20;
@@ -19,10 +19,10 @@ pub const FILE_MAX_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}{remedy}")]
 pub struct FileError {
-    /// `read`, `write` or `create directory`.
+    /// The operation that failed: `read`, `write` or `create directory`.
     pub action: &'static str,
     pub path: String,
-    /// What to do about it; may be empty.
+    /// Suggested fix, appended to the error message. May be empty.
     pub remedy: String,
     #[source]
     pub cause: io::Error,
@@ -51,18 +51,18 @@ impl FileError {
     }
 }
 
-/// Replaces `path` with `bytes` atomically: writes a temporary file with `mode`, syncs it, renames it, and syncs the
+/// Atomically replaces `path` with `bytes`. Writes a temporary file with `mode`, syncs it, renames it, and syncs the
 /// directory.
 ///
-/// Errors: [`FileError`]; the old file is then unchanged.
+/// If a [`FileError`] is returned, the old file is unchanged.
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
     weft_base::durable_file::write_with_mode(path, bytes, mode)
         .map_err(|cause| FileError::new("write", path, cause))
 }
 
-/// Creates a directory and its missing parents with `mode`. An existing one keeps its mode.
+/// Creates a directory and any missing parents with `mode`. The mode of existing directories is not changed.
 ///
-/// Errors: [`FileError`].
+/// Returns a [`FileError`] on failure.
 pub fn create_directory(path: &Path, mode: u32) -> Result<(), FileError> {
     let failed = |cause| FileError::new("create directory", path, cause);
     platform::dir_with_mode(mode)
@@ -71,9 +71,9 @@ pub fn create_directory(path: &Path, mode: u32) -> Result<(), FileError> {
         .map_err(failed)
 }
 
-/// Reads a file of at most [`FILE_MAX_BYTES`].
+/// Reads a whole file.
 ///
-/// Errors: [`FileError`], also when it is larger.
+/// Returns a [`FileError`] if the file cannot be read or is larger than [`FILE_MAX_BYTES`].
 pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let failed = |cause| FileError::new("read", path, cause);
     let file = File::open(path).map_err(failed)?;
@@ -87,7 +87,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
             "larger than 1 MiB",
         )));
     }
-    // Some editors begin a file with a byte-order mark, which would hide the first block of PEM.
+    // Strip the byte-order mark that some editors add, because it would hide the first PEM block from the parser.
     if bytes.starts_with("\u{feff}".as_bytes()) {
         bytes.drain(..3);
     }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn modes_are_exact_and_nothing_is_left_aside() {
+    fn write_sets_exact_mode_and_leaves_no_temporary_file() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("a/b");
         create_directory(&directory, PRIVATE_DIRECTORY).unwrap();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_file_and_the_remedy() {
+    fn errors_include_path_and_suggested_fix() {
         let error = read(Path::new("/nowhere/ca.pem")).unwrap_err().to_string();
         assert!(
             error.contains("/nowhere/ca.pem") && error.contains("configuration"),

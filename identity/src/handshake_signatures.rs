@@ -1,4 +1,4 @@
-//! The part that all certificate verifiers for rustls have in common.
+//! Handshake signature verification shared by all rustls certificate verifiers.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
@@ -10,8 +10,8 @@ use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPu
 use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// The methods of a `ServerCertVerifier` or `ClientCertVerifier` that verify signatures of a handshake: the peer has the
-/// private key of its certificate. `$algorithms` is the field with the accepted algorithms.
+/// Implements the handshake signature methods of `ServerCertVerifier` or `ClientCertVerifier`. These check that the
+/// peer holds the private key for its certificate. `$algorithms` is the field that contains the accepted algorithms.
 macro_rules! verify_handshake_signatures {
     ($($algorithms:ident).+) => {
         fn verify_tls12_signature(
@@ -70,13 +70,13 @@ pub(crate) fn verify_tls13(
     })
 }
 
-/// The public key of a certificate of X.509 version 1, which webpki does not read; `None` for all others.
+/// Returns the public key of an X.509 v1 certificate, which webpki cannot parse. Returns `None` for any other version.
 pub(crate) fn key_of_version_1(certificate: &[u8]) -> Option<SubjectPublicKeyInfoDer<'static>> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     (certificate.version().0 == 0).then(|| certificate.public_key().raw.to_vec().into())
 }
 
-/// Whether `key` has signed `message` with one of the algorithms.
+/// Returns `true` if `signature` is a valid signature of `message` by `key`, using any of `algorithms`.
 pub(crate) fn is_signed_by(
     key: &SubjectPublicKeyInfoDer<'_>,
     algorithms: &[&dyn SignatureVerificationAlgorithm],

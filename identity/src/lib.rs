@@ -1,12 +1,19 @@
-//! Keys, certificates and TLS of operators, servers, agents and mesh services.
+//! Keys, certificates and TLS for operators, servers, agents and mesh services.
 //!
-//! Owns: the mesh's CA and the verification of its certificates ([`ca`]), creating operators' CAs and certificates
-//! ([`pki`]), reloadable TLS configurations ([`tls`]), the key that a Raft id is bound to ([`server_key`]), the initial
-//! key material of a cluster ([`cluster`]), atomic file replacement ([`files`]), encryption of secrets on disk
-//! ([`sealing`], [`secret_file`]) and in the replicated state ([`sealed_text`]), values that are never printed
-//! ([`secret`]), signatures of JSON Web Tokens ([`jwt`]), TLS between peered clusters ([`peering`]).
-//! Never: opens a socket or knows the protocols on a connection; reads a clock, except through rustls during a
-//! handshake.
+//! * [`ca`] implements the mesh CA and verifies its certificates.
+//! * [`pki`] creates operator-managed CAs and certificates.
+//! * [`tls`] provides reloadable TLS configurations.
+//! * [`server_key`] manages the key that a Raft id is bound to.
+//! * [`cluster`] generates a new cluster's key material.
+//! * [`files`] replaces files atomically.
+//! * [`sealing`] and [`secret_file`] encrypt secrets on disk.
+//! * [`sealed_text`] encrypts secrets in the replicated state.
+//! * [`secret`] wraps values that must never be printed.
+//! * [`jwt`] verifies JSON Web Token signatures.
+//! * [`peering`] implements TLS between peered clusters.
+//!
+//! This crate does not open sockets and is independent of application protocols. Callers pass in the current time,
+//! except during handshakes, where rustls reads the clock.
 #![forbid(unsafe_code)]
 
 pub mod ca;

@@ -1,8 +1,8 @@
 //! TLS between the servers of two peered clusters.
 //!
-//! Owns: the name of a cluster's peering port, and the handshakes of both ends. The called server has a certificate of its
-//! mesh's CA for that name; the caller has none.
-//! Never: opens a socket, or decides which peer may connect: a secret proves that after the handshake.
+//! Defines the TLS server name of a cluster's peering port, and performs both sides of the handshake over a stream
+//! provided by the caller. The accepting server presents a certificate for that name from its mesh CA. The dialing side
+//! has no certificate, and authenticates with a secret after the handshake.
 
 use std::fmt;
 use std::io;
@@ -21,10 +21,10 @@ use crate::secret::Secret;
 
 const ALPN: &[u8] = b"h2";
 
-/// TLS for accepted connections.
+/// TLS configuration for accepting peering connections.
 pub type ServerTls = Arc<ServerConfig>;
 
-/// The name of a cluster's peering port: `server.DATACENTER.peering.TRUST-DOMAIN`.
+/// The TLS server name of a cluster's peering port: `server.DATACENTER.peering.TRUST-DOMAIN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeeringPortName {
     pub datacenter: String,
@@ -32,7 +32,7 @@ pub struct PeeringPortName {
 }
 
 impl PeeringPortName {
-    /// Parses a name; `None`: it is not that of a peering port.
+    /// Parses a TLS server name. Returns `None` if it is not a peering port name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (datacenter, trust_domain) = name.strip_prefix("server.")?.split_once(".peering.")?;
@@ -54,15 +54,16 @@ impl fmt::Display for PeeringPortName {
     }
 }
 
-/// Why the TLS handshake with a peer's server failed.
+/// Error returned when the TLS handshake with a peer's server fails.
 #[derive(Debug, thiserror::Error)]
 pub enum PeeringTlsError {
     #[error("the name or the CA certificates of the peer are invalid: {0}")]
     Settings(String),
-    /// One of the two clocks is wrong, or the certificate was not renewed.
+    /// The certificate is outside its validity period, because of clock skew or a missed renewal.
     #[error("the server's certificate has expired, or is not valid yet")]
     Validity,
-    /// Another program or cluster answers at this address, or the peer's CA was replaced.
+    /// The certificate's issuer is not trusted. Either a different program or cluster is listening at this address, or
+    /// the peer's CA was replaced.
     #[error("the server's certificate is not signed by the peer's CA")]
     Issuer,
     #[error("the server's certificate is for another cluster or datacenter")]
@@ -92,9 +93,9 @@ impl From<io::Error> for PeeringTlsError {
     }
 }
 
-/// TLS for accepting peers. `chain`: PEM, the certificate first; `key`: PEM.
+/// Builds the TLS configuration for accepting peering connections from a PEM chain (leaf first) and a PEM key.
 ///
-/// Errors: certificate or key cannot be parsed, or do not match.
+/// Fails if the certificate or key cannot be parsed, or if they do not match.
 pub fn server_config(chain: &str, key: &Secret<String>) -> Result<ServerTls, PeeringTlsError> {
     let invalid = |cause: String| PeeringTlsError::Settings(cause);
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
@@ -111,16 +112,16 @@ pub fn server_config(chain: &str, key: &Secret<String>) -> Result<ServerTls, Pee
     Ok(Arc::new(config))
 }
 
-/// A handshake that waits for a configuration, which depends on the requested server name.
+/// A handshake paused after the `ClientHello`, so that the configuration can be chosen by server name.
 pub struct StartedHandshake<S> {
     start: StartHandshake<S>,
     server_name: String,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> StartedHandshake<S> {
-    /// Reads the first message of the client.
+    /// Reads the `ClientHello`.
     ///
-    /// Errors: the client does not use TLS, or has closed the connection.
+    /// Fails if the client does not use TLS or closes the connection.
     pub async fn read(stream: S) -> io::Result<Self> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let name = start.client_hello().server_name().map(str::to_owned);
@@ -130,23 +131,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StartedHandshake<S> {
         })
     }
 
-    /// The server name that the client has requested; empty: none.
+    /// Returns the server name (SNI) requested by the client, or an empty string if there is no SNI.
     #[must_use]
     pub fn server_name(&self) -> &str {
         &self.server_name
     }
 
-    /// Completes the handshake.
+    /// Completes the handshake using `config`.
     ///
-    /// Errors: as in rustls.
+    /// Returns the rustls error if the handshake fails.
     pub async fn finish(self, config: ServerTls) -> io::Result<server::TlsStream<S>> {
         self.start.into_stream(config).await
     }
 }
 
-/// Connects to a peer's server over an open stream. `roots`: the CA certificates of the peer's mesh, PEM.
+/// Performs the client handshake with a peer's server over an open stream. `roots` contains the PEM CA certificates of
+/// the peer's mesh.
 ///
-/// Errors: [`PeeringTlsError`].
+/// Returns a [`PeeringTlsError`] on failure.
 pub async fn connect<S>(
     stream: S,
     name: &PeeringPortName,
@@ -190,7 +192,7 @@ mod tests {
         PeeringPortName::parse(&format!("server.{datacenter}.peering.{domain}")).unwrap()
     }
 
-    /// The root of a mesh, and a configuration with a certificate of it for `name`.
+    /// Creates a mesh root, and a server configuration with a certificate for `name` issued by that root.
     fn cluster(name: &PeeringPortName) -> (String, ServerTls) {
         let now = SystemClock::new().wall();
         let lifetime = Duration::from_secs(3_600);
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_of_peering_ports_are_parsed() {
+    fn parse_accepts_only_peering_port_names() {
         let name = port_name("dc1", "1111.consul");
         assert_eq!(name.datacenter, "dc1");
         assert_eq!(name.trust_domain.as_str(), "1111.consul");
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_accepts_only_the_cluster_that_it_knows() {
+    async fn handshake_requires_trusted_root_and_matching_server_name() {
         let east = port_name("dc1", "east.consul");
         let other = port_name("dc2", "east.consul");
         let (root, config) = cluster(&east);

@@ -1,8 +1,7 @@
-//! The operator's CA and the certificates signed by it: `weft tls ca create` and `weft tls cert create`.
+//! Creates the operator's CA and the certificates signed by it, for `weft tls ca create` and `weft tls cert create`.
 //!
-//! Owns: the content and names of the PEM files. Keys are ECDSA P-256. File names, SANs and key usages are those of
-//! `consul tls`.
-//! Never: reads a clock; `now` is a parameter.
+//! Keys are ECDSA P-256. File names, SANs and key usages match those of `consul tls`. The caller passes in the current
+//! time.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -24,16 +23,17 @@ use crate::secret::Secret;
 
 /// Maximum number of certificates of one kind in a directory.
 const NUMBERS_MAX: u32 = 10_000;
-/// Longest lifetime in days (100 years). X.509 cannot express dates after the year 9999.
+/// Maximum certificate lifetime in days (100 years). X.509 cannot represent dates after the year 9999.
 const DAYS_MAX: u32 = 36_500;
 const DAY: Duration = Duration::from_secs(86_400);
-/// New certificates become valid this long before they are created, because the clocks of a cluster differ a little.
+/// How far the validity of new certificates is backdated, to tolerate clock skew within a cluster.
 pub const BACKDATED: Duration = Duration::from_secs(300);
 
-/// Why no certificate is created for `node`: its clock (`theirs`) and the signer's (`ours`) differ by more than
-/// [`BACKDATED`]. `None` if they do not.
+/// Returns an error message if the node's clock (`theirs`) and the signer's clock (`ours`) differ by more than
+/// [`BACKDATED`].
 ///
-/// With a larger difference the node would consider its certificate expired or not valid yet, and request another one.
+/// No certificate should be issued in that case, because the node would consider it expired or not yet valid, and
+/// request another.
 #[must_use]
 pub fn clock_refusal(node: &str, theirs: UnixMillis, ours: UnixMillis) -> Option<String> {
     let apart = Duration::from_millis(theirs.get().abs_diff(ours.get()));
@@ -49,7 +49,7 @@ pub fn clock_refusal(node: &str, theirs: UnixMillis, ours: UnixMillis) -> Option
     })
 }
 
-/// Why a CA or certificate was not created. Nothing was written.
+/// Error returned when a CA or certificate cannot be created. Nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// The lifetime is out of range.
@@ -58,7 +58,7 @@ pub enum PkiError {
     /// A name is not allowed in a certificate.
     #[error("{name:?} is not a DNS name")]
     Name { name: String },
-    /// The CA's certificate cannot be parsed, or is not one of a CA.
+    /// The CA certificate cannot be parsed or is not allowed to sign certificates.
     #[error(
         "the CA certificate {path} is not a PEM certificate that may sign; create a CA with `weft tls ca create`"
     )]
@@ -71,7 +71,7 @@ pub enum PkiError {
         "the CA key {key} does not belong to the CA certificate {certificate}; use the key and certificate that were created together"
     )]
     CaPair { certificate: String, key: String },
-    /// A file exists already.
+    /// The output file already exists.
     #[error("{path} already exists; move it away, or use another -domain")]
     Exists { path: String },
     /// A file cannot be read or written.
@@ -86,27 +86,27 @@ pub enum PkiError {
 #[derive(Clone, Debug)]
 pub struct PemKeyPair {
     pub certificate: String,
-    /// PKCS#8.
+    /// The private key, in PKCS#8 format.
     pub key: Secret<String>,
 }
 
 /// Parameters of `weft tls ca create`.
 #[derive(Clone, Debug)]
 pub struct CaRequest {
-    /// `-domain`, `consul` by default.
+    /// The `-domain` flag. Default: `consul`.
     pub domain: String,
-    /// `-days`, 1825 by default.
+    /// The `-days` flag. Default: 1825.
     pub days: u32,
-    /// `-common-name`; `Weft Agent CA <serial>` if absent.
+    /// The `-common-name` flag. Default: `Weft Agent CA <serial>`.
     pub common_name: Option<String>,
-    /// `-name-constraint`: the CA may only sign names under the domain and `localhost`.
+    /// The `-name-constraint` flag. If true, the CA can sign only `localhost` and names under the domain.
     pub name_constraint: bool,
-    /// `-additional-name-constraint`: further DNS names it may sign; requires `name_constraint`.
+    /// Additional DNS names that the CA can sign, from `-additional-name-constraint`. Requires `name_constraint`.
     pub additional_name_constraints: Vec<String>,
 }
 
 impl CaRequest {
-    /// Parameters with Consul's defaults.
+    /// Creates a request with Consul's defaults.
     #[must_use]
     pub fn new(domain: &str) -> Self {
         Self {
@@ -119,19 +119,19 @@ impl CaRequest {
     }
 }
 
-/// The role that a certificate is for.
+/// The role for which a certificate is issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertKind {
     /// A server: `server.<dc>.<domain>`.
     Server,
     /// A client agent: `client.<dc>.<domain>`.
     Client,
-    /// The command line: `cli.<dc>.<domain>`, for outgoing connections only.
+    /// The CLI: `cli.<dc>.<domain>`. Valid only as a client certificate.
     Cli,
 }
 
 impl CertKind {
-    /// The role in DNS names and file names.
+    /// Returns the role as it appears in DNS names and file names.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -146,22 +146,22 @@ impl CertKind {
 #[derive(Clone, Debug)]
 pub struct CertRequest {
     pub kind: CertKind,
-    /// `-dc`, `dc1` by default.
+    /// The `-dc` flag. Default: `dc1`.
     pub datacenter: String,
-    /// `-domain`, `consul` by default.
+    /// The `-domain` flag. Default: `consul`.
     pub domain: String,
-    /// `-node`: adds `<node>.server.<dc>.<domain>`; servers only.
+    /// The `-node` flag, which adds the name `<node>.server.<dc>.<domain>`. Applies only to server certificates.
     pub node: Option<String>,
-    /// `-additional-dnsname`.
+    /// Additional DNS SANs, from `-additional-dnsname`.
     pub dns_names: Vec<String>,
-    /// `-additional-ipaddress`.
+    /// Additional IP SANs, from `-additional-ipaddress`.
     pub addresses: Vec<IpAddr>,
-    /// `-days`, 365 by default.
+    /// The `-days` flag. Default: 365.
     pub days: u32,
 }
 
 impl CertRequest {
-    /// Parameters with Consul's defaults.
+    /// Creates a request with Consul's defaults.
     #[must_use]
     pub fn new(kind: CertKind, datacenter: &str, domain: &str) -> Self {
         Self {
@@ -200,7 +200,7 @@ impl CertRequest {
 
 /// Creates a CA. `now` is the wall-clock time.
 ///
-/// Errors: [`PkiError::Days`], [`PkiError::Name`], [`PkiError::Crypto`].
+/// Fails with [`PkiError::Days`], [`PkiError::Name`] or [`PkiError::Crypto`].
 pub fn create_ca(request: &CaRequest, now: UnixMillis) -> Result<PemKeyPair, PkiError> {
     let key = new_key()?;
     let serial = serial()?;
@@ -244,9 +244,9 @@ fn constraints(request: &CaRequest) -> Result<Option<NameConstraints>, PkiError>
     }))
 }
 
-/// Creates a certificate signed by `ca`. `named` are the files of the CA pair, for error texts.
+/// Creates a certificate signed by `ca`. `named` contains the CA's file paths, which are used only in error messages.
 ///
-/// Errors: any but [`PkiError::Exists`] and [`PkiError::File`].
+/// Can fail with any `PkiError` except [`PkiError::Exists`] and [`PkiError::File`].
 pub fn create_cert(
     request: &CertRequest,
     ca: &PemKeyPair,
@@ -278,7 +278,7 @@ pub fn create_cert(
     ];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if request.kind != CertKind::Cli {
-        // Servers and agents accept connections as well as opening them.
+        // Servers and agents also accept connections, so they need the server auth usage.
         params
             .extended_key_usages
             .insert(0, ExtendedKeyUsagePurpose::ServerAuth);
@@ -316,7 +316,7 @@ pub(crate) fn issuer<'a>(
     Issuer::from_ca_cert_der(&signs, pair).map_err(|_| PkiError::Ca { path: certificate })
 }
 
-/// `<domain>-agent-ca.pem` and `<domain>-agent-ca-key.pem` in `directory`.
+/// Returns the paths of `<domain>-agent-ca.pem` and `<domain>-agent-ca-key.pem` in `directory`.
 #[must_use]
 pub fn ca_files(directory: &Path, domain: &str) -> (PathBuf, PathBuf) {
     let domain = domain.trim_matches('.');
@@ -326,9 +326,9 @@ pub fn ca_files(directory: &Path, domain: &str) -> (PathBuf, PathBuf) {
     )
 }
 
-/// `<dc>-<kind>-<domain>-<n>.pem` and `…-<n>-key.pem` in `directory`, with the lowest unused number.
+/// Returns the paths of `<dc>-<kind>-<domain>-<n>.pem` and `…-<n>-key.pem` in `directory`, using the lowest unused `n`.
 ///
-/// Errors: [`PkiError::Exists`] if all numbers below 10,000 are used.
+/// Fails with [`PkiError::Exists`] if all numbers below 10,000 are in use.
 pub fn cert_files(directory: &Path, request: &CertRequest) -> Result<(PathBuf, PathBuf), PkiError> {
     let stem = format!(
         "{}-{}-{}",
@@ -353,9 +353,9 @@ pub fn cert_files(directory: &Path, request: &CertRequest) -> Result<(PathBuf, P
     })
 }
 
-/// Creates a CA and writes its two files; returns their paths.
+/// Creates a CA, writes its certificate and key files, and returns their paths.
 ///
-/// Errors: any; an existing file is never replaced.
+/// Fails instead of overwriting an existing file.
 pub fn write_ca(
     directory: &Path,
     request: &CaRequest,
@@ -373,9 +373,8 @@ pub fn write_ca(
     Ok(pair)
 }
 
-/// Creates a certificate signed by the CA in the two files `ca`, and writes it to `directory`; returns its paths.
-///
-/// Errors: any.
+/// Creates a certificate signed by the CA stored in the `ca` files. Writes the certificate and key to `directory` and
+/// returns their paths.
 pub fn write_cert(
     directory: &Path,
     request: &CertRequest,
@@ -389,9 +388,10 @@ pub fn write_cert(
     Ok(pair)
 }
 
-/// Reads the files of a certificate and its key as text.
+/// Reads a certificate file and its key file into strings.
 ///
-/// Errors: [`PkiError::File`]; [`PkiError::Ca`] or [`PkiError::CaKey`] if they are not text.
+/// Fails with [`PkiError::File`] if a file cannot be read, or with [`PkiError::Ca`] or [`PkiError::CaKey`] if it is not
+/// valid UTF-8.
 pub fn read_pair((certificate, key): (&Path, &Path)) -> Result<PemKeyPair, PkiError> {
     let text = String::from_utf8(files::read(certificate)?).map_err(|_| PkiError::Ca {
         path: certificate.display().to_string(),
@@ -405,15 +405,15 @@ pub fn read_pair((certificate, key): (&Path, &Path)) -> Result<PemKeyPair, PkiEr
     })
 }
 
-/// Writes the key (0600) first, then the certificate (0644).
+/// Writes the key (mode 0600) and then the certificate (mode 0644).
 ///
-/// Errors: [`FileError`].
+/// Returns a [`FileError`] if either write fails.
 pub fn write_pair(files: &(PathBuf, PathBuf), pems: &PemKeyPair) -> Result<(), FileError> {
     files::write(&files.1, pems.key.reveal().as_bytes(), PRIVATE_FILE)?;
     files::write(&files.0, pems.certificate.as_bytes(), PUBLIC_FILE)
 }
 
-/// Concatenates certificates in PEM form (RFC 7468).
+/// Encodes DER certificates as concatenated PEM blocks (RFC 7468).
 #[must_use]
 pub fn certificates_pem<D: AsRef<[u8]>>(certificates: &[D]) -> String {
     let blocks = certificates.iter();
@@ -422,7 +422,7 @@ pub fn certificates_pem<D: AsRef<[u8]>>(certificates: &[D]) -> String {
         .collect()
 }
 
-/// One PEM block (RFC 7468), with a final newline.
+/// Encodes `der` as a PEM block (RFC 7468) with a trailing newline.
 pub(crate) fn pem_block(label: &str, der: &[u8]) -> String {
     use base64::Engine as _;
     const LINE: usize = 64;
@@ -440,9 +440,10 @@ pub(crate) fn pem_block(label: &str, der: &[u8]) -> String {
     text
 }
 
-/// Creates an ECDSA P-256 key: PKCS#8 in PEM, and the DER of its `SubjectPublicKeyInfo`.
+/// Generates an ECDSA P-256 key. Returns the private key as PKCS#8 PEM, and the public key as a DER-encoded
+/// `SubjectPublicKeyInfo`.
 ///
-/// Errors: [`PkiError::Crypto`].
+/// Fails with [`PkiError::Crypto`] if key generation fails.
 pub fn create_key() -> Result<(Secret<String>, Vec<u8>), PkiError> {
     let key = new_key()?;
     Ok((
@@ -451,7 +452,7 @@ pub fn create_key() -> Result<(Secret<String>, Vec<u8>), PkiError> {
     ))
 }
 
-/// The DER of the `SubjectPublicKeyInfo` of a private key in PEM; `None` if it is not a key.
+/// Returns the DER-encoded `SubjectPublicKeyInfo` for a PEM private key, or `None` if `pem` is not a valid key.
 #[must_use]
 pub fn public_key(pem: &str) -> Option<Vec<u8>> {
     let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?;
@@ -462,7 +463,8 @@ pub(crate) fn new_key() -> Result<KeyPair, PkiError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(PkiError::Crypto)
 }
 
-/// 16 random bytes. The first bits make it a positive DER integer without leading zeros.
+/// Generates a random 16-byte serial number. The top two bits are fixed so that it encodes as a positive DER integer
+/// with no leading zeros.
 pub(crate) fn serial() -> Result<Vec<u8>, PkiError> {
     let mut serial = vec![0u8; 16];
     aws_lc_rs::rand::fill(&mut serial)
@@ -483,7 +485,7 @@ pub(crate) fn params(
     Ok(params_for(name, serial, DAY * days, now))
 }
 
-/// As [`params`], for a lifetime that is already validated.
+/// Like [`params`], but takes a lifetime that has already been validated.
 pub(crate) fn params_for(
     name: &str,
     serial: Vec<u8>,
@@ -532,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_named_and_numbered_as_consul_does() {
+    fn file_names_and_numbering_match_consul() {
         use std::os::unix::fs::PermissionsExt as _;
         let root = tempfile::tempdir().unwrap();
         let ca = write_ca(root.path(), &CaRequest::new("consul"), NOW).unwrap();
@@ -561,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_has_the_requested_names_and_lifetime() {
+    fn certificate_has_requested_names_and_lifetime() {
         let ca = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let paths = (Path::new("ca.pem"), Path::new("ca-key.pem"));
         let mut request = CertRequest::new(CertKind::Server, "dc2", "consul.");
@@ -603,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_certificate_requests_get_their_errors() {
+    fn invalid_certificate_requests_return_specific_errors() {
         let ca = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let other = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let paths = (Path::new("ca.pem"), Path::new("ca-key.pem"));

@@ -1,8 +1,8 @@
-//! Secrets in the replicated state that only the servers can decrypt, as text.
+//! String encoding for secrets in the replicated state that only the servers can decrypt.
 //!
-//! Owns: the format: a mark, then the secret for each server. Each copy is sealed for that server's own key, as the key of
-//! the mesh's CA is (ADR 21).
-//! Never: knows which servers there are, or who may read a secret.
+//! The string consists of a fixed prefix followed by one copy of the secret per server. Each copy is encrypted to that
+//! server's key, using the same scheme as for the mesh CA's key (ADR 21). Callers choose the recipients and enforce
+//! access control.
 
 use std::fmt;
 
@@ -13,35 +13,36 @@ use crate::ca::{self, SealError};
 use crate::secret::Secret;
 use crate::server_key::ServerKey;
 
-/// Beginning of every sealed text.
+/// Prefix of every sealed string.
 const MARK: &str = "weft sealed for servers 1";
-/// Between the public key of a server and the secret that is sealed for it.
+/// Separates a server's public key from the ciphertext for that server.
 const SEPARATOR: char = ':';
 
-/// A secret, sealed once for each server.
+/// A secret that is encrypted separately for each server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedText {
-    /// Public keys, each with the secret that is sealed for it.
+    /// Pairs of a recipient's public key and the ciphertext for that recipient.
     copies: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Purpose of the private key of an `inline-certificate`. Names of config entries have no case.
+/// Returns the purpose string used to seal the private key of an `inline-certificate`. The name is lowercased because
+/// config entry names are case-insensitive.
 #[must_use]
 pub fn certificate_purpose(name: &str) -> String {
     format!("inline-certificate {}", name.to_ascii_lowercase())
 }
 
 impl SealedText {
-    /// Whether a text was made by this module.
+    /// Returns `true` if `text` starts with the prefix of a sealed string.
     #[must_use]
     pub fn is_sealed(text: &str) -> bool {
         text.starts_with(MARK)
     }
 
-    /// Seals `secret` for the holders of these public keys (uncompressed points of P-256). [`Self::open`] needs the same
-    /// `purpose`, so that one secret cannot take the place of another.
+    /// Encrypts `secret` to each of `recipients` (uncompressed P-256 points). [`Self::open`] requires the same
+    /// `purpose`, which prevents one secret from being substituted for another.
     ///
-    /// Errors: [`SealError::PublicKey`], [`SealError::Randomness`].
+    /// Fails with [`SealError::PublicKey`] or [`SealError::Randomness`].
     pub fn seal(recipients: &[&[u8]], purpose: &str, secret: &str) -> Result<Self, SealError> {
         let copies = recipients.iter().map(|public_key| {
             let sealed = ca::seal(public_key, purpose.as_bytes(), secret.as_bytes())?;
@@ -51,7 +52,7 @@ impl SealedText {
         Ok(Self { copies })
     }
 
-    /// Reads what [`fmt::Display`] has written; `None`: the text is not sealed, or damaged.
+    /// Parses the string produced by [`fmt::Display`]. Returns `None` if `text` is not a sealed string or is corrupt.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let copies = text.strip_prefix(MARK)?.split_ascii_whitespace();
@@ -65,22 +66,22 @@ impl SealedText {
         Some(Self { copies })
     }
 
-    /// Whether exactly the holders of these public keys can open it.
+    /// Returns `true` if the secret is sealed for exactly this set of public keys.
     #[must_use]
     pub fn is_for(&self, recipients: &[&[u8]]) -> bool {
         let is_recipient = |copy: &(Vec<u8>, Vec<u8>)| recipients.contains(&copy.0.as_slice());
         self.copies.len() == recipients.len() && self.copies.iter().all(is_recipient)
     }
 
-    /// Whether the holder of this public key can open it.
+    /// Returns `true` if `public_key` is one of the recipients.
     #[must_use]
     pub fn has_copy_for(&self, public_key: &[u8]) -> bool {
         self.copies.iter().any(|(holder, _)| holder == public_key)
     }
 
-    /// Decrypts the secret with a server's own key.
+    /// Decrypts the secret with the local server's key.
     ///
-    /// Errors: [`SealError::Unopenable`] if it is sealed for other servers, or for another purpose.
+    /// Fails with [`SealError::Unopenable`] if the secret was not sealed for this server or has a different purpose.
     pub fn open(&self, key: &ServerKey, purpose: &str) -> Result<Secret<String>, SealError> {
         let mut copies = self.copies.iter();
         let own = copies.find(|(public_key, _)| public_key == key.public_key());
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_recipients_open_a_sealed_text() {
+    fn only_recipients_can_decrypt_sealed_text() {
         let [one, two, other] = [(); 3].map(|()| ServerKey::ephemeral().unwrap());
         let recipients = [one.public_key(), two.public_key()];
         let text = SealedText::seal(&recipients, "certificate a", "the key").unwrap();
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_not_sealed() {
+    fn parse_rejects_unsealed_or_corrupt_text() {
         for text in ["", "-----BEGIN PRIVATE KEY-----", "weft sealed 1\nx"] {
             assert!(!SealedText::is_sealed(text) && SealedText::parse(text).is_none());
         }

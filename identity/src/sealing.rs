@@ -1,11 +1,11 @@
-//! Encryption of secrets on disk with a key that is kept elsewhere, so that a copy of the data directory does not reveal
-//! them.
+//! Encrypts secrets on disk with a key stored outside the data directory, so that a copy of the directory does not
+//! reveal them.
 //!
-//! Owns: the key file (`sealing_key_file`), and the format of sealed data.
-//! Never: stores a key, or changes data that it cannot open.
+//! This module reads the key file (`sealing_key_file`) and defines the format of sealed data. It never writes keys, and
+//! never modifies data that it cannot decrypt.
 //!
-//! Format: a line with the version, the id of the key, a nonce, and the secret in AES-256-GCM. The purpose of the secret
-//! is authenticated with it, so that one secret cannot take the place of another.
+//! Sealed data consists of a version line, the key id, a nonce and the AES-256-GCM ciphertext. The secret's purpose is
+//! authenticated as associated data, which prevents one secret from being substituted for another.
 
 use std::fmt;
 use std::path::Path;
@@ -21,29 +21,29 @@ use weft_base::platform;
 use crate::files::{self, FileError};
 use crate::secret::Secret;
 
-/// Beginning of sealed data of every version. Clear text begins differently: it is PEM or JSON.
+/// Prefix of sealed data in all format versions. Plaintext is PEM or JSON, so it never starts with this prefix.
 const MARK: &[u8] = b"weft sealed ";
-/// Beginning of sealed data of this version.
+/// Header of sealed data in the current format version.
 const HEADER: &[u8] = b"weft sealed 1\n";
 const KEY_ID_BYTES: usize = 32;
-/// HKDF parameters that separate these keys from other uses of the same text.
+/// HKDF parameters, for domain separation from other uses of the same key material.
 const SALT: &[u8] = b"weft sealing key 1";
 const CIPHER_INFO: &[&[u8]] = &[b"cipher"];
 const KEY_ID_INFO: &[&[u8]] = &[b"key id"];
 
 /// Maximum number of keys in a key file.
 const KEYS_MAX: usize = 16;
-/// Minimum length of a line of the key file.
+/// Minimum length of a key in the key file, in characters.
 const LINE_MIN_CHARS: usize = 32;
-/// First line of a key file that only decrypts.
+/// If the key file starts with this line, encryption is disabled and its keys are used only for decryption.
 const OFF: &str = "none";
 
-/// The keys for secrets on disk. Clones share them. Default: no key.
+/// The keys used to encrypt secrets on disk. Clones share the keys. The default value contains no keys.
 #[derive(Clone, Default)]
 pub struct SealingKey {
-    /// In the order of the key file.
+    /// The keys, in the order in which they appear in the key file.
     keys: Arc<[Arc<DerivedKey>]>,
-    /// Whether the first key encrypts. Otherwise secrets are stored in clear text.
+    /// If true, secrets are encrypted with the first key. If false, they are stored in plaintext.
     encrypts: bool,
 }
 
@@ -52,25 +52,26 @@ struct DerivedKey {
     cipher: LessSafeKey,
 }
 
-/// Why the key file cannot be used.
+/// Error returned when the key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SealingKeyError {
     #[error("sealing_key_file cannot be used")]
     File(#[from] FileError),
-    /// The file is not protected, or has no valid key.
+    /// The file has an insecure location or permissions, or contains no valid key.
     #[error("sealing_key_file: {path} {problem}")]
     Unusable { path: String, problem: String },
 }
 
 impl SealingKeyError {
-    /// A stable reason id.
+    /// Returns the stable reason id for this error.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         "sealing.key_file"
     }
 }
 
-/// Why a secret cannot be decrypted, or encrypted. Completes a sentence about its file, which was not changed.
+/// Error returned when a secret cannot be decrypted or encrypted. The message is worded to follow the file's path. The
+/// file is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealingError {
     #[error(
@@ -92,7 +93,7 @@ pub enum SealingError {
 }
 
 impl SealingError {
-    /// A stable reason id.
+    /// Returns the stable reason id for this error.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -106,17 +107,19 @@ impl SealingError {
 }
 
 impl SealingKey {
-    /// No key: secrets are stored in clear text, and encrypted ones cannot be read.
+    /// Creates an instance with no keys, which stores secrets in plaintext and cannot read encrypted secrets.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Reads a key file. It has one key per line: 32 bytes in base64 or hexadecimal digits, or any text of at least 32
-    /// characters. The first one encrypts, and all of them decrypt. If the first line is `none`, secrets are stored in
-    /// clear text again.
+    /// Loads a key file.
     ///
-    /// Errors: [`SealingKeyError`], also if the file is in `data_dir` or other users can read it.
+    /// The file contains one key per line, either as 32 bytes in base64 or hex, or as any string of at least 32
+    /// characters. The first key is used for encryption, and all keys are used for decryption. If the first line is
+    /// `none`, secrets are written in plaintext.
+    ///
+    /// Fails with [`SealingKeyError`] if the file is invalid, is inside `data_dir`, or is readable by other users.
     pub fn load(path: &Path, data_dir: &Path) -> Result<Self, SealingKeyError> {
         let unusable = |problem| SealingKeyError::Unusable {
             path: path.display().to_string(),
@@ -132,11 +135,11 @@ impl SealingKey {
         Self::parse(text).map_err(unusable)
     }
 
-    /// Reads the content of a key file.
+    /// Parses the contents of a key file.
     ///
-    /// Errors: what is wrong with the text.
+    /// On failure, returns a description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
-        // Some editors begin a file in UTF-8 with a byte-order mark.
+        // Some editors start UTF-8 files with a byte-order mark.
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         let mut lines = lines
             .enumerate()
@@ -165,8 +168,8 @@ impl SealingKey {
         })
     }
 
-    /// The key `material` before those of a key file, which then only decrypt. If the file begins with `none`, so does this
-    /// key.
+    /// Creates a key list with `material` as the encryption key, followed by the keys from `file`, which are used only
+    /// for decryption. If the key file starts with `none`, encryption remains disabled.
     #[must_use]
     pub fn before_file(material: &[u8], file: Option<&Self>) -> Self {
         let others = file.iter().flat_map(|file| file.keys.iter().cloned());
@@ -177,7 +180,7 @@ impl SealingKey {
         }
     }
 
-    /// Whether secrets are encrypted, rather than stored in clear text.
+    /// Returns `true` if secrets are encrypted rather than stored in plaintext.
     #[must_use]
     pub const fn encrypts(&self) -> bool {
         self.encrypts
@@ -187,9 +190,10 @@ impl SealingKey {
         self.keys.first().map(Arc::as_ref).filter(|_| self.encrypts)
     }
 
-    /// Returns `secret` as it is stored. [`Self::open`] needs the same `purpose`.
+    /// Encrypts `secret` for storage, or returns it unchanged if encryption is disabled. [`Self::open`] requires the
+    /// same `purpose`.
     ///
-    /// Errors: [`SealingError::Randomness`].
+    /// Fails with [`SealingError::Randomness`] if no nonce can be generated.
     pub fn seal(&self, purpose: &str, secret: &[u8]) -> Result<Vec<u8>, SealingError> {
         let Some(key) = self.current() else {
             return Ok(secret.to_vec());
@@ -207,9 +211,9 @@ impl SealingKey {
         Ok([HEADER, &key.id, &nonce, &body].concat())
     }
 
-    /// Returns the secret in `stored`. Clear text, as earlier versions and Consul store it, is returned unchanged.
+    /// Decrypts `stored`. Plaintext, as written by Consul and earlier versions, is returned unchanged.
     ///
-    /// Errors: every [`SealingError`] but [`SealingError::Randomness`].
+    /// Can fail with any [`SealingError`] except [`SealingError::Randomness`].
     pub fn open(&self, purpose: &str, stored: &[u8]) -> Result<Secret<Vec<u8>>, SealingError> {
         if !is_sealed(stored) {
             return Ok(Secret::new(stored.to_vec()));
@@ -241,8 +245,8 @@ impl SealingKey {
         Ok(body)
     }
 
-    /// Whether `stored` must be written again: it is in clear text although there is a key, or was encrypted with a key
-    /// that is no longer the first one.
+    /// Returns `true` if `stored` should be rewritten because it does not match the current settings. That is the case
+    /// if it is not encrypted with the current key, or if it is encrypted while encryption is disabled.
     #[must_use]
     pub fn is_outdated(&self, stored: &[u8]) -> bool {
         match self.current() {
@@ -285,21 +289,22 @@ impl DerivedKey {
     }
 }
 
-/// Random material for [`SealingKey::before_file`].
+/// Generates random key material for [`SealingKey::before_file`].
 ///
-/// Errors: [`SealingError::Randomness`].
+/// Fails with [`SealingError::Randomness`] if the random number generator fails.
 pub fn random_material() -> Result<Secret<Vec<u8>>, SealingError> {
     let mut material = Secret::new(vec![0; 32]);
     aws_lc_rs::rand::fill(material.reveal_mut()).map_err(|_| SealingError::Randomness)?;
     Ok(material)
 }
 
-/// Whether stored data is encrypted, by whatever version and key.
+/// Returns `true` if `stored` is encrypted, with any key or format version.
 pub(crate) fn is_sealed(stored: &[u8]) -> bool {
     stored.starts_with(MARK)
 }
 
-/// The bytes that a key is derived from: those that the line encodes, otherwise its text.
+/// Returns the key material for a line of the key file. Uses the decoded bytes if the line is 32 bytes in hex or
+/// base64, and the raw line otherwise.
 fn key_material(line: &str) -> Secret<Vec<u8>> {
     let decoded = hex::decode(line)
         .ok()
@@ -308,7 +313,8 @@ fn key_material(line: &str) -> Secret<Vec<u8>> {
     Secret::new(decoded.unwrap_or_else(|| line.as_bytes().to_vec()))
 }
 
-/// Why the key in `path` would not protect `data_dir`; `None` if it does.
+/// Checks the location and permissions of the key file at `path`. Returns a description of the problem, or `None` if
+/// the file is adequately protected.
 fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, FileError> {
     let real_path = |path: &Path| {
         path.canonicalize()
@@ -318,7 +324,7 @@ fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, Fi
         real_path(path).map_err(|cause| FileError::new("read", path, cause))?;
     let (directory, data_dir) = match real_path(data_dir) {
         Ok((directory, real)) => (Some(directory), Some(real)),
-        // Before the first start.
+        // The data directory does not exist before the first start.
         Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => (None, None),
         Err(cause) => return Err(FileError::new("read", data_dir, cause)),
     };
@@ -326,8 +332,9 @@ fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, Fi
         let problem = "is in data_dir, so that every copy of that directory contains the key for its secrets; move it elsewhere";
         return Ok(Some(problem.to_owned()));
     }
-    // The service can read a file of root only through its group, or through an access list, which shows as permission
-    // of the group. systemd passes credentials like that (systemd.exec(5), "Credentials").
+    // Allow group read on a root-owned file, because a non-root service can read it only through its group or a POSIX
+    // ACL, which shows up as group permissions. systemd passes credentials this way (see "Credentials" in
+    // systemd.exec(5)).
     let service_user = directory
         .as_ref()
         .map_or_else(platform::effective_user, platform::file_owner);
@@ -360,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_opens_only_with_its_key_and_purpose() {
+    fn decryption_requires_matching_key_and_purpose() {
         let ours = key(KEY);
         let [sealed, again] = [0, 1].map(|_| ours.seal("tokens", b"the secret").unwrap());
         assert_ne!(sealed, again);
@@ -379,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_and_incomplete_data_never_opens_as_the_secret() {
+    fn modified_or_truncated_data_does_not_decrypt() {
         let ours = key(KEY);
         let sealed = ours.seal("tokens", b"the secret").unwrap();
         for at in 0..sealed.len() {
@@ -387,7 +394,8 @@ mod tests {
             changed[at] ^= 1;
             for stored in [&changed[..], &sealed[..at]] {
                 let found = opened(&ours, stored);
-                // Without the mark it is not recognized, and the parser of the content refuses it.
+                // If the prefix is corrupted, the data is returned as plaintext and is later rejected by the caller's
+                // parser.
                 let is_refused = found.is_err() || found.as_deref() == Ok(stored);
                 assert!(is_refused, "{at}");
                 assert!(at < MARK.len() || opened(&ours, stored).is_err(), "{at}");
@@ -396,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_same_in_every_encoding() {
+    fn hex_and_base64_encodings_yield_same_key() {
         let sealed = key(KEY).seal("tokens", b"x").unwrap();
         let hex = "01".repeat(32);
         for same in [
@@ -409,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_encrypts_and_all_lines_decrypt() {
+    fn first_key_encrypts_and_all_keys_decrypt() {
         let old = key(OTHER).seal("tokens", b"x").unwrap();
         let both = key(&format!("{KEY}\n{OTHER}\n"));
         assert_eq!(opened(&both, &old).unwrap(), b"x");
@@ -426,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_valid_key_is_refused_with_the_remedy() {
+    fn invalid_key_file_is_rejected_with_helpful_message() {
         let many = format!("{KEY}\n").repeat(KEYS_MAX + 1);
         for (text, expected) in [
             ("", "is empty; `weft keygen`"),
@@ -445,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_must_be_private_and_outside_the_data_directory() {
+    fn key_file_must_be_private_and_outside_data_directory() {
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("data");
         std::fs::create_dir(&data_dir).unwrap();
@@ -476,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_from_elsewhere_encrypts_and_those_of_the_file_decrypt() {
+    fn external_key_encrypts_and_file_keys_only_decrypt() {
         let old = key(KEY).seal("a", b"secret").unwrap();
         let both = SealingKey::before_file(b"from elsewhere", Some(&key(KEY)));
         assert!(both.is_outdated(&old));

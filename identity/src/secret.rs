@@ -1,4 +1,4 @@
-//! Secret values: never printed, and wiped from memory when dropped.
+//! A wrapper for secret values that redacts them in debug output and zeroizes them on drop.
 
 use std::fmt;
 
@@ -13,12 +13,12 @@ impl<T: Zeroize> Secret<T> {
         Self(value)
     }
 
-    /// Gives access to the value. Keep the reference short-lived.
+    /// Returns a reference to the secret value. Keep the reference short-lived.
     pub const fn reveal(&self) -> &T {
         &self.0
     }
 
-    /// Gives mutable access, for filling the value in place.
+    /// Returns a mutable reference, so that the value can be filled in place.
     pub(crate) const fn reveal_mut(&mut self) -> &mut T {
         &mut self.0
     }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_not_printed() {
+    fn debug_output_redacts_secret() {
         let secret = Secret::new("hunter2".to_owned());
         assert_eq!(
             format!("{secret:?} {:?}", Some(&secret)),

@@ -1,7 +1,7 @@
-//! Files in the data directory that contain a secret.
+//! Reads and writes files in the data directory that contain a secret.
 //!
-//! Owns: reading and replacing them, encrypted if there is a key, with mode 0600.
-//! Never: replaces a file that it cannot decrypt.
+//! Files are written with mode 0600, and are encrypted if a sealing key is configured. Re-encryption never overwrites a
+//! file that cannot be decrypted.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,17 @@ use crate::files::{self, FileError, PRIVATE_FILE};
 use crate::sealing::{self, SealingError, SealingKey};
 use crate::secret::Secret;
 
-/// A file that contains a secret. Its name is authenticated with its content, so it can be moved to another directory,
-/// but cannot take the place of another file.
+/// A file that contains a secret.
+///
+/// The file name is authenticated along with the contents. The file can therefore be moved to another directory, but
+/// cannot be substituted for a different file.
 #[derive(Clone, Debug)]
 pub struct SecretFile {
     path: PathBuf,
     key: SealingKey,
 }
 
-/// Why a secret cannot be read or written. The file was not changed.
+/// Error returned when a secret file cannot be read or written. The file is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     #[error(transparent)]
@@ -41,7 +43,7 @@ impl SecretFile {
         &self.path
     }
 
-    /// The content, whether it is encrypted or not; `None` if there is no file.
+    /// Reads the file, decrypting it if necessary. Returns `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<Secret<Vec<u8>>>, SecretFileError> {
         let Some(stored) = self.stored()? else {
             return Ok(None);
@@ -57,9 +59,9 @@ impl SecretFile {
         Ok(files::write(&self.path, &sealed, PRIVATE_FILE)?)
     }
 
-    /// Writes the file again if it is in clear text although there is a key, or was encrypted with an earlier one.
+    /// Rewrites the file if it is not stored with the current key, for example if it is plaintext or uses an older key.
     ///
-    /// Call it once the content has proved to be valid: an encrypted file cannot be corrected with an editor.
+    /// Call this only after validating the contents, because an encrypted file cannot be fixed by hand.
     pub fn update(&self) -> Result<(), SecretFileError> {
         let stored = self.stored()?;
         if stored.is_none_or(|stored| !self.key.is_outdated(stored.reveal())) {
@@ -71,7 +73,7 @@ impl SecretFile {
         }
     }
 
-    /// Whether there is a file in clear text.
+    /// Returns `true` if the file exists and is not encrypted.
     #[must_use]
     pub fn is_clear_text(&self) -> bool {
         let stored = self.stored().ok().flatten();
@@ -105,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// A key from a file with this text.
+    /// Writes `text` to a key file and loads it.
     fn key(root: &Path, text: &str) -> SealingKey {
         let path = root.join("key");
         let data_dir = root.join("data");
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clear_file_is_read_and_encrypted_by_the_first_write() {
+    fn plaintext_file_is_readable_and_encrypted_on_update() {
         let root = tempfile::tempdir().unwrap();
         let old = "o".repeat(32);
         let new = "n".repeat(32);
@@ -148,7 +150,7 @@ mod tests {
         sealed.update().unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), bytes, "it is up to date");
 
-        // Another key, and the end of encryption.
+        // Rotate to a new key, then disable encryption.
         open(&key(root.path(), &format!("{new}\n{old}")))
             .update()
             .unwrap();
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_does_not_open_is_named_and_kept() {
+    fn undecryptable_file_is_reported_and_not_overwritten() {
         let root = tempfile::tempdir().unwrap();
         let ours = key(root.path(), &"o".repeat(32));
         let path = root.path().join("data/tokens.json");
@@ -181,7 +183,7 @@ mod tests {
         let renamed = root.path().join("data/keys.json");
         std::fs::copy(&path, &renamed).unwrap();
         assert!(SecretFile::new(renamed, &ours).read().is_err());
-        // Cut short by a full disk.
+        // Simulate a file truncated by a full disk.
         std::fs::write(&path, &stored[..stored.len() - 1]).unwrap();
         let error = SecretFile::new(path.clone(), &ours).read().unwrap_err();
         assert!(error.to_string().contains("damaged"), "{error}");

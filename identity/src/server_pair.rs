@@ -1,6 +1,6 @@
-//! Checks a certificate and its private key for clients outside the mesh.
+//! Validates a certificate and private key that are presented to clients outside the mesh.
 //!
-//! Owns: what such a pair must fulfil. Never: judges who has issued the certificate, or reads a file.
+//! Does not check who issued the certificate, and performs no file I/O.
 
 use rustls::InconsistentKeys;
 use rustls::crypto::CryptoProvider;
@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::handshake_signatures::key_of_version_1;
 use crate::pki::certificates_pem;
 
-/// Why a certificate and a private key cannot be used by a server.
+/// Error returned when a certificate and private key cannot be used by a TLS server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServerPairError {
     #[error("the certificate is not PEM text with a CERTIFICATE")]
@@ -24,11 +24,11 @@ pub enum ServerPairError {
     KeyKind,
 }
 
-/// Checks a chain, beginning with the server's own certificate, and its private key; both PEM. Returns the chain without
-/// other content, such as a key in the same file.
+/// Validates a PEM certificate chain (leaf first) and its PEM private key. Returns the chain with any other content
+/// removed, such as a key stored in the same file.
 ///
 /// # Errors
-/// [`ServerPairError`]; a server would fail with every client.
+/// Returns a [`ServerPairError`] if the pair would make every handshake fail.
 pub fn check_server_pair(chain: &str, key: &str) -> Result<String, ServerPairError> {
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
@@ -44,11 +44,11 @@ pub fn check_server_pair(chain: &str, key: &str) -> Result<String, ServerPairErr
     }
 }
 
-/// As [`CertifiedKey::from_der`], also for a certificate of X.509 version 1: whether that will do is for the other side
-/// to say.
+/// Like [`CertifiedKey::from_der`], but also accepts X.509 v1 certificates, leaving it to the peer to decide whether to
+/// trust them.
 ///
 /// # Errors
-/// One of the two is malformed, or they do not belong together.
+/// Fails if the certificate or key is malformed, or if they do not match.
 pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -73,7 +73,7 @@ mod tests {
     use crate::pki::{self, CaRequest};
 
     #[test]
-    fn a_key_must_belong_to_its_certificate() {
+    fn private_key_must_match_certificate() {
         let now = UnixMillis(1_800_000_000_000);
         let [one, other] = ["one", "other"].map(|domain| {
             let made = pki::create_ca(&CaRequest::new(domain), now).unwrap();

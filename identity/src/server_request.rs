@@ -1,7 +1,8 @@
-//! Requests for server certificates of public certificate authorities.
+//! Builds keys, CSRs and challenge certificates for obtaining server certificates from public CAs over ACME.
 //!
-//! Owns: the kind of key, and what a request contains. Never: sends it, or stores a key.
-//! Source: RFC 8555 §7.4, RFC 8737 (`tls-alpn-01`).
+//! Callers send the requests and store the keys.
+//!
+//! See RFC 8555 §7.4 and RFC 8737 (`tls-alpn-01`).
 
 use rcgen::{
     CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256,
@@ -10,22 +11,22 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::secret::Secret;
 
-/// Authenticated with the private key of such a certificate wherever it is sealed.
+/// Associated data used when sealing the private key of an ACME certificate.
 pub const KEY_PURPOSE: &str = "acme certificate key";
 
-/// Creates an ECDSA P-256 key: PKCS#8 as PEM.
+/// Generates an ECDSA P-256 key in PKCS#8 PEM format.
 ///
 /// # Errors
-/// The crypto library's, if the system gives no randomness.
+/// Fails if the system's random number generator fails.
 pub fn create_server_key() -> Result<Secret<String>, rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok(Secret::new(key.serialize_pem()))
 }
 
-/// A request (PKCS#10, DER) for a certificate with these host names and the public part of `key` (PEM).
+/// Builds a DER-encoded PKCS#10 CSR for `hostnames`, signed with the PEM private key `key`.
 ///
 /// # Errors
-/// The crypto library's, if the key or a host name cannot be used.
+/// Fails if the key or a host name is invalid.
 pub fn server_request(key: &str, hostnames: &[String]) -> Result<Vec<u8>, rcgen::Error> {
     let key = KeyPair::from_pem(key)?;
     let mut params = CertificateParams::new(hostnames)?;
@@ -33,11 +34,11 @@ pub fn server_request(key: &str, hostnames: &[String]) -> Result<Vec<u8>, rcgen:
     Ok(params.serialize_request(&key)?.der().to_vec())
 }
 
-/// The certificate with which a server proves to an authority that it serves a host, and its private key. `answer`: the
-/// SHA-256 of the answer. No other client accepts the certificate.
+/// Creates the `tls-alpn-01` challenge certificate that proves control of `hostname` to the CA, and returns it with its
+/// private key. `answer` is the SHA-256 of the key authorization. Ordinary TLS clients do not accept this certificate.
 ///
 /// # Errors
-/// The crypto library's, if the host name cannot be used.
+/// Fails if the host name is invalid.
 pub fn check_certificate(
     hostname: &str,
     answer: &[u8; 32],

@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Regression tests that replay the corpora of the fuzz targets in `fuzz/`.
 
 #[path = "../../fuzz/checks/identity.rs"]
 pub mod checks;
@@ -8,21 +8,21 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn signed_tokens() {
+fn signed_token_fuzz_corpus_passes() {
     replay("signed_token", checks::signed_token);
 }
 
 #[test]
-fn key_sets() {
+fn key_set_fuzz_corpus_passes() {
     replay("key_set", checks::key_set);
 }
 
 #[test]
-fn certificate_requests() {
+fn certificate_request_fuzz_corpus_passes() {
     replay("certificate_request", checks::certificate_request);
 }
 
 #[test]
-fn identities() {
+fn identity_text_fuzz_corpus_passes() {
     replay("identity_text", checks::identity_text);
 }

@@ -21,18 +21,18 @@ use super::spiffe::{SpiffeId, TrustDomain};
 use crate::pki::{self, PkiError};
 use crate::secret::Secret;
 
-/// Longest lifetime of a root: 100 years.
+/// Maximum lifetime of a root certificate (100 years).
 pub const ROOT_LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// Longest service name inside a common name, which may have 64 characters at most.
+/// Maximum length of a service name within a common name. The whole common name is limited to 64 characters.
 const SHORT_NAME_MAX: usize = 32;
 
-/// Why a root cannot be used, or nothing was signed.
+/// Error returned when a root cannot be loaded or a certificate cannot be signed.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The certificate is not one of a CA.
+    /// The certificate is not a CA certificate.
     #[error("RootCert is not a certificate in PEM that may sign others")]
     Certificate,
-    /// Not a key of a [`RootKeyKind`].
+    /// The private key is not of a supported [`RootKeyKind`].
     #[error("PrivateKey is not a key in PEM for ECDSA, or for RSA with at least 2048 bits")]
     Key,
     /// Certificate and key do not match.
@@ -41,13 +41,13 @@ pub enum AuthorityError {
     /// The certificate is for another trust domain.
     #[error("RootCert is for another trust domain than this cluster's {expected}")]
     TrustDomain {
-        /// This cluster's trust domain.
+        /// The trust domain of this cluster.
         expected: TrustDomain,
     },
     /// The root certificate has expired, or is not valid yet.
     #[error("the root certificate is not valid at this time")]
     Expired,
-    /// The key to certify cannot be parsed.
+    /// The public key to be certified cannot be parsed.
     #[error("the public key to certify cannot be read")]
     PublicKey,
     /// The crypto library failed.
@@ -56,7 +56,7 @@ pub enum AuthorityError {
 }
 
 impl AuthorityError {
-    /// The stable id of the reason.
+    /// Returns the stable reason id for this error.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -77,35 +77,35 @@ impl From<rcgen::Error> for AuthorityError {
     }
 }
 
-/// Certificate and private key of a root.
+/// Certificate and private key of a root CA.
 #[derive(Clone, Debug)]
 pub struct RootPems {
-    /// PEM.
+    /// PEM-encoded certificate.
     pub certificate: String,
-    /// PKCS#8, DER.
+    /// Private key in PKCS#8 DER format.
     pub key: Secret<Vec<u8>>,
 }
 
-/// What a root certificate contains, as Consul's API shows it.
+/// Details of a root certificate, as exposed by Consul's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RootCertificateInfo {
-    /// SHA-1 of the certificate, as `aa:bb:…`: Consul's id of a root.
+    /// SHA-1 fingerprint of the certificate, formatted as `aa:bb:…`. Consul uses this as the root's id.
     pub id: String,
     /// Common name of the subject.
     pub common_name: String,
-    /// Serial number; the low 64 bits of a longer one.
+    /// Serial number, truncated to the low 64 bits.
     pub serial: u64,
     /// Id of the public key: SHA-256 of the `SubjectPublicKeyInfo`, as `aa:bb:…`.
     pub key_id: String,
-    /// `None`: neither ECDSA nor RSA.
+    /// Type of the key, or `None` if it is neither ECDSA nor RSA.
     pub key_kind: Option<RootKeyKind>,
-    /// Start of validity, Unix time in seconds.
+    /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
 }
 
-/// Parses a root certificate (PEM); `None` if it is invalid.
+/// Parses a PEM-encoded root certificate. Returns `None` if it is invalid.
 #[must_use]
 pub fn root_facts(pem: &str) -> Option<RootCertificateInfo> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
@@ -134,9 +134,10 @@ pub fn root_facts(pem: &str) -> Option<RootCertificateInfo> {
     })
 }
 
-/// Id of the public key that belongs to a private key, as in [`RootCertificateInfo::key_id`].
+/// Returns the id of the public key that corresponds to a private key, in the format of
+/// [`RootCertificateInfo::key_id`].
 ///
-/// Errors: [`AuthorityError::Key`].
+/// Fails with [`AuthorityError::Key`] if the key is invalid or unsupported.
 pub fn private_key_id(key: &str) -> Result<String, AuthorityError> {
     let info = key_pair(key)?.subject_public_key_info();
     Ok(colons(digest(&SHA256, &info).as_ref()))
@@ -164,17 +165,17 @@ pub(super) fn colons(bytes: &[u8]) -> String {
 /// A newly signed leaf certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedLeafCertificate {
-    /// PEM, without its chain.
+    /// PEM-encoded certificate, without its chain.
     pub certificate: String,
     /// Serial number, as `aa:bb:…`.
     pub serial: String,
-    /// Start of validity, Unix time in seconds: [`pki::BACKDATED`] before it was signed.
+    /// Start of the validity period, in Unix seconds. This is [`pki::BACKDATED`] before the signing time.
     pub not_before: i64,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
 }
 
-/// A root certificate with its private key, ready to sign.
+/// A root certificate and its private key, loaded for signing.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: String,
@@ -190,9 +191,9 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Creates a root for `trust_domain`, valid for `lifetime` (at most [`ROOT_LIFETIME_MAX`]).
+    /// Creates a root for `trust_domain` that is valid for `lifetime`, capped at [`ROOT_LIFETIME_MAX`].
     ///
-    /// Errors: [`AuthorityError::Crypto`].
+    /// Fails with [`AuthorityError::Crypto`] if key generation or signing fails.
     pub fn create(
         trust_domain: &TrustDomain,
         lifetime: Duration,
@@ -201,9 +202,9 @@ impl Authority {
         Self::create_of_kind(RootKeyKind::DEFAULT, trust_domain, lifetime, now)
     }
 
-    /// Like [`Self::create`], with a key of this kind. One for RSA may take seconds.
+    /// Like [`Self::create`], but generates a key of the given kind. Generating an RSA key can take several seconds.
     ///
-    /// Errors: [`AuthorityError::Crypto`].
+    /// Fails with [`AuthorityError::Crypto`] if key generation or signing fails.
     pub fn create_of_kind(
         kind: RootKeyKind,
         trust_domain: &TrustDomain,
@@ -213,9 +214,10 @@ impl Authority {
         Self::self_signed(&kind.generate()?, trust_domain, lifetime, now)
     }
 
-    /// Creates a root for an operator's private key (PKCS#8, PKCS#1 or SEC 1, PEM) that came without a certificate.
+    /// Creates a self-signed root for a private key that the operator supplied without a certificate. The key is
+    /// PEM-encoded PKCS#8, PKCS#1 or SEC 1.
     ///
-    /// Errors: [`AuthorityError::Key`], [`AuthorityError::Crypto`].
+    /// Fails with [`AuthorityError::Key`] or [`AuthorityError::Crypto`].
     pub fn create_with_key(
         key: &str,
         trust_domain: &TrustDomain,
@@ -232,7 +234,7 @@ impl Authority {
         now: UnixMillis,
     ) -> Result<RootPems, AuthorityError> {
         let mut serial = pki::serial()?;
-        // Consul's clients parse a root's serial number as 64 bits.
+        // Consul clients parse a root's serial number as a 64-bit integer.
         serial.truncate(8);
         let word = hex::encode(serial.get(4..8).unwrap_or_default());
         let name = format!("pri-{word}.consul.ca.{}.consul", trust_domain.short());
@@ -251,9 +253,9 @@ impl Authority {
         })
     }
 
-    /// Loads an operator's root, whose key is PKCS#8, PKCS#1 or SEC 1 in PEM.
+    /// Loads a root supplied by the operator. The key is PEM-encoded PKCS#8, PKCS#1 or SEC 1.
     ///
-    /// Errors: [`AuthorityError`].
+    /// Returns an [`AuthorityError`] if the certificate or key is unusable.
     pub fn read(
         certificate: &str,
         key: &str,
@@ -268,9 +270,9 @@ impl Authority {
         Ok((Self::load(&pems, trust_domain, now)?, pems))
     }
 
-    /// Loads a root. If its certificate has a URI, that must belong to `trust_domain`.
+    /// Loads a root. Any URI SAN in the certificate must belong to `trust_domain`.
     ///
-    /// Errors: [`AuthorityError`].
+    /// Returns an [`AuthorityError`] if the certificate or key is unusable.
     pub fn load(
         pems: &RootPems,
         trust_domain: &TrustDomain,
@@ -300,23 +302,24 @@ impl Authority {
         })
     }
 
-    /// What the root certificate contains.
+    /// Returns the details of the root certificate.
     #[must_use]
     pub const fn facts(&self) -> &RootCertificateInfo {
         &self.facts
     }
 
-    /// The root certificate, PEM.
+    /// Returns the PEM-encoded root certificate.
     #[must_use]
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Cross-signs another root: issues a certificate with that root's name and key, signed by this one. Peers that
-    /// only trust this root then accept the other one's leaf certificates. Valid until the first of the two roots
-    /// expires.
+    /// Cross-signs `root` by issuing a certificate with the same subject and public key, signed by this CA.
     ///
-    /// Errors: [`AuthorityError::Certificate`], [`AuthorityError::Crypto`].
+    /// Peers that trust only this CA can then verify leaf certificates issued by `root`. The certificate is valid until
+    /// either of the two roots expires.
+    ///
+    /// Fails with [`AuthorityError::Certificate`] or [`AuthorityError::Crypto`].
     pub fn cross_sign(&self, root: &str, now: UnixMillis) -> Result<String, AuthorityError> {
         let der = CertificateDer::from_pem_slice(root.as_bytes())
             .map_err(|_| AuthorityError::Certificate)?;
@@ -338,7 +341,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = root_usages();
         params.use_authority_key_identifier_extension = true;
-        // OpenSSL and BoringSSL compare this id with the one in the certificates that the root has signed.
+        // Reuse the root's subject key identifier, because OpenSSL and BoringSSL match it against the authority key
+        // identifier in certificates issued by that root.
         let own_id =
             parsed
                 .extensions()
@@ -351,7 +355,7 @@ impl Authority {
                 });
         params.key_identifier_method = own_id.unwrap_or_else(|| key_id(parsed.public_key().raw));
         let bridge = params.signed_by(&key, &self.issuer)?;
-        // Chains are built by comparing names byte by byte: a different encoding of the subject would break the chain.
+        // Path building compares names byte for byte, so the subject must be encoded exactly as in the original root.
         let (_, made) =
             X509Certificate::from_der(bridge.der()).map_err(|_| AuthorityError::Certificate)?;
         if made.subject().as_raw() != parsed.subject().as_raw() {
@@ -360,10 +364,13 @@ impl Authority {
         Ok(bridge.pem())
     }
 
-    /// Signs the CA of another datacenter: it can issue leaf certificates, but no further CAs. `public_key` is the DER of
-    /// a `SubjectPublicKeyInfo`; nothing else comes from the requester. Valid for `lifetime`, at most until the root expires.
+    /// Signs an intermediate CA for another datacenter. The intermediate can issue leaf certificates but not further
+    /// CAs.
     ///
-    /// Errors: [`AuthorityError::PublicKey`], [`AuthorityError::Expired`], [`AuthorityError::Crypto`].
+    /// `public_key` is a DER-encoded `SubjectPublicKeyInfo`, and is the only input taken from the requester. The
+    /// certificate is valid for `lifetime`, capped at the root's expiry.
+    ///
+    /// Fails with [`AuthorityError::PublicKey`], [`AuthorityError::Expired`] or [`AuthorityError::Crypto`].
     pub fn sign_intermediate(
         &self,
         trust_domain: &TrustDomain,
@@ -374,7 +381,7 @@ impl Authority {
         let key = RequesterPublicKey::read(public_key)?;
         let lifetime = lifetime.min(self.remaining_lifetime(now)?);
         let serial = pki::serial()?;
-        // Chains are built by name, so every intermediate has its own.
+        // Give each intermediate a unique subject name, because path building looks up issuers by name.
         let word = hex::encode(serial.get(..4).unwrap_or_default());
         let name = format!("sec-{word}.consul.ca.{}.consul", trust_domain.short());
         let mut params = pki::params_for(&name, serial, lifetime, now);
@@ -388,10 +395,12 @@ impl Authority {
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 
-    /// Signs a leaf certificate. `id` is the authorized identity, `public_key` the DER of a `SubjectPublicKeyInfo`;
-    /// nothing else comes from the requester. Valid for `lifetime`, at most until the root expires.
+    /// Signs a leaf certificate for the already authorized identity `id`.
     ///
-    /// Errors: [`AuthorityError::PublicKey`], [`AuthorityError::Expired`], [`AuthorityError::Crypto`].
+    /// `public_key` is a DER-encoded `SubjectPublicKeyInfo`, and is the only input taken from the requester. The
+    /// certificate is valid for `lifetime`, capped at the root's expiry.
+    ///
+    /// Fails with [`AuthorityError::PublicKey`], [`AuthorityError::Expired`] or [`AuthorityError::Crypto`].
     pub fn sign_leaf(
         &self,
         id: &SpiffeId,
@@ -402,10 +411,8 @@ impl Authority {
         self.sign_gateway_leaf((id, &[]), public_key, lifetime, now)
     }
 
-    /// Like [`Authority::sign_leaf`], for a service that clients outside the mesh know by these host names, such as
+    /// Like [`Authority::sign_leaf`], but also adds SANs for the host names that clients outside the mesh use, such as
     /// `*.ingress.consul`.
-    ///
-    /// Errors: as [`Authority::sign_leaf`].
     pub fn sign_gateway_leaf(
         &self,
         (id, host_names): (&SpiffeId, &[String]),
@@ -438,7 +445,8 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
         ];
         if matches!(id, SpiffeId::Agent { .. }) {
-            // Envoy would accept it from a caller.
+            // Omit the client auth usage for agents. Otherwise, Envoy would accept an agent's certificate as a mesh
+            // client certificate.
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         }
         params.use_authority_key_identifier_extension = true;
@@ -454,7 +462,7 @@ impl Authority {
         })
     }
 
-    /// Remaining lifetime of the root.
+    /// Returns the root's remaining lifetime, or an error if it has expired.
     fn remaining_lifetime(&self, now: UnixMillis) -> Result<Duration, AuthorityError> {
         let left = seconds_until(self.facts.not_after, now);
         if left.is_zero() {
@@ -499,7 +507,7 @@ fn check_root(
     Ok(())
 }
 
-/// Copies a certificate's subject; `None` if it uses an unusual string type.
+/// Copies a certificate's subject. Returns `None` if it uses an unsupported ASN.1 string type.
 fn copy_subject(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
@@ -532,7 +540,8 @@ fn uri(id: &SpiffeId) -> Result<SanType, AuthorityError> {
     Ok(SanType::URI(id.to_string().as_str().try_into()?))
 }
 
-/// `web.svc.default.11111111.consul`: for people only, no decision depends on it.
+/// Builds a common name such as `web.svc.default.11111111.consul`. The name is informational and is never used for
+/// authorization.
 #[must_use]
 pub fn common_name(id: &SpiffeId) -> String {
     let short = |name: &str| -> String {
@@ -550,7 +559,7 @@ pub fn common_name(id: &SpiffeId) -> String {
             let service = ServiceName::parse(service);
             let name = short(service.name());
             let mut namespace = short(service.namespace());
-            // A common name has at most 64 characters (RFC 5280, appendix A.1), of which the other parts take 21.
+            // A common name is limited to 64 characters (RFC 5280, appendix A.1), and the fixed parts use 21 of them.
             namespace.truncate(43 - name.len());
             format!("{name}.svc.{namespace}.{domain}.consul")
         }

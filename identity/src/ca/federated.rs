@@ -1,8 +1,8 @@
-//! Trust in several clusters: the local one, and those that it is peered with.
+//! Verifies certificates from the local cluster and from peered clusters.
 //!
-//! Owns: which roots may vouch for which names. Each trust domain belongs to one cluster, and only the roots of that
-//! cluster verify its names, so no peer can vouch for a service of another cluster.
-//! Never: decides what a service of a peer may call.
+//! Each trust domain belongs to exactly one cluster, and its identities are verified only against that cluster's roots.
+//! A peer therefore cannot issue certificates for another cluster's services. Authorization of a peer's services
+//! happens elsewhere.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use super::verify::{PeerRefusal, PeerRole, TrustBundle, VerifiedPeer, claimed_do
 #[derive(Clone, Debug)]
 pub struct FederatedTrust {
     local: TrustBundle,
-    /// By name of the peer.
+    /// Trust bundle of each peered cluster, with the peer's name.
     peers: Vec<(Arc<str>, TrustBundle)>,
 }
 
-/// A peer has the trust domain of a cluster that is trusted already.
+/// Error returned when a peer's trust domain already belongs to another trusted cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its trust domain {domain} is that of {owner}")]
 pub struct TrustDomainTaken {
     pub domain: TrustDomain,
-    /// The cluster with this trust domain, for people.
+    /// Human-readable name of the cluster that already has this trust domain.
     pub owner: String,
 }
 
@@ -39,9 +39,9 @@ impl From<TrustBundle> for FederatedTrust {
 }
 
 impl FederatedTrust {
-    /// Trusts a peer, too.
+    /// Adds the trust bundle of a peered cluster.
     ///
-    /// Errors: [`TrustDomainTaken`]; the peer is not trusted then.
+    /// Fails with [`TrustDomainTaken`], without adding the peer, if its trust domain is already in use.
     pub fn add_peer(
         &mut self,
         name: Arc<str>,
@@ -62,16 +62,16 @@ impl FederatedTrust {
         Ok(())
     }
 
-    /// The roots of the local cluster.
+    /// Returns the trust bundle of the local cluster.
     #[must_use]
     pub const fn local(&self) -> &TrustBundle {
         &self.local
     }
 
-    /// Verifies `chain` with the roots of the cluster whose trust domain it claims, as [`TrustBundle::verify`] does.
+    /// Selects the trust bundle for the trust domain claimed by `chain`, and calls [`TrustBundle::verify`] on it.
     ///
-    /// Errors: [`PeerRefusal`]; a trust domain of no trusted cluster is refused like one that is foreign to the local
-    /// cluster.
+    /// Returns a [`PeerRefusal`] if verification fails. A chain with an unknown trust domain is checked against the
+    /// local bundle, which rejects it as foreign.
     pub fn verify(
         &self,
         chain: &[CertificateDer<'_>],

@@ -1,6 +1,6 @@
-//! Leaf certificates that another CA has signed for the mesh.
+//! Validates mesh leaf certificates issued by an external CA.
 //!
-//! Owns: the comparison of such a certificate with what was requested. Never: calls that CA.
+//! Checks that an issued certificate matches what was requested. This module does not contact the external CA.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,23 +17,25 @@ use super::verify::{PeerRole, TrustBundle, check_form, check_purpose};
 use crate::certificate::CertificateFields;
 use crate::pki::{BACKDATED, certificates_pem};
 
-/// How far the clock of the CA may be ahead, in seconds. A cut-off misses certificates that were signed so long before it.
+/// Maximum number of seconds by which the external CA's clock may be ahead. A revocation cutoff can miss certificates
+/// signed up to this long before it.
 const AHEAD_SECONDS_MAX: i64 = 60;
-/// How long after a new issuer its certificates begin, in case the clock of the CA is behind.
+/// Margin between the start of a new issuer's validity and the start of its certificates' validity, in case the CA's
+/// clock is behind.
 const AFTER_ISSUER: Duration = Duration::from_secs(2);
 
-/// A leaf certificate as it is to be.
+/// The expected contents of a requested leaf certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct WantedLeaf<'a> {
     pub id: &'a SpiffeId,
-    /// Host names and IP addresses.
+    /// Expected DNS and IP SANs.
     pub host_names: &'a [String],
-    /// DER of a `SubjectPublicKeyInfo`.
+    /// DER-encoded `SubjectPublicKeyInfo`.
     pub public_key: &'a [u8],
     pub lifetime: Duration,
 }
 
-/// Why a certificate must not be handed out.
+/// Error returned when a certificate issued by an external CA fails validation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssuedLeafError {
     #[error("it is not what was requested: {0}")]
@@ -43,9 +45,10 @@ pub enum IssuedLeafError {
 }
 
 impl WantedLeaf<'_> {
-    /// Checks that `chain` (PEM, the leaf first) is this certificate, and leads to `root`. The result has all of `chain`.
+    /// Checks that the leaf of `chain` (PEM, leaf first) matches the request and chains to `root`. The returned
+    /// certificate includes the full chain.
     ///
-    /// Errors: [`IssuedLeafError`].
+    /// Returns an [`IssuedLeafError`] if either check fails.
     pub fn check_issued(
         &self,
         chain: &str,
@@ -71,7 +74,8 @@ impl WantedLeaf<'_> {
         Ok(SignedLeafCertificate {
             certificate: certificates_pem(&chain),
             serial: colons(parsed.raw_serial()),
-            // Agents plan the renewal by it.
+            // Report the start time as if the certificate had the standard backdating, because agents schedule renewal
+            // from it.
             not_before: fields.not_before - (BACKDATED - backdated).as_secs().cast_signed(),
             not_after: fields.not_after,
         })
@@ -104,14 +108,15 @@ impl WantedLeaf<'_> {
             .and_then(|()| check_purpose(leaf, PeerRole::Server))
             .map_err(|why| why.to_string())?;
         match check_purpose(leaf, PeerRole::Client) {
-            // Envoy would accept it from a caller.
+            // An agent's certificate must not allow client auth, or Envoy would accept it as a mesh client certificate.
             Ok(()) if is_of_agent => Err("a client could use an agent's certificate".to_owned()),
             Err(why) if !is_of_agent => Err(why.to_string()),
             _ => Ok(()),
         }
     }
 
-    /// Cut-offs and renewals take the time of signing from the start of the validity.
+    /// Checks the validity period. The start must be accurate, because revocation cutoffs and renewals infer the
+    /// signing time from it.
     fn check_validity(
         &self,
         fields: &CertificateFields,
@@ -136,35 +141,38 @@ impl WantedLeaf<'_> {
     }
 }
 
-/// How long before `now` a certificate of `issuer` (PEM) begins: [`BACKDATED`], or less while the issuer is younger than
-/// that. Vault signs nothing that begins before its issuer, and by default its roots begin 30 s before they are created.
+/// Returns how far to backdate a certificate from `issuer` (PEM). This is [`BACKDATED`], or less if the issuer itself
+/// became valid more recently.
+///
+/// Vault does not sign certificates that become valid before their issuer, and by default it backdates its roots by
+/// only 30 s.
 #[must_use]
 pub fn backdating(issuer: &str, now: UnixMillis) -> Duration {
     let age = Duration::from_secs(now.get() / 1_000).saturating_sub(start_of(issuer));
     if age < BACKDATED {
-        // For Vault, zero means its default.
+        // Use at least one second, because Vault treats zero as a request for its default.
         age.saturating_sub(AFTER_ISSUER).max(Duration::from_secs(1))
     } else {
         BACKDATED
     }
 }
 
-/// The time for a cut-off of all that `issuer` (PEM) has signed until `now`. Certificates with a shorter [`backdating`]
-/// seem to be signed later than they were.
+/// Returns a revocation cutoff that covers every certificate signed by `issuer` (PEM) up to `now`. The cutoff can be
+/// later than `now`, because certificates with reduced [`backdating`] appear newer than they are.
 ///
-/// Errors: the issuer still signs such certificates, for this long.
+/// If the issuer is still signing with reduced backdating, returns the remaining duration of that period as the error.
 pub fn cut_off_time(issuer: &str, now: UnixMillis) -> Result<UnixMillis, Duration> {
     let end = start_of(issuer) + BACKDATED;
     let now = Duration::from_millis(now.get());
     if now < end {
         return Err(end - now);
     }
-    // One second more, because certificates have no finer resolution.
+    // Add one second, because certificate timestamps have one-second resolution.
     let time = now.max(end + AFTER_ISSUER + Duration::from_secs(1));
     Ok(UnixMillis(saturating_millis(time)))
 }
 
-/// The start of a certificate's validity, in Unix time.
+/// Returns the start of a certificate's validity period, as a duration since the Unix epoch.
 fn start_of(certificate: &str) -> Duration {
     let start = root_facts(certificate).and_then(|facts| u64::try_from(facts.not_before).ok());
     Duration::from_secs(start.unwrap_or_default())
@@ -175,7 +183,7 @@ fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
     all.map_while(Result::ok).collect()
 }
 
-/// Each certificate of a text, PEM.
+/// Splits a PEM bundle into individual PEM certificates.
 #[must_use]
 pub fn split_certificates(pem: &str) -> Vec<String> {
     let all = certificates(pem).into_iter();
@@ -192,7 +200,7 @@ mod tests {
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
     #[test]
-    fn a_new_issuer_shortens_the_backdating_and_delays_cut_offs() {
+    fn new_issuer_reduces_backdating_and_delays_cutoff() {
         let domain = TrustDomain::parse("11111111-2222-3333-4444-555555555555.consul").unwrap();
         let issuer = Authority::create(&domain, HOUR, NOW).unwrap().certificate;
         let at_age = |seconds: u64| UnixMillis(NOW.get() - 300_000 + seconds * 1_000);
@@ -212,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_requested_certificate_is_accepted() {
+    fn issued_certificate_must_match_request() {
         let domain = TrustDomain::parse("11111111-2222-3333-4444-555555555555.consul").unwrap();
         let [ours, other] = [(); 2].map(|()| {
             let pems = Authority::create(&domain, HOUR * 100, NOW).unwrap();

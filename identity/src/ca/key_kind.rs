@@ -1,6 +1,6 @@
-//! The kinds of keys that a root of the mesh can have.
+//! Key types supported for mesh root CAs.
 //!
-//! Ed25519 is not among them, because Envoy cannot verify it.
+//! Ed25519 is not supported because Envoy cannot verify it.
 
 use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512,
@@ -9,7 +9,7 @@ use rcgen::{
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-/// Algorithm and size of a key: `PrivateKeyType` and `PrivateKeyBits` of Consul's API.
+/// Algorithm and size of a key, corresponding to `PrivateKeyType` and `PrivateKeyBits` in Consul's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RootKeyKind {
     is_rsa: bool,
@@ -23,7 +23,8 @@ impl RootKeyKind {
         bits: 256,
     };
 
-    /// A kind of which keys can be created. `bits` 0: the smallest size.
+    /// Returns the key kind for an algorithm name and size, or `None` if such keys cannot be generated. A size of 0
+    /// selects the smallest supported size.
     #[must_use]
     pub fn named(name: &str, bits: u32) -> Option<Self> {
         let (is_rsa, bits) = match (name, bits) {
@@ -39,7 +40,7 @@ impl RootKeyKind {
     pub(super) fn of(key: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let (is_rsa, bits) = match key.parsed().ok()? {
             PublicKey::RSA(key) => (true, key.key_size()),
-            // The size of a point is in whole bytes.
+            // The reported size is rounded up to whole bytes, so clamp it for P-521.
             PublicKey::EC(point) => (false, point.key_size().min(521)),
             _ => return None,
         };
@@ -47,7 +48,7 @@ impl RootKeyKind {
         Some(Self { is_rsa, bits })
     }
 
-    /// `ec` or `rsa`.
+    /// Returns the algorithm name, `ec` or `rsa`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         if self.is_rsa { "rsa" } else { "ec" }

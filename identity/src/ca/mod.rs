@@ -1,11 +1,15 @@
-//! The mesh's certificate authority: SPIFFE identities, and how they are certified and verified.
+//! The mesh's certificate authority, which issues and verifies certificates for SPIFFE identities.
 //!
-//! Owns: SPIFFE ids in Consul's form ([`SpiffeId`]), creating and cross-signing roots and signing leaf certificates
-//! ([`Authority`]), parsing a certificate request ([`csr_public_key`]), verifying a peer's certificates
-//! ([`TrustBundle::verify`], [`FederatedTrust`], [`MeshVerifier`]), sealing the CA's private key ([`seal`]).
-//! Never: decides which services may get a certificate or call each other; takes anything but the public key from a
-//! request; stores anything; reads a clock (except [`MeshVerifier`], which gets the time from rustls).
-//! Source: SPIFFE-ID and X.509-SVID standards; Consul docs, "Connect certificate management".
+//! * [`SpiffeId`] represents SPIFFE ids in Consul's format.
+//! * [`Authority`] creates and cross-signs roots, and signs leaf certificates.
+//! * [`csr_public_key`] extracts the public key from a CSR. The rest of the CSR is ignored.
+//! * [`TrustBundle::verify`], [`FederatedTrust`] and [`MeshVerifier`] verify peer certificates.
+//! * [`seal`] encrypts the CA's private key.
+//!
+//! This module makes no authorization decisions and stores nothing. Callers pass in the current time, except that
+//! [`MeshVerifier`] receives it from rustls.
+//!
+//! See the SPIFFE-ID and X.509-SVID standards, and "Connect certificate management" in the Consul docs.
 
 mod authority;
 mod federated;

@@ -1,5 +1,5 @@
-//! Certificate signing requests for leaf certificates. The CA uses only the public key and the proof that the sender
-//! has the private key.
+//! Certificate signing requests (CSRs) for leaf certificates. The CA uses only the public key, and the signature that
+//! proves possession of the private key.
 
 use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der};
 use aws_lc_rs::signature::{
@@ -18,32 +18,32 @@ use super::seal::SealError;
 use crate::pki::pem_block;
 use crate::secret::Secret;
 
-/// Maximum size of a request, PEM or DER. A request for a P-256 key with all usual extensions has a tenth of that.
+/// Maximum size of a CSR in PEM or DER. This is about ten times the size of a typical P-256 CSR.
 pub const CSR_BYTES_MAX: usize = 16 << 10;
-/// Bytes of an uncompressed P-256 point (SEC 1, §2.3.3).
+/// Length of an uncompressed P-256 point, in bytes (SEC 1, §2.3.3).
 const POINT_BYTES: usize = 65;
 
-/// Why a certificate request is refused. The sender must create another one.
+/// Error returned when a CSR is rejected. The sender must create a new CSR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
     #[error("the certificate request has more than {CSR_BYTES_MAX} bytes")]
     TooLarge,
-    /// Not PKCS#10, or followed by other data.
+    /// The CSR is not valid PKCS#10, or has trailing data.
     #[error("the certificate request is not a PKCS#10 request in PEM or DER")]
     Malformed,
-    /// Not an ECDSA P-256 key.
+    /// The public key is not an ECDSA P-256 key.
     #[error("the certificate request is not for an ECDSA P-256 key")]
     Key,
-    /// Not signed with SHA-256.
+    /// The CSR is not signed with ECDSA and SHA-256.
     #[error("the certificate request is not signed with ECDSA and SHA-256")]
     Algorithm,
-    /// Not signed by the key it is for: the sender may not have the private key.
+    /// The signature does not match the CSR's public key, so the sender may not hold the private key.
     #[error("the certificate request is not signed by the key that it is for")]
     Signature,
 }
 
 impl CsrError {
-    /// The stable id of the reason.
+    /// Returns the stable reason id for this error.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -56,10 +56,10 @@ impl CsrError {
     }
 }
 
-/// The public key of a request (DER of its `SubjectPublicKeyInfo`), after verifying that the sender has the private
-/// key. Names, extensions and attributes of the request are ignored.
+/// Verifies a CSR's signature and returns its public key as a DER-encoded `SubjectPublicKeyInfo`. The names, extensions
+/// and attributes in the CSR are ignored.
 ///
-/// Errors: [`CsrError`].
+/// Returns a [`CsrError`] if the CSR is invalid.
 pub fn csr_public_key(csr: &[u8]) -> Result<Vec<u8>, CsrError> {
     if csr.len() > CSR_BYTES_MAX {
         return Err(CsrError::TooLarge);
@@ -97,7 +97,7 @@ pub fn csr_public_key(csr: &[u8]) -> Result<Vec<u8>, CsrError> {
     Ok(key.raw.to_vec())
 }
 
-/// A request that [`csr_public_key`] accepts, in PEM.
+/// Converts a CSR accepted by [`csr_public_key`] to PEM.
 #[must_use]
 pub fn csr_pem(csr: &[u8]) -> String {
     let der = CertificateSigningRequestDer::from_pem_slice(csr).ok();
@@ -105,28 +105,29 @@ pub fn csr_pem(csr: &[u8]) -> String {
     pem_block("CERTIFICATE REQUEST", der.as_deref().unwrap_or(csr))
 }
 
-/// The point (SEC 1) of a public key that [`csr_public_key`] has returned, for which a secret can be sealed.
+/// Extracts the SEC 1 point from a public key returned by [`csr_public_key`]. The point can be used to encrypt a secret
+/// for the requester.
 #[must_use]
 pub fn csr_public_point(public_key: &[u8]) -> &[u8] {
-    // It is the end of a `SubjectPublicKeyInfo`.
+    // The point occupies the last bytes of the `SubjectPublicKeyInfo`.
     &public_key[public_key.len().saturating_sub(POINT_BYTES)..]
 }
 
 /// A new private key and a certificate request for it.
 #[derive(Clone, Debug)]
 pub struct KeyAndRequest {
-    /// PKCS#8, PEM.
+    /// The private key in PKCS#8 PEM format.
     pub key: Secret<String>,
-    /// The private key as `EC PRIVATE KEY` (SEC 1, PEM), the form that Consul's API returns.
+    /// The private key in SEC 1 PEM format (`EC PRIVATE KEY`), as returned by Consul's API.
     pub key_sec1: Secret<String>,
-    /// PKCS#10, DER.
+    /// The CSR in PKCS#10 DER format.
     pub request: Vec<u8>,
 }
 
 impl KeyAndRequest {
-    /// Decrypts a value that was sealed for the key of this request.
+    /// Decrypts a value that was sealed to this request's public key.
     ///
-    /// Errors: as [`super::open`].
+    /// Returns the same errors as [`super::open`].
     pub fn open(&self, about: &[u8], sealed: &[u8]) -> Result<Secret<Vec<u8>>, SealError> {
         let der = PrivateKeyDer::from_pem_slice(self.key.reveal().as_bytes());
         let der = der.map_err(|_| SealError::PrivateKey)?;
@@ -134,9 +135,9 @@ impl KeyAndRequest {
     }
 }
 
-/// Creates an ECDSA P-256 key and a request for `uri`. Only external CAs look at the URI.
+/// Generates an ECDSA P-256 key and a CSR for `uri`. The URI is used only by external CAs.
 ///
-/// Errors: the crypto library's, if the system gives no randomness.
+/// Fails if the system's random number generator fails.
 pub fn create_request(uri: &str) -> Result<KeyAndRequest, rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
@@ -164,7 +165,7 @@ mod tests {
     use crate::ca::seal;
 
     #[test]
-    fn a_secret_can_be_sealed_for_a_request() {
+    fn secret_can_be_sealed_to_csr_public_key() {
         let [ours, other] = [(); 2].map(|()| create_request("spiffe://weft").unwrap());
         let public_key = csr_public_key(&ours.request).unwrap();
         let sealed = seal(csr_public_point(&public_key), b"shop", b"the key").unwrap();

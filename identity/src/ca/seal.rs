@@ -1,9 +1,11 @@
-//! Encryption of the CA's private key at rest: sealed once for every server, so that logs, snapshots and archives never
-//! contain it in clear text.
+//! Public-key encryption that protects the CA's private key at rest.
 //!
-//! Owns: the format (ADR 21): an ephemeral P-256 point, a nonce, and AES-256-GCM with a key from ECDH with the server's
-//! own key (HKDF-SHA-256, both points in the info). The purpose of the sealed key is authenticated with it.
-//! Never: knows what it seals, or which servers should be able to open it.
+//! The key is sealed separately for each server, so that logs, snapshots and archives never contain it in plaintext.
+//! Callers choose the contents and the recipients.
+//!
+//! A sealed value (ADR 21) consists of an ephemeral P-256 point, a nonce and an AES-256-GCM ciphertext. The AES key is
+//! derived by ECDH with the server's key, followed by HKDF-SHA-256 with both points in the info parameter. The value's
+//! purpose is authenticated as associated data.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::agreement::{self, ECDH_P256, PrivateKey, UnparsedPublicKey};
@@ -11,13 +13,13 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 
 use crate::secret::Secret;
 
-/// Bytes of an uncompressed P-256 point.
+/// Length of an uncompressed P-256 point, in bytes.
 const POINT_BYTES: usize = 65;
 const TAG_BYTES: usize = 16;
-/// HKDF info that separates these keys from other uses.
+/// HKDF info string, for domain separation.
 const PURPOSE: &[u8] = b"weft sealed key 1";
 
-/// Why sealing or opening failed.
+/// Error returned when sealing or unsealing fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// The recipient's public key is not a P-256 point.
@@ -26,17 +28,17 @@ pub enum SealError {
     /// The private key is not a P-256 key.
     #[error("the private key to open with is not a P-256 key")]
     PrivateKey,
-    /// Sealed for another key or another purpose, or modified.
+    /// The value was sealed for a different key or purpose, or has been modified.
     #[error("the sealed key cannot be opened with this server's key")]
     Unopenable,
     #[error("the system's random number generator failed")]
     Randomness,
 }
 
-/// Encrypts `plain` for the holder of the private key of `public_key` (an uncompressed point). Opening requires the
-/// same `about`.
+/// Encrypts `plain` to `public_key`, an uncompressed P-256 point. `about` is associated data that must be passed again
+/// to decrypt.
 ///
-/// Errors: [`SealError::PublicKey`], [`SealError::Randomness`].
+/// Fails with [`SealError::PublicKey`] or [`SealError::Randomness`].
 pub fn seal(public_key: &[u8], about: &[u8], plain: &[u8]) -> Result<Vec<u8>, SealError> {
     let ephemeral = PrivateKey::generate(&ECDH_P256).map_err(|_| SealError::Randomness)?;
     let point = ephemeral
@@ -56,9 +58,9 @@ pub fn seal(public_key: &[u8], about: &[u8], plain: &[u8]) -> Result<Vec<u8>, Se
     Ok([point.as_ref(), &nonce, &body].concat())
 }
 
-/// Decrypts a sealed value with a private key (PKCS#8, DER).
+/// Decrypts a sealed value with a private key in PKCS#8 DER format.
 ///
-/// Errors: [`SealError::PrivateKey`], [`SealError::Unopenable`].
+/// Fails with [`SealError::PrivateKey`] or [`SealError::Unopenable`].
 pub fn open(private_key: &[u8], about: &[u8], sealed: &[u8]) -> Result<Secret<Vec<u8>>, SealError> {
     let own = PrivateKey::from_private_key_der(&ECDH_P256, private_key)
         .map_err(|_| SealError::PrivateKey)?;
@@ -81,7 +83,8 @@ pub fn open(private_key: &[u8], about: &[u8], sealed: &[u8]) -> Result<Secret<Ve
     Ok(body)
 }
 
-/// The key that both sides derive, bound to both points: (ephemeral, recipient's).
+/// Derives the shared AES key by ECDH. The key is bound to `points`, which are the ephemeral point and the recipient's
+/// point, in that order.
 fn shared(own: &PrivateKey, theirs: &[u8], points: [&[u8]; 2]) -> Option<LessSafeKey> {
     let theirs = UnparsedPublicKey::new(&ECDH_P256, theirs);
     let key = agreement::agree(own, theirs, (), |secret| {
@@ -99,7 +102,7 @@ mod tests {
     use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
     #[test]
-    fn only_the_recipient_opens_it_and_only_as_what_it_is() {
+    fn unsealing_requires_recipient_key_and_matching_purpose() {
         let [ours, other] = [0, 1].map(|_| KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
         let sealed = seal(ours.public_key_raw(), b"root 1", b"the key").unwrap();
         let again = seal(ours.public_key_raw(), b"root 1", b"the key").unwrap();

@@ -1,4 +1,4 @@
-//! SPIFFE ids: the identities in the mesh's certificates.
+//! SPIFFE ids, which identify workloads in the mesh's certificates.
 
 use std::fmt;
 
@@ -8,27 +8,27 @@ use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, parse_namespace};
 const ID_BYTES_MAX: usize = 2_048;
 /// Maximum length of a trust domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 255;
-/// Scheme of every id.
+/// URI scheme of a SPIFFE id.
 const SCHEME: &str = "spiffe://";
 
-/// Why a text is not a SPIFFE id that weft supports. The messages never contain the text, which may come from an
+/// Error returned when a string is not a supported SPIFFE id. Messages never include the input, which may come from an
 /// untrusted peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpiffeError {
     #[error("the id is longer than {ID_BYTES_MAX} bytes")]
     TooLong,
-    /// Does not begin with `spiffe://` in lower case.
+    /// The id does not start with a lowercase `spiffe://`.
     #[error("the id does not begin with {SCHEME}")]
     Scheme,
-    /// The part before the path is empty, has a port or a user, or contains forbidden characters.
+    /// The trust domain is empty, includes a port or userinfo, or contains forbidden characters.
     #[error(
         "the id's trust domain is invalid: only lower-case letters, digits, dots, dashes and underscores are allowed"
     )]
     TrustDomain,
-    /// Contains `?` or `#`.
+    /// The id contains `?` or `#`.
     #[error("the id has a query or a fragment")]
     Query,
-    /// Contains `%` or non-ASCII characters.
+    /// The id contains `%` or non-ASCII characters.
     #[error("the id is encoded: only plain characters are allowed")]
     Encoding,
     /// A path segment is empty, `.`, `..`, or contains forbidden characters.
@@ -36,21 +36,21 @@ pub enum SpiffeError {
         "a part of the id's path is empty, or has characters other than letters, digits, dots, dashes and underscores"
     )]
     Segment,
-    /// The path is not that of a service, an agent, a server or a mesh gateway.
+    /// The path does not identify a service, agent, server or mesh gateway.
     #[error("the id is not that of a service, an agent, a server or a mesh gateway")]
     Form,
-    /// The namespace is not a DNS label in lower case.
+    /// The namespace is not a lowercase DNS label.
     #[error(
         "the id's namespace is invalid: only lower-case letters, digits and dashes are allowed"
     )]
     Namespace,
-    /// A partition other than `default`.
+    /// The id specifies a partition other than `default`.
     #[error("the id has another partition than \"default\"")]
     Partition,
 }
 
 impl SpiffeError {
-    /// The stable id of the reason.
+    /// Returns the stable reason id for this error.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -72,16 +72,16 @@ impl SpiffeError {
 pub struct TrustDomain(String);
 
 impl TrustDomain {
-    /// The trust domain of the cluster with this id (UUID text).
+    /// Builds the trust domain from a cluster's UUID.
     ///
-    /// Errors: [`SpiffeError::TrustDomain`] if the id contains forbidden characters.
+    /// Fails with [`SpiffeError::TrustDomain`] if the id contains forbidden characters.
     pub fn from_cluster_id(cluster_id: &str) -> Result<Self, SpiffeError> {
         Self::parse(&format!("{}.consul", cluster_id.to_ascii_lowercase()))
     }
 
     /// Parses a trust domain.
     ///
-    /// Errors: [`SpiffeError::TrustDomain`].
+    /// Fails with [`SpiffeError::TrustDomain`] if it is invalid.
     pub fn parse(text: &str) -> Result<Self, SpiffeError> {
         let fits = (1..=DOMAIN_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| {
@@ -99,7 +99,7 @@ impl TrustDomain {
         &self.0
     }
 
-    /// The first eight characters, which certificates' common names contain.
+    /// Returns the first eight characters, which are used in certificate common names.
     #[must_use]
     pub fn short(&self) -> &str {
         self.0.get(..8).unwrap_or(&self.0)
@@ -112,15 +112,16 @@ impl fmt::Display for TrustDomain {
     }
 }
 
-/// The identity in a certificate. Comparing two ids is case-sensitive; [`Self::is_service`] ignores the case of service
-/// names.
+/// The SPIFFE identity in a certificate. Equality is case-sensitive, whereas [`Self::is_service`] compares service
+/// names case-insensitively.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SpiffeId {
     /// `spiffe://<domain>/ns/<namespace>/dc/<datacenter>/svc/<service>`.
     Service {
         trust_domain: TrustDomain,
         datacenter: String,
-        /// The key of the service (`db` or `shop/db`), in the case of the certificate.
+        /// The service name, qualified unless it is in the default namespace (`db` or `shop/db`). Capitalization is
+        /// preserved from the certificate.
         service: String,
     },
     /// `spiffe://<domain>/agent/client/dc/<datacenter>/id/<node>`.
@@ -140,15 +141,15 @@ pub enum SpiffeId {
         trust_domain: TrustDomain,
         datacenter: String,
     },
-    /// `spiffe://<domain>`: the CA itself; never in a leaf certificate.
+    /// `spiffe://<domain>`, which identifies the CA itself and never appears in a leaf certificate.
     Authority { trust_domain: TrustDomain },
 }
 
 impl SpiffeId {
-    /// The id of the service with this key.
+    /// Builds the id of a service. `service` may be qualified with a namespace, as in `shop/db`.
     ///
-    /// Errors: [`SpiffeError::Segment`] or [`SpiffeError::Namespace`] if a name contains characters that are not allowed in
-    /// an id.
+    /// Fails with [`SpiffeError::Segment`] or [`SpiffeError::Namespace`] if a name contains characters that are not
+    /// allowed in an id.
     pub fn service(
         trust_domain: &TrustDomain,
         datacenter: &str,
@@ -156,7 +157,8 @@ impl SpiffeId {
     ) -> Result<Self, SpiffeError> {
         check_segment(datacenter)?;
         let name = ServiceName::parse(service);
-        // `default/db` is not the key of `db`, but a name of its own.
+        // In the default namespace, validate the whole string, so that `default/db` is rejected instead of being
+        // treated as an alias of `db`.
         check_segment(if name.is_in_default() {
             service
         } else {
@@ -170,9 +172,9 @@ impl SpiffeId {
         })
     }
 
-    /// The id of a client agent.
+    /// Builds the id of a client agent.
     ///
-    /// Errors: [`SpiffeError::Segment`] if a name contains characters that are not allowed in an id.
+    /// Fails with [`SpiffeError::Segment`] if a name contains characters that are not allowed in an id.
     pub fn agent(
         trust_domain: &TrustDomain,
         datacenter: &str,
@@ -187,9 +189,9 @@ impl SpiffeId {
         })
     }
 
-    /// Parses an id. Stricter than RFC 3986, so that no id can be written in two ways.
+    /// Parses a SPIFFE id. Parsing is stricter than RFC 3986, to rule out alternative encodings of the same id.
     ///
-    /// Errors: the first [`SpiffeError`] that applies.
+    /// Returns the first [`SpiffeError`] encountered.
     pub fn parse(text: &str) -> Result<Self, SpiffeError> {
         if text.len() > ID_BYTES_MAX {
             return Err(SpiffeError::TooLong);
@@ -246,7 +248,7 @@ impl SpiffeId {
         })
     }
 
-    /// The trust domain that the id belongs to.
+    /// Returns the id's trust domain.
     #[must_use]
     pub const fn trust_domain(&self) -> &TrustDomain {
         match self {
@@ -258,7 +260,7 @@ impl SpiffeId {
         }
     }
 
-    /// The service's key; `None` for other kinds of ids.
+    /// Returns the service name (`db` or `shop/db`), or `None` if this is not a service id.
     #[must_use]
     pub fn service_name(&self) -> Option<&str> {
         match self {
@@ -267,7 +269,8 @@ impl SpiffeId {
         }
     }
 
-    /// Whether this is the id of `service` in this trust domain, in any datacenter. Ignores the case of the name.
+    /// Returns `true` if this id identifies `service` in `trust_domain`, in any datacenter. The name is compared
+    /// case-insensitively.
     #[must_use]
     pub fn is_service(&self, trust_domain: &TrustDomain, service: &str) -> bool {
         self.trust_domain() == trust_domain
@@ -303,7 +306,7 @@ impl fmt::Display for SpiffeId {
     }
 }
 
-/// A namespace has one spelling, so that no service has two ids.
+/// Checks that a namespace is in canonical form, so that a service cannot have two different ids.
 fn check_namespace(text: &str) -> Result<(), SpiffeError> {
     if text == DEFAULT_NAMESPACE || parse_namespace(text).is_ok_and(|parsed| parsed == text) {
         Ok(())
@@ -312,9 +315,10 @@ fn check_namespace(text: &str) -> Result<(), SpiffeError> {
     }
 }
 
-/// Checks a path segment: letters, digits, dots, dashes and underscores; not `.` or `..` (SPIFFE-ID §2.2).
+/// Checks that a path segment contains only letters, digits, dots, dashes and underscores, and is not empty, `.` or
+/// `..` (SPIFFE-ID §2.2).
 ///
-/// Errors: [`SpiffeError::Segment`].
+/// Fails with [`SpiffeError::Segment`] otherwise.
 pub fn check_segment(name: &str) -> Result<(), SpiffeError> {
     let plain = name
         .bytes()
@@ -333,7 +337,7 @@ mod tests {
     const DOMAIN: &str = "11111111-2222-3333-4444-555555555555.consul";
 
     #[test]
-    fn ids_are_read_and_written_in_consuls_form() {
+    fn ids_round_trip_in_consul_format() {
         for path in [
             "/ns/default/dc/dc1/svc/web",
             "/ns/default/dc/dc1/svc/Web_x.v2-1",
@@ -357,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_of_a_namespace_is_known_by_its_key() {
+    fn service_id_is_built_from_namespace_qualified_name() {
         let domain = TrustDomain::parse("d").unwrap();
         let of = |key| SpiffeId::service(&domain, "dc1", key);
         let id = SpiffeId::parse("spiffe://d/ns/shop/dc/dc1/svc/web").unwrap();
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_spiffe_id_gets_its_error() {
+    fn invalid_spiffe_ids_return_specific_errors() {
         use SpiffeError as E;
         let long = format!("d/ns/default/dc/dc1/svc/{}", "x".repeat(ID_BYTES_MAX));
         for (rest, why) in [

@@ -1,7 +1,7 @@
-//! Verification of mesh peers during a TLS handshake, for rustls.
+//! A rustls certificate verifier for mesh peers.
 //!
-//! Owns: calling [`FederatedTrust::verify`] with the current bundle, on both ends of a connection.
-//! Never: decides more than the peer's identity. Its refusal is inside the TLS error ([`MeshVerifier::refusal`]).
+//! Calls [`FederatedTrust::verify`] with the current trust bundle on both ends of a connection. It only authenticates
+//! the peer and does not authorize it. Use [`MeshVerifier::refusal`] to extract the rejection reason from a TLS error.
 
 use std::sync::Arc;
 
@@ -18,20 +18,22 @@ use super::spiffe::SpiffeId;
 use super::verify::{PeerRefusal, PeerRole, RefusalReason, VerifiedPeer};
 use crate::handshake_signatures::verify_handshake_signatures;
 
-/// Verifies peers of the mesh. A server requires a certificate from every client. A client requires the server to have
-/// one of the expected ids; the dialled name is not checked.
+/// Verifies the certificates of mesh peers.
+///
+/// On the server side, every client must present a certificate. On the client side, the server must have one of the
+/// expected SPIFFE ids, and the TLS server name is not checked.
 #[derive(Debug)]
 pub struct MeshVerifier {
     bundle: Arc<ArcSwap<FederatedTrust>>,
     provider: Arc<CryptoProvider>,
     expected: Option<Vec<SpiffeId>>,
-    /// The peered cluster that a server must belong to; `None`: the local one.
+    /// The peered cluster that the server must belong to, or `None` for the local cluster.
     peer: Option<Arc<str>>,
 }
 
 impl MeshVerifier {
-    /// For the server side: accepts any identity of the trusted clusters. Exports and intentions are checked after the
-    /// handshake.
+    /// Creates a server-side verifier that accepts any identity from a trusted cluster. Service exports and intentions
+    /// are checked after the handshake.
     #[must_use]
     pub const fn for_server_side(
         bundle: Arc<ArcSwap<FederatedTrust>>,
@@ -45,7 +47,7 @@ impl MeshVerifier {
         }
     }
 
-    /// For the client side: the server must have one of the ids in `expected`.
+    /// Creates a client-side verifier that requires the server to have one of the `expected` ids.
     #[must_use]
     pub const fn for_client_side(
         bundle: Arc<ArcSwap<FederatedTrust>>,
@@ -60,16 +62,17 @@ impl MeshVerifier {
         }
     }
 
-    /// For the client side: the server must belong to this peered cluster, and not to the local one.
+    /// Requires the server to belong to the given peered cluster instead of the local cluster. Applies only to
+    /// client-side verifiers.
     #[must_use]
     pub fn of_peer(mut self, peer: Option<Arc<str>>) -> Self {
         self.peer = peer;
         self
     }
 
-    /// Verifies a peer's chain after the handshake, with the current bundle.
+    /// Verifies a peer's chain against the current trust bundle, after the handshake has completed.
     ///
-    /// Errors: as [`FederatedTrust::verify`].
+    /// Returns the same errors as [`FederatedTrust::verify`].
     pub fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
@@ -80,7 +83,7 @@ impl MeshVerifier {
         self.bundle.load().verify(chain, side, now, algorithms)
     }
 
-    /// The refusal inside a TLS error, if this verifier caused it.
+    /// Extracts the rejection reason from a TLS error. Returns `None` if the error did not come from this verifier.
     #[must_use]
     pub fn refusal(error: &Error) -> Option<&PeerRefusal> {
         match error {
@@ -138,7 +141,8 @@ impl ServerCertVerifier for MeshVerifier {
 
 impl ClientCertVerifier for MeshVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // No hints: the roots can change while a verifier exists, and mesh peers have only one certificate anyway.
+        // Send no root hints, because the roots can change during the verifier's lifetime and mesh peers have only one
+        // certificate to offer.
         &[]
     }
 

@@ -1,9 +1,9 @@
-//! Verifying a peer's certificate chain: the peer's identity, or the reason for refusing it.
+//! Verifies a peer's certificate chain and extracts its identity.
 //!
-//! Owns: every rule that a peer's chain must pass, and the reason id of each refusal.
-//! Never: decides whether the peer may call a service; reads a clock.
-//! rustls-webpki verifies the chain; the rules that it does not check (key usages, URIs, trust domain) are checked
-//! here.
+//! Defines all the rules that a chain must satisfy, and a reason id for each failure. rustls-webpki validates the
+//! certificate path, and this module adds the checks that webpki omits: key usages, URI SANs and the trust domain.
+//!
+//! The caller passes in the current time and is responsible for authorization.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +21,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 use super::spiffe::{SpiffeError, SpiffeId, TrustDomain};
 use crate::pki::BACKDATED;
 
-/// Maximum number of certificates in a chain: leaf, cross-signed roots and intermediates.
+/// Maximum number of certificates in a chain, counting the leaf, cross-signed roots and intermediates.
 pub const CHAIN_CERTIFICATES_MAX: usize = 8;
 /// Maximum size of a chain in bytes.
 pub const CHAIN_BYTES_MAX: usize = 64 << 10;
@@ -39,7 +39,7 @@ pub enum PeerRole {
 
 macro_rules! reasons {
     ($($name:ident = $id:literal, $text:literal;)+) => {
-        /// Why a peer's certificates were refused.
+        /// The reason why a peer's certificate chain was rejected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum RefusalReason {
@@ -49,24 +49,25 @@ macro_rules! reasons {
         }
 
         impl RefusalReason {
-            /// Stable reason id, for logs, metrics and `weft explain`.
+            /// Returns the stable reason id used in logs, metrics and `weft explain`.
             #[must_use]
             pub const fn id(self) -> &'static str {
                 match self { $(Self::$name => $id,)+ Self::Spiffe(why) => why.0.reason() }
             }
 
-            /// The message for people.
+            /// Returns a human-readable description.
             fn text(self) -> String {
                 match self { $(Self::$name => $text.to_owned(),)+ Self::Spiffe(why) => why.0.to_string() }
             }
 
-            /// All reasons except those about the form of the SPIFFE id.
+            /// All reasons except SPIFFE id parse errors.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
         }
     };
 }
 
-/// A [`SpiffeError`] with an order and a hash (both by reason id), so that refusals can be map keys.
+/// Wraps a [`SpiffeError`] to implement `Ord` and `Hash` by reason id, so that rejection reasons can be used as map
+/// keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpiffeRefusal(pub SpiffeError);
 
@@ -121,11 +122,11 @@ reasons! {
     Revoked = "identity.not_issued_before", "the peer's certificate was issued before the oldest time accepted for its identity: the identity was cut off";
 }
 
-/// A refusal: its reason, and details if there are any.
+/// Error returned when a peer's certificate chain is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerRefusal {
     pub reason: RefusalReason,
-    /// Details, safe to log: characters from an untrusted peer are checked or escaped.
+    /// Additional details, possibly empty. Safe to log, because any input from the peer is validated or escaped.
     pub detail: String,
 }
 
@@ -162,21 +163,21 @@ impl RefusalReason {
 /// The verified identity of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedPeer {
-    /// Always in the trust domain of the roots that verified it, and never the CA's own id.
+    /// The peer's SPIFFE id. It is always in the trust domain of the verifying roots, and is never the CA's id.
     pub id: SpiffeId,
-    /// The peered cluster that it belongs to; `None`: the local one.
+    /// The peered cluster that the identity belongs to, or `None` for the local cluster.
     pub peer: Option<Arc<str>>,
     /// Serial number of the certificate, as `aa:bb:…`.
     pub serial: String,
     /// SHA-256 of the certificate.
     pub fingerprint: [u8; 32],
-    /// Start of validity, Unix time in seconds.
+    /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
 }
 
-/// The trusted roots of one trust domain, and the identities that were cut off.
+/// The trusted roots of one trust domain, along with per-identity revocation cutoffs.
 #[derive(Clone, Debug)]
 pub struct TrustBundle {
     trust_domain: TrustDomain,
@@ -185,9 +186,10 @@ pub struct TrustBundle {
 }
 
 impl TrustBundle {
-    /// Builds a bundle from root certificates in PEM; each text contains one or more.
+    /// Builds a bundle from PEM-encoded root certificates. Each string may contain several certificates.
     ///
-    /// Errors: [`RefusalReason::Malformed`] if a text has no certificate, or one that cannot be a root.
+    /// Fails with [`RefusalReason::Malformed`] if a string contains no certificates, or contains one that is not usable
+    /// as a root.
     pub fn new<'a>(
         trust_domain: TrustDomain,
         roots: impl IntoIterator<Item = &'a str>,
@@ -212,26 +214,26 @@ impl TrustBundle {
         })
     }
 
-    /// Refuses certificates of `id` that were issued before `at`, so that a leaf certificate with a stolen key becomes
-    /// useless.
+    /// Revokes all certificates for `id` that were issued before `at`, for example because a private key was stolen.
     #[must_use]
     pub fn cut_off(mut self, id: SpiffeId, at: UnixMillis) -> Self {
         self.not_issued_before.insert(id, at);
         self
     }
 
-    /// The trust domain of these roots.
+    /// Returns the bundle's trust domain.
     #[must_use]
     pub const fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
 
-    /// Verifies `chain` (the peer's own certificate first) and returns the peer's identity.
+    /// Verifies `chain` (leaf first) and returns the peer's identity.
     ///
-    /// `algorithms` are those of the crypto provider in use. Costs one signature check per certificate of the chain:
-    /// cache the result by [`VerifiedPeer::fingerprint`] for frequent calls.
+    /// `algorithms` should come from the crypto provider in use. Verification costs one signature check per
+    /// certificate, so frequent callers should cache the result by [`VerifiedPeer::fingerprint`].
     ///
-    /// Errors: [`PeerRefusal`]; problems of the peer's own certificate are reported before problems of its chain.
+    /// Returns a [`PeerRefusal`] on failure. Problems with the leaf are reported before problems with the rest of the
+    /// chain.
     pub fn verify(
         &self,
         chain: &[CertificateDer<'_>],
@@ -268,7 +270,7 @@ impl TrustBundle {
         })
     }
 
-    /// The SPIFFE id of the certificate; it must belong to the trust domain of these roots.
+    /// Returns the certificate's SPIFFE id, after checking that it belongs to this bundle's trust domain.
     fn identity(&self, leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerRefusal> {
         let id = certified_id(leaf)?;
         if *id.trust_domain() != self.trust_domain {
@@ -281,7 +283,8 @@ impl TrustBundle {
         if matches!(id, SpiffeId::Authority { .. }) {
             return Err(RefusalReason::AuthorityAsPeer.into());
         }
-        // With `auto_encrypt` every agent has such a certificate, and no intention can name it.
+        // Reject agent identities, because `auto_encrypt` gives every agent such a certificate and intentions cannot
+        // refer to agents.
         if matches!(id, SpiffeId::Agent { .. }) {
             return Err(RefusalReason::Spiffe(SpiffeRefusal(SpiffeError::Form))
                 .with_detail("it is that of an agent"));
@@ -308,7 +311,7 @@ impl TrustBundle {
         let path = leaf
             .verify_for_usage(algorithms, &self.anchors, above, time, usage, None, None)
             .map_err(|error| refusal_from_webpki(&error))?;
-        // webpki does not check key usages: every issuer between leaf and root must be allowed to sign certificates.
+        // webpki does not check key usages, so verify here that every intermediate is allowed to sign certificates.
         for issuer in path.intermediate_certificates() {
             let der = issuer.der();
             let (_, parsed) =
@@ -330,7 +333,8 @@ impl TrustBundle {
             .not_before
             .timestamp()
             .saturating_add_unsigned(BACKDATED.as_secs());
-        // Certificates have a resolution of one second: one issued in the same second is refused, too.
+        // Certificate timestamps have one-second resolution, so also reject a certificate issued in the same second as
+        // the cutoff.
         if i128::from(issued) * 1_000 <= i128::from(at.get()) {
             return Err(RefusalReason::Revoked.into());
         }
@@ -338,9 +342,9 @@ impl TrustBundle {
     }
 }
 
-/// Verifies a chain (PEM, leaf first) as that of a client, against these roots.
+/// Verifies a client certificate chain (PEM, leaf first) against `roots`.
 ///
-/// Errors: as [`TrustBundle::verify`].
+/// Returns the same errors as [`TrustBundle::verify`].
 pub fn verify_client_chain(
     trust_domain: &TrustDomain,
     roots: &[&str],
@@ -355,7 +359,8 @@ pub fn verify_client_chain(
     bundle.verify(&chain, PeerRole::Client, now, algorithms)
 }
 
-/// The trust domain that the leaf certificate of a chain claims; `None` if it has no valid id. Nothing is verified.
+/// Returns the trust domain claimed by the leaf of `chain`, without verifying the chain. Returns `None` if the leaf has
+/// no valid SPIFFE id.
 pub(super) fn claimed_domain(chain: &[CertificateDer<'_>]) -> Option<TrustDomain> {
     let leaf = check_chain_size(chain).ok()?;
     let (_, leaf) = X509Certificate::from_der(leaf).ok()?;
@@ -363,7 +368,7 @@ pub(super) fn claimed_domain(chain: &[CertificateDer<'_>]) -> Option<TrustDomain
     Some(id.trust_domain().clone())
 }
 
-/// The SPIFFE id from a certificate's only URI.
+/// Parses the SPIFFE id from a certificate, which must have exactly one URI SAN.
 fn certified_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerRefusal> {
     let names = leaf
         .subject_alternative_name()
@@ -374,7 +379,7 @@ fn certified_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerRefusal> {
         GeneralName::URI(uri) => Some(*uri),
         _ => None,
     });
-    // An unreadable name could be a URI that other implementations can read.
+    // Reject unparsable SANs, because another implementation might read one as a URI.
     let is_unreadable = |name: &GeneralName<'_>| matches!(name, GeneralName::Invalid(..));
     if names.iter().any(is_unreadable) {
         return Err(RefusalReason::Extension.with_detail("a name cannot be read"));
@@ -400,13 +405,14 @@ fn check_chain_size<'a, 'c>(
     Ok(leaf)
 }
 
-/// Rules for every leaf certificate, independent of its purpose.
+/// Checks the structural rules that apply to every leaf certificate: version, serial number, validity period and
+/// extensions.
 pub(super) fn check_form(leaf: &X509Certificate<'_>) -> Result<(), PeerRefusal> {
     if leaf.version() != X509Version::V3 {
         return Err(RefusalReason::Version.into());
     }
     let serial = leaf.raw_serial();
-    // DER adds a leading 0 only to keep a number positive.
+    // DER pads positive integers with a leading zero if needed, so a set high bit means that the serial is negative.
     let negative = serial.first().is_some_and(|byte| byte & 0x80 != 0);
     if negative || serial.iter().all(|byte| *byte == 0) || serial.len() > SERIAL_BYTES_MAX {
         return Err(RefusalReason::Serial.into());
@@ -514,7 +520,8 @@ fn refusal_from_webpki(error: &webpki::Error) -> PeerRefusal {
     reason.with_detail(format!("{error:?}").chars().take(200).collect::<String>())
 }
 
-/// Adds how far validity and clock differ: usually a clock is wrong, not a certificate.
+/// Adds to a validity error how far the current time lies outside the validity period. Such errors are usually caused
+/// by clock skew.
 fn explain_time(refusal: PeerRefusal, leaf: &X509Certificate<'_>, now: UnixMillis) -> PeerRefusal {
     let now = i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX);
     let off = match refusal.reason {

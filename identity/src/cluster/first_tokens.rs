@@ -1,7 +1,7 @@
-//! The first ACL tokens of a cluster: one for its operator, and one for each server.
+//! A cluster's initial ACL tokens: a management token for the operator and an agent token for each server.
 //!
-//! Owns: their secrets, and the part of a server's configuration that contains them.
-//! Never: writes the operator's secret to a file. The servers get its hash.
+//! Generates the tokens and the `acl` section of each server's configuration. The management token's secret is never
+//! written to a file, and servers receive only its hash.
 
 use std::fmt::Write as _;
 
@@ -15,9 +15,9 @@ use crate::secret::Secret;
 /// A new ACL token with its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenWithSecret {
-    /// Names the token. It is no secret.
+    /// Public identifier of the token.
     pub accessor_id: String,
-    /// Sent with requests. Show it once, to the token's owner.
+    /// Secret that authenticates requests. It should be shown only once, to the token's owner.
     pub secret: Secret<String>,
 }
 
@@ -29,7 +29,8 @@ impl TokenWithSecret {
         }
     }
 
-    /// The token as an entry of `acl.initial_tokens`. `grants`: further lines.
+    /// Formats the token as an `acl.initial_tokens` entry. `grants` contains additional HCL lines that assign its
+    /// permissions.
     fn entry(&self, description: &str, grants: &[&str]) -> String {
         let hash = hex::encode(secret_hash(self.secret.reveal().as_bytes()));
         let mut text = String::from("    {\n");
@@ -51,7 +52,7 @@ impl TokenWithSecret {
 /// All tokens that `weft init` creates.
 pub(super) struct FirstTokens {
     pub(super) management: TokenWithSecret,
-    /// With the names of the servers.
+    /// Each server's name and agent token.
     servers: Vec<(String, TokenWithSecret)>,
 }
 
@@ -66,8 +67,10 @@ impl FirstTokens {
         }
     }
 
-    /// The section `acl` of a server's configuration. The server's own token may write its node and read the catalog for
-    /// DNS, like that of a machine that joins with a token.
+    /// Returns the `acl` section of a server's configuration.
+    ///
+    /// The server's agent token can write its own node and read the catalog for DNS. These are the same permissions
+    /// that a machine receives when it joins with a join token.
     pub(super) fn configuration(&self, server: &str) -> String {
         let own = self.servers.iter().find(|(name, _)| name == server);
         let own = hcl_string(own.map_or("", |(_, token)| token.secret.reveal().as_str()));

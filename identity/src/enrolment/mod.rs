@@ -1,8 +1,9 @@
-//! Joining with a token: the token's format, and the certificate that an agent gets for it.
+//! Join tokens, and the certificates issued to agents that join with them.
 //!
-//! Owns: the token's text form; the CA with which servers sign certificates of agents. A token is bound to a node name
-//! or to a prefix of names. The private key stays on the agent; only the public key is sent.
-//! Never: decides whether a token is still valid (the replicated state does), or opens sockets.
+//! Defines the token's string format and the intermediate CA that servers use to sign agent certificates. A token is
+//! bound to a node name or a node name prefix. The agent sends only its public key and keeps the private key.
+//!
+//! Token validity is checked against the replicated state elsewhere. This module performs no network I/O.
 
 mod signer;
 mod token;

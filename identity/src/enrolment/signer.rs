@@ -1,9 +1,7 @@
-//! The intermediate CA with which servers sign certificates of agents.
+//! The intermediate CA that servers use to sign agent certificates.
 //!
-//! Owns: the content of these certificates. The name is `<node>.client.<dc>.<domain>`, never a server's: the name
-//! constraints of this CA permit no other names, so its key, which is on every server, cannot create a server
-//! certificate.
-//! Never: signs a request as it was received; only the public key is taken from it.
+//! Certificates are issued for `<node>.client.<dc>.<domain>`. The CA's key is stored on every server, so name
+//! constraints prevent it from issuing server certificates. Only the public key is taken from an agent's request.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -22,15 +20,15 @@ use x509_parser::der_parser::asn1_rs::{OctetString, ToDer as _};
 use crate::certificate::{CertificateFields, GRANT_OID};
 use crate::pki::{self, PemKeyPair, PkiError};
 
-/// Allowed in addition to the agent's own names, for connections on the same machine.
+/// DNS name permitted in addition to the agent's names, for local connections.
 const LOCALHOST: &str = "localhost";
 
-/// The intermediate CA with its key, ready to sign.
+/// The intermediate CA for agent certificates, with its private key loaded for signing.
 pub struct AgentCertificateSigner {
     issuer: Issuer<'static, KeyPair>,
-    /// The CA's own certificate (PEM), which follows the agent's in every chain.
+    /// The intermediate's PEM certificate, which is appended to every issued chain.
     certificate: String,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     not_after: i64,
     grant: Option<CustomExtension>,
 }
@@ -43,7 +41,7 @@ impl std::fmt::Debug for AgentCertificateSigner {
     }
 }
 
-/// Why no certificate was signed.
+/// Error returned when a certificate cannot be signed.
 #[derive(Debug, thiserror::Error)]
 pub enum SignerError {
     /// The signer's files cannot be used.
@@ -59,24 +57,24 @@ pub enum SignerError {
     PublicKey,
 }
 
-/// A newly signed certificate of an agent.
+/// A newly issued agent certificate.
 #[derive(Clone, Debug)]
 pub struct IssuedAgentCertificate {
-    /// PEM: the agent's certificate, then the signer's.
+    /// PEM chain containing the agent's certificate followed by the intermediate.
     pub chain: String,
-    /// Last second of validity, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
 }
 
 impl AgentCertificateSigner {
-    /// Loads certificate and key.
+    /// Loads the signer's certificate and key from `files`.
     ///
-    /// Errors: [`SignerError::Pair`], [`SignerError::Expired`].
+    /// Fails with [`SignerError::Pair`] or [`SignerError::Expired`].
     pub fn load(files: (&Path, &Path), now: UnixMillis) -> Result<Self, SignerError> {
         Self::new(pki::read_pair(files)?, files, now)
     }
 
-    /// As [`Self::load`]; `files` are only for error texts.
+    /// Like [`Self::load`], but takes PEM data that is already in memory. `files` is used only in error messages.
     pub fn new(
         pems: PemKeyPair,
         files: (&Path, &Path),
@@ -98,7 +96,7 @@ impl AgentCertificateSigner {
         signer.remaining_lifetime(now).map(|_| signer)
     }
 
-    /// Puts this grant into the certificates that are signed.
+    /// Sets the grant to embed in issued certificates.
     #[must_use]
     pub fn with_grant(self, grant: Option<&v1::MachineGrant>) -> Self {
         let encoded = grant.map(prost::Message::encode_to_vec);
@@ -109,7 +107,7 @@ impl AgentCertificateSigner {
         }
     }
 
-    /// Remaining lifetime of the signer's certificate.
+    /// Returns the remaining lifetime of the signer's certificate, or an error if it has expired.
     fn remaining_lifetime(&self, now: UnixMillis) -> Result<Duration, SignerError> {
         let now = i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX);
         match u64::try_from(self.not_after.saturating_sub(now)) {
@@ -118,10 +116,11 @@ impl AgentCertificateSigner {
         }
     }
 
-    /// Signs a certificate for the agent on `node` with this public key (DER of a `SubjectPublicKeyInfo`, RFC 5280
-    /// §4.1). Valid for `lifetime`, at most until the signer expires.
+    /// Signs a certificate for the agent on `node`. `public_key` is a DER-encoded `SubjectPublicKeyInfo` (RFC 5280
+    /// §4.1). The certificate is valid for `lifetime`, capped at the signer's expiry.
     ///
-    /// Errors: any of [`SignerError`]; [`PkiError::Name`] if the node's name is not allowed in a certificate.
+    /// Returns a [`SignerError`] on failure, which wraps [`PkiError::Name`] if the node name is not valid in a
+    /// certificate.
     pub fn sign(
         &self,
         node: &str,
@@ -167,10 +166,10 @@ impl AgentCertificateSigner {
     }
 }
 
-/// Signs a server's certificate again with `signer`: the same names and lifetime, from `now` on. `public_key`:
-/// DER of its `SubjectPublicKeyInfo`. Returns PEM.
+/// Issues a renewed server certificate with the same names and lifetime as `old`, starting at `now`, and returns it as
+/// PEM. `public_key` is a DER-encoded `SubjectPublicKeyInfo`.
 ///
-/// Errors: [`SignerError::Pair`], [`SignerError::PublicKey`].
+/// Fails with [`SignerError::Pair`] or [`SignerError::PublicKey`].
 pub fn renew_server_certificate(
     old: &CertificateFields,
     public_key: &[u8],
@@ -218,9 +217,9 @@ impl PublicKeyData for AgentPublicKey {
     }
 }
 
-/// Name in the certificate of the agent on `node`: `<node>.client.<dc>.<domain>`, in lower case.
+/// Returns the DNS name for an agent's certificate, `<node>.client.<dc>.<domain>`, in lowercase.
 ///
-/// Errors: [`PkiError::Name`] if that is not a DNS name.
+/// Fails with [`PkiError::Name`] if the result is not a valid DNS name.
 pub fn agent_certificate_name(
     node: &str,
     (datacenter, domain): (&str, &str),
@@ -230,16 +229,17 @@ pub fn agent_certificate_name(
     Ok(name)
 }
 
-/// `client.<dc>.<domain>`, in lower case and without a trailing dot.
+/// Returns `client.<dc>.<domain>`, in lowercase and without a trailing dot.
 #[must_use]
 pub fn client_name(datacenter: &str, domain: &str) -> String {
     format!("client.{datacenter}.{}", domain.trim_matches('.')).to_ascii_lowercase()
 }
 
-/// Creates an intermediate CA signed by `ca`. It may sign names under [`client_name`] and `localhost`, but no further
-/// CAs. `named` are the files of the CA pair, for error texts.
+/// Creates an intermediate CA signed by `ca`. The intermediate can issue certificates only for names under
+/// [`client_name`] and `localhost`, and cannot sign further CAs.
 ///
-/// Errors: as [`pki::create_cert`].
+/// `named` contains the CA's file paths, which are used only in error messages. Returns the same errors as
+/// [`pki::create_cert`].
 pub fn create_signer(
     (datacenter, domain): (&str, &str),
     days: u32,
@@ -271,7 +271,7 @@ pub fn create_signer(
     })
 }
 
-/// `<domain>-agent-signer.pem` and `<domain>-agent-signer-key.pem` in `directory`.
+/// Returns the paths of `<domain>-agent-signer.pem` and `<domain>-agent-signer-key.pem` in `directory`.
 #[must_use]
 pub fn signer_files(directory: &Path, domain: &str) -> (PathBuf, PathBuf) {
     let domain = domain.trim_matches('.');
@@ -299,7 +299,7 @@ mod tests {
         weft_proto::clock::SystemClock::new().wall()
     }
 
-    /// The directory of a cluster: CA, certificate and key of a server, signer.
+    /// A temporary directory with a test cluster's CA, server certificate and agent signer.
     struct TestClusterFiles {
         root: tempfile::TempDir,
         ca: (PathBuf, PathBuf),
@@ -340,7 +340,7 @@ mod tests {
             }
         }
 
-        /// Certificate and key of an agent, signed by `signer`.
+        /// Issues an agent certificate with `signer`, and returns the paths of the certificate and key files.
         fn agent(&self, signer: &AgentCertificateSigner) -> (PathBuf, PathBuf) {
             self.agent_since(signer, now())
         }
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_is_known_by_its_node_and_cannot_pass_for_a_server() {
+    async fn agent_certificate_identifies_node_and_is_rejected_as_server() {
         let house = TestClusterFiles::new();
         let agent = house.agent(&house.signer);
         let agent = house.material(&agent);
@@ -399,9 +399,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_signers_key_makes_no_servers() {
+    async fn agent_signer_cannot_issue_valid_server_certificate() {
         let house = TestClusterFiles::new();
-        // An attacker with a stolen server disk could try to sign a server's certificate with the signer's key.
+        // Simulate an attacker who has stolen a server's disk and uses the signer's key to issue a server certificate.
         let (cert, key) = signer_files(house.root.path(), "consul");
         let pems = pki::read_pair((&cert, &key)).unwrap();
         let request = CertRequest::new(CertKind::Server, "dc1", "consul");
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_expired_certificate_is_accepted_only_for_its_renewal_and_not_for_ever() {
+    async fn expired_certificate_is_accepted_only_for_renewal_within_90_days() {
         const DAY_MILLIS: u64 = 86_400_000;
         let days_ago = |days: u64| UnixMillis(now().get() - days * DAY_MILLIS);
         let house = TestClusterFiles::new();
@@ -439,7 +439,7 @@ mod tests {
             (&stranger.ca, 1, false),
         ] {
             let named = (&*ca.0, &*ca.1);
-            // The signer has expired, too.
+            // The signer's certificate is valid for only one day, so it has expired as well.
             let pair = create_signer(
                 PLACE,
                 1,
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_signing_requests_are_refused() {
+    fn invalid_signing_requests_are_rejected() {
         let house = TestClusterFiles::new();
         let (_, public) = pki::create_key().unwrap();
         let sign = |node: &str, key: &[u8], at: UnixMillis| {

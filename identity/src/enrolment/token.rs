@@ -1,4 +1,4 @@
-//! Join tokens: the text that an operator copies from a server to a new machine.
+//! Encodes and parses join tokens, which an operator copies from a server to a new machine.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
@@ -10,12 +10,12 @@ use weft_proto::v1;
 
 /// Length of a token's secret in bytes.
 pub const SECRET_BYTES: usize = 32;
-/// Prefix of every token; the number is the version of the format.
+/// Prefix of every join token. The number is the format version.
 const PREFIX: &str = "weft-join-1.";
-/// Maximum length of a token's text in bytes.
+/// Maximum length of an encoded token, in bytes.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// A join token: the secret, and everything that a new machine needs to find and authenticate the servers.
+/// A join token, which contains a secret and everything a new machine needs to find and authenticate the servers.
 #[derive(Clone)]
 pub struct JoinToken(v1::JoinTicket);
 
@@ -25,10 +25,10 @@ impl std::fmt::Debug for JoinToken {
     }
 }
 
-/// Why a text is not a usable join token.
+/// Error returned when a string is not a usable join token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    /// Truncated, or not a join token.
+    /// The string is truncated or is not a join token.
     #[error(
         "this is not a join token, or it is incomplete: a join token begins with {PREFIX} and has no spaces; copy all of it from the output of `weft join-token create`"
     )]
@@ -38,16 +38,18 @@ pub enum JoinTokenError {
 }
 
 impl JoinToken {
-    /// A token with this content.
+    /// Creates a token from `ticket`.
     #[must_use]
     pub const fn new(ticket: v1::JoinTicket) -> Self {
         Self(ticket)
     }
 
-    /// Parses a token; white space around it is allowed. `now` is the wall-clock time. A token only counts as expired
-    /// one day after its end, because this machine's clock may be wrong; the servers decide by their own time.
+    /// Parses a token, ignoring surrounding whitespace. `now` is the wall-clock time.
     ///
-    /// Errors: [`JoinTokenError`].
+    /// A token is treated as expired only one day after its expiry time, because the local clock may be wrong. The
+    /// servers enforce the exact expiry.
+    ///
+    /// Returns a [`JoinTokenError`] if the token is malformed or expired.
     pub fn parse(text: &str, now: UnixMillis) -> Result<Self, JoinTokenError> {
         const DAY_MILLIS: u64 = 86_400_000;
         let text = text.trim();
@@ -73,7 +75,8 @@ impl JoinToken {
         Ok(ticket)
     }
 
-    /// The text form. It contains the secret: show it only once, to the operator who created the token.
+    /// Encodes the token as a string. The string contains the secret, so show it only once, to the operator who created
+    /// the token.
     #[must_use]
     pub fn text(&self) -> String {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(self.0.encode_to_vec()))
@@ -85,7 +88,7 @@ impl JoinToken {
     }
 }
 
-/// Creates a secret; `None` if the system gives no randomness.
+/// Generates a random secret. Returns `None` if the system's random number generator fails.
 #[must_use]
 pub fn new_secret() -> Option<Bytes> {
     let mut secret = [0_u8; SECRET_BYTES];
@@ -93,7 +96,7 @@ pub fn new_secret() -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&secret))
 }
 
-/// SHA-256 of a secret, which the servers store instead of it.
+/// Returns the SHA-256 hash of a secret. Servers store this hash instead of the secret.
 #[must_use]
 pub fn secret_hash(secret: &[u8]) -> Bytes {
     Bytes::copy_from_slice(digest(&SHA256, secret).as_ref())
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_being_carried_and_is_refused_when_a_part_is_missing() {
+    fn token_round_trips_and_truncated_or_expired_token_is_rejected() {
         let now = UnixMillis(1_800_000_000_000);
         let text = JoinToken::new(ticket()).text();
         let back = JoinToken::parse(&format!("  {text}\n"), now).unwrap();

@@ -1,10 +1,10 @@
-//! Standard claims whose values have several forms.
+//! Accessors for standard JWT claims that have more than one JSON representation.
 //!
-//! Source: RFC 7519 §2 (`NumericDate`), §4.1.3.
+//! See RFC 7519 §2 (`NumericDate`) and §4.1.3.
 
 use serde_json::Value;
 
-/// The audiences of a token, which it names as a text or a list.
+/// Returns a token's audiences. The `aud` claim may be either a string or an array.
 #[must_use]
 pub fn audiences(claims: &Value) -> Vec<&str> {
     match claims.get("aud") {
@@ -14,15 +14,15 @@ pub fn audiences(claims: &Value) -> Vec<&str> {
     }
 }
 
-/// A time claim, such as `exp`, in seconds since 1970; `None` if it is absent.
+/// Returns a time claim such as `exp` in Unix seconds, or `None` if the claim is absent.
 ///
 /// # Errors
-/// Its value is not a number.
+/// Fails if the claim is not a number.
 pub fn time_claim(claims: &Value, name: &str) -> Result<Option<i64>, String> {
     match claims.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(value) => match value.as_f64() {
-            // Fractions are cut off. A time beyond the range of the type becomes its limit.
+            // The cast truncates fractional seconds and saturates on overflow.
             Some(seconds) => Ok(Some(seconds as i64)),
             None => Err(format!("the token's claim {name:?} is not a time")),
         },

@@ -1,8 +1,9 @@
-//! Public keys that verify the signatures of tokens.
+//! Public keys for verifying JWT signatures.
 //!
-//! Owns: reading keys from PEM and from JSON Web Key Sets, and which algorithms each key may be used with.
-//! Never: holds a symmetric key, or fetches a key set.
-//! Source: RFC 7517, RFC 7518 §6.
+//! Parses keys from PEM and from JSON Web Key Sets, and determines the algorithms that each key may be used with.
+//! Symmetric keys are not supported, and callers are responsible for fetching key sets.
+//!
+//! See RFC 7517 and RFC 7518 §6.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -17,7 +18,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::{SignatureAlgorithm, parse_algorithm};
 
-/// Sizes of RSA keys that may be used, in bytes of the modulus: 2048 to 8192 bits.
+/// Allowed RSA modulus sizes in bytes, corresponding to 2048 to 8192 bits.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 /// Object identifier of Ed25519 keys (RFC 8410).
 const ED25519: &str = "1.3.101.112";
@@ -32,7 +33,7 @@ pub struct VerificationKey {
 /// The keys of one issuer.
 pub struct KeySet(Vec<VerificationKey>);
 
-/// The members of a key that matter here. Others, such as certificates, are left out.
+/// The JWK fields needed for signature verification. Other fields, such as certificates, are ignored.
 #[derive(Deserialize, Serialize)]
 struct JsonWebKey {
     kty: String,
@@ -57,39 +58,40 @@ struct JsonWebKey {
 }
 
 impl KeySet {
-    /// A key set with these keys.
+    /// Creates a key set from `keys`.
     #[must_use]
     pub fn new(keys: Vec<VerificationKey>) -> Self {
         Self(keys)
     }
 
-    /// Parses a JSON Web Key Set. Keys for other purposes or of unknown types are left out (RFC 7517 §5).
+    /// Parses a JSON Web Key Set, skipping keys that are not for signatures or have an unknown type (RFC 7517 §5).
     ///
     /// # Errors
-    /// It is not a key set, or has no key that verifies signatures. The text contains nothing of `json`, which may be
-    /// any file.
+    /// Fails if `json` is not a key set or contains no signature verification key. The error never quotes `json`, which
+    /// could be the contents of an arbitrary file.
     pub fn parse(json: &[u8]) -> Result<Self, String> {
         let keys = usable_keys(json)?;
         Ok(Self(keys.into_iter().map(|(_, key)| key).collect()))
     }
 
-    /// Reduces a JSON Web Key Set to what [`KeySet::parse`] uses.
+    /// Strips a JSON Web Key Set down to the keys and fields that [`KeySet::parse`] uses.
     ///
     /// # Errors
-    /// As for [`KeySet::parse`].
+    /// Returns the same errors as [`KeySet::parse`].
     pub fn compact(json: &[u8]) -> Result<String, String> {
         let keys = usable_keys(json)?;
         let keys: Vec<JsonWebKey> = keys.into_iter().map(|(jwk, _)| jwk).collect();
         Ok(json!({ "keys": keys }).to_string())
     }
 
-    /// Whether there is a key with this id.
+    /// Returns `true` if the set contains a key with this id.
     #[must_use]
     pub fn has_key(&self, id: &str) -> bool {
         self.0.iter().any(|key| key.id.as_deref() == Some(id))
     }
 
-    /// The keys that a token with this algorithm and key id may be signed with. Keys without an id always count.
+    /// Returns the keys that could have signed a token with this algorithm and key id. A key with no id matches any key
+    /// id.
     pub(super) fn candidates(
         &self,
         algorithm: SignatureAlgorithm,
@@ -104,7 +106,7 @@ impl KeySet {
     }
 }
 
-/// The keys of a set that verify signatures, as written and ready for use.
+/// Returns the signature verification keys in a key set, each as both the original JWK and the parsed key.
 fn usable_keys(json: &[u8]) -> Result<Vec<(JsonWebKey, VerificationKey)>, String> {
     let raw: Value = serde_json::from_slice(json).map_err(|error| {
         let line = error.line();
@@ -126,10 +128,10 @@ fn usable_keys(json: &[u8]) -> Result<Vec<(JsonWebKey, VerificationKey)>, String
 }
 
 impl VerificationKey {
-    /// Reads a public key, or the key of a certificate, in PEM format.
+    /// Parses a PEM-encoded public key, or extracts the public key from a PEM-encoded certificate.
     ///
     /// # Errors
-    /// Why this text has no usable key.
+    /// Fails if `text` contains no usable key.
     pub fn from_pem(text: &str) -> Result<Self, String> {
         const INVALID: &str = "the key is damaged";
         if let Ok(der) = SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()) {
@@ -153,7 +155,8 @@ impl VerificationKey {
         }
     }
 
-    /// `None` for keys that do not verify signatures: those with another `use`, symmetric keys, unknown types.
+    /// Converts a JWK to a verification key. Returns `None` if the key is not intended for signatures, is symmetric, or
+    /// has an unknown type.
     fn from_jwk(jwk: &JsonWebKey) -> Option<Self> {
         let is_for_signatures = jwk.usage.as_deref().is_none_or(|usage| usage == "sig")
             && jwk
@@ -180,7 +183,7 @@ impl VerificationKey {
     }
 
     fn rsa(modulus: &[u8], exponent: &[u8]) -> Result<Self, String> {
-        // Some providers write a leading zero, which the verification refuses.
+        // Strip leading zeros, which some providers include but signature verification rejects.
         let [modulus, exponent] = [modulus, exponent].map(|number| {
             let zeros = number.iter().take_while(|byte| **byte == 0).count();
             &number[zeros..]
@@ -206,7 +209,7 @@ impl VerificationKey {
         ))
     }
 
-    /// `point`: uncompressed, as in SEC 1 §2.3.3.
+    /// Creates an ECDSA key from an uncompressed point (SEC 1 §2.3.3).
     fn elliptic(point: &[u8]) -> Result<Self, String> {
         let algorithm = match point.len() {
             65 => SignatureAlgorithm::Common(Algorithm::ES256),
@@ -239,12 +242,12 @@ fn decode(text: &Option<String>) -> Option<Vec<u8>> {
         .ok()
 }
 
-/// The uncompressed point of an elliptic curve key. `size`: bytes of a coordinate.
+/// Builds the uncompressed point of an elliptic curve JWK. `size` is the length of one coordinate in bytes.
 fn point(jwk: &JsonWebKey, size: usize) -> Option<Vec<u8>> {
     let mut point = vec![4];
     for coordinate in [&jwk.x, &jwk.y] {
         let coordinate = decode(coordinate)?;
-        // Some providers leave out leading zeros.
+        // Pad the coordinate, because some providers omit leading zeros.
         let missing = size.checked_sub(coordinate.len())?;
         point.extend(std::iter::repeat_n(0, missing));
         point.extend(coordinate);

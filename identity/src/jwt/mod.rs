@@ -1,8 +1,9 @@
-//! JSON Web Tokens, for logins and for requests in the mesh.
+//! JSON Web Token verification for logins and mesh requests.
 //!
-//! Owns: the form of a signed token, the accepted algorithms, the keys of issuers, and the verification of signatures.
-//! Never: decides which issuer, audience or time is accepted, fetches keys, or reads a clock.
-//! Source: RFC 7515, 7517, 7518, 7519; RFC 8725 (best current practices).
+//! Parses signed tokens and issuer keys, restricts the accepted algorithms, and verifies signatures. Callers fetch the
+//! keys and validate the issuer, audience and time claims.
+//!
+//! See RFCs 7515, 7517, 7518 and 7519, and RFC 8725 (best current practices).
 
 mod claims;
 mod key_set;

@@ -1,8 +1,8 @@
-//! A signed token in its compact form.
+//! Parses signed JWTs in compact serialization and verifies their signatures.
 //!
-//! Owns: which tokens can be verified at all, and the verification of a signature.
-//! Never: judges claims.
-//! Source: RFC 7515 §7.1, RFC 8725.
+//! Claims are not validated here.
+//!
+//! See RFC 7515 §7.1 and RFC 8725.
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
@@ -15,14 +15,14 @@ use super::key_set::KeySet;
 
 /// Maximum length of a token: 64 KiB.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of keys to try for a token that does not name its key.
+/// Maximum number of keys to try for a token that has no `kid` header.
 const KEYS_TRIED_MAX: usize = 32;
 
-/// An algorithm of signatures with a public key.
+/// A public-key signature algorithm.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SignatureAlgorithm {
     Common(Algorithm),
-    /// `jsonwebtoken` does not have it.
+    /// ES512, which `jsonwebtoken` does not support.
     Es512,
 }
 
@@ -35,20 +35,20 @@ impl std::fmt::Debug for SignatureAlgorithm {
     }
 }
 
-/// A token whose signature is not verified yet.
+/// A parsed token with a signature that has not been verified yet.
 pub struct SignedToken<'t> {
     text: &'t str,
     algorithm: SignatureAlgorithm,
     key_id: Option<String>,
 }
 
-/// Why a text is not a token that could be verified.
+/// Error returned when a string cannot be parsed as a verifiable token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenFormError {
-    /// It does not have the form of a signed token. The text continues "the token is invalid: …".
+    /// The string is not a well-formed signed token. The message is worded to follow "the token is invalid: …".
     #[error("{0}")]
     Malformed(String),
-    /// It names this algorithm, which has no public key (`none`, `HS256`) or is not supported.
+    /// The token's algorithm is unsupported, or is not a public-key algorithm (such as `none` or `HS256`).
     #[error("its algorithm is {0:?}")]
     Algorithm(String),
 }
@@ -62,10 +62,10 @@ struct TokenHeader {
 }
 
 impl<'t> SignedToken<'t> {
-    /// Reads the header of a token. White space around the token is ignored.
+    /// Parses a token's header, ignoring whitespace around the token.
     ///
     /// # Errors
-    /// The text is no signed token, or its algorithm is refused.
+    /// Fails if `text` is not a signed token or uses an algorithm that is not accepted.
     pub fn parse(text: &'t str) -> Result<Self, TokenFormError> {
         let text = Self::check_form(text)?;
         let encoded = text.split('.').next().unwrap_or_default();
@@ -86,10 +86,10 @@ impl<'t> SignedToken<'t> {
         }
     }
 
-    /// Checks that the text has the compact form of a signed token, and returns it without surrounding white space.
+    /// Checks that `text` is a signed JWT in compact serialization, and returns it with surrounding whitespace trimmed.
     ///
     /// # Errors
-    /// Why it has not.
+    /// Fails if `text` is empty, too long, or not in compact serialization.
     pub fn check_form(text: &str) -> Result<&str, TokenFormError> {
         let text = text.trim();
         if text.is_empty() {
@@ -111,19 +111,20 @@ impl<'t> SignedToken<'t> {
         }
     }
 
-    /// Algorithm of the signature, which always has a public key.
+    /// Returns the signature algorithm, which is always a public-key algorithm.
     #[must_use]
     pub const fn algorithm(&self) -> SignatureAlgorithm {
         self.algorithm
     }
 
-    /// Id of the key that has signed the token, if it names one.
+    /// Returns the id of the signing key from the `kid` header, if present.
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
         self.key_id.as_deref()
     }
 
-    /// The claims, which anybody can have written; `None` if they cannot be read.
+    /// Returns the claims without verifying the signature, so they must not be trusted. Returns `None` if they cannot
+    /// be decoded.
     #[must_use]
     pub fn unverified_claims(&self) -> Option<Value> {
         let encoded = self.text.split('.').nth(1)?;
@@ -150,7 +151,7 @@ impl<'t> SignedToken<'t> {
             return self.unverified_claims().filter(|_| is_valid);
         };
         let mut validation = Validation::new(algorithm);
-        // The callers check claims: here, that would read the system's clock.
+        // Disable the library's claim validation, which would read the system clock. Callers validate the claims.
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
@@ -161,7 +162,7 @@ impl<'t> SignedToken<'t> {
     }
 }
 
-/// An algorithm with a public key; `None` for others, such as `none` and `HS256`.
+/// Parses the name of a public-key algorithm. Returns `None` for any other name, such as `none` or `HS256`.
 #[must_use]
 pub fn parse_algorithm(name: &str) -> Option<SignatureAlgorithm> {
     let algorithm: Option<Algorithm> = name.parse().ok();

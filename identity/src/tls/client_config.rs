@@ -1,4 +1,4 @@
-//! The configuration of a TLS client that trusts what an operator has named.
+//! Builds TLS client configurations that trust operator-specified roots.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::server_pair::certified_key;
 /// Certificate chain and key with which a client authenticates.
 pub type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// A client that verifies servers by `roots` and by the name that it dials.
+/// Builds a client configuration that verifies the server's certificate against `roots` and the dialed server name.
 ///
 /// # Errors
-/// `identity` is malformed, or its key is not that of its certificate.
+/// Fails if `identity` is malformed or its key does not match its certificate.
 pub fn client_config(
     provider: CryptoProvider,
     roots: Arc<RootCertStore>,

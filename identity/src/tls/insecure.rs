@@ -1,7 +1,6 @@
-//! Outgoing TLS connections on which the user has switched off the verification of certificates.
+//! Certificate verifier for outgoing TLS connections on which the user has disabled verification.
 //!
-//! Owns: the only verifier that accepts every certificate.
-//! Never: decides when that is allowed.
+//! This is the only verifier that accepts any certificate. Callers decide when it may be used.
 
 use rustls::Error;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -19,7 +18,7 @@ pub struct InsecureVerifier {
 }
 
 impl InsecureVerifier {
-    /// A verifier for configurations with `provider`.
+    /// Creates a verifier that uses the signature algorithms of `provider`.
     #[must_use]
     pub fn new(provider: &CryptoProvider) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Loads an operator's files into rustls configurations. Errors name the file and the remedy.
+//! Builds rustls configurations from certificate and key files. Errors identify the file and suggest a fix.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,8 +25,8 @@ use crate::server_pair::certified_key;
 
 /// Maximum number of CA files read from `ca_path`.
 const CA_FILES_MAX: usize = 1_024;
-/// Remaining lifetime below which a warning is logged; for short-lived certificates it is the last third of their
-/// lifetime. Certificates that renew automatically are renewed before that.
+/// A warning is logged when a certificate's remaining lifetime drops below this threshold or a third of its total
+/// lifetime, whichever is smaller. Automatic renewal happens before that point.
 const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
 
 pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, TlsError> {
@@ -72,12 +72,13 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
     })
 }
 
-/// As in Go, the suites of TLS 1.3 cannot be restricted.
+/// Returns a crypto provider with the TLS 1.2 cipher suites restricted to `suites`. As in Go, TLS 1.3 suites cannot be
+/// restricted.
 fn provider_with(suites: &[String]) -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     provider.cipher_suites.retain(|suite| {
         let name = suite.suite().as_str().unwrap_or_default();
-        // Go leaves out the hash in its names of the ChaCha20 suites.
+        // Go's names for the ChaCha20 suites omit the hash suffix.
         let is_named =
             |wanted: &String| name == wanted || name.strip_suffix("_SHA256") == Some(wanted);
         suites.is_empty() || suite.tls13().is_some() || suites.iter().any(is_named)
@@ -181,10 +182,10 @@ fn alpn(material: &TlsSettings) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// The CA certificates: as a store for rustls, and in DER.
+/// The CA certificates, both as a rustls root store and in DER form.
 type LoadedRoots = (RootCertStore, Vec<CertificateDer<'static>>);
 
-/// Loads the CA certificates; `None` if none are configured.
+/// Loads the CA certificates. Returns `None` if no CA is configured.
 fn roots(material: &TlsSettings, now: i64) -> Result<Option<LoadedRoots>, TlsError> {
     let mut files: Vec<(&'static str, PathBuf)> = material
         .ca_file
@@ -220,7 +221,7 @@ fn roots(material: &TlsSettings, now: i64) -> Result<Option<LoadedRoots>, TlsErr
             match check_validity(key, &file, &certificate, now) {
                 Ok(()) => {}
                 Err(error) => {
-                    // An expired CA certificate is ignored as long as another one is valid.
+                    // Ignore an expired CA certificate, unless there are no valid CA certificates at all.
                     expired = Some(error);
                     continue;
                 }
@@ -297,7 +298,7 @@ fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'st
             }
             Ok(found)
         }
-        // DER starts with a SEQUENCE of more than 255 bytes.
+        // A DER certificate starts with a SEQUENCE tag followed by a two-byte length.
         _ if bytes.starts_with(&[0x30, 0x82]) => Err(content(
             "is DER, not PEM",
             "convert it: openssl x509 -inform der -in FILE -out FILE.pem",
@@ -439,7 +440,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_is_renewed_in_time_causes_no_warning() {
+    fn expiry_warning_starts_after_normal_renewal_time() {
         let soon = |lifetime_days: i64, left_days: i64| {
             let facts = CertificateFields {
                 subject: String::new(),
@@ -456,10 +457,10 @@ mod tests {
             };
             expires_soon(&facts, (lifetime_days - left_days) * 86_400)
         };
-        // Certificates from join tokens are renewed after a third to a half of their lifetime.
+        // Certificates issued for join tokens are renewed once a third to a half of their lifetime has elapsed.
         assert!(!soon(30, 30) && !soon(30, 15) && soon(30, 9));
         assert!(!soon(3, 3) && !soon(3, 2));
-        // Certificates that an operator created.
+        // For long-lived certificates created by an operator, the warning starts 30 days before expiry.
         assert!(!soon(365, 31) && soon(365, 29));
     }
 }

@@ -1,8 +1,9 @@
-//! TLS configurations from an operator's files, which can be reloaded while in use.
+//! Reloadable TLS configurations built from certificate and key files.
 //!
-//! Owns: reading and checking the files, rustls configurations, handshakes, and the fields of the peer's certificate.
-//! Never: replaces a working configuration by an invalid one; decides what a peer may do.
-//! Settings are named as in Consul's `tls {}` stanza. The crypto provider, aws-lc-rs, is chosen explicitly.
+//! Reads and validates the files, builds rustls configurations, performs handshakes, and exposes the fields of the
+//! peer's certificate. A failed reload keeps the previous configuration. Authorization is left to callers.
+//!
+//! Settings use the names from Consul's `tls {}` stanza. The aws-lc-rs crypto provider is selected explicitly.
 
 mod client_config;
 mod insecure;
@@ -33,7 +34,7 @@ use crate::cluster_ca::{DerCertificate, is_same_ca, issuer_among};
 use crate::files::FileError;
 use crate::sealing::SealingKey;
 
-/// Lowest accepted TLS version: `tls_min_version`.
+/// Minimum accepted TLS version (`tls_min_version`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMinVersion {
     /// Consul's default.
@@ -43,9 +44,9 @@ pub enum TlsMinVersion {
 }
 
 impl TlsMinVersion {
-    /// Parses `TLSv1_2` or `TLSv1_3`; older configuration files have `tls12` and `tls13`.
+    /// Parses `TLSv1_2` or `TLSv1_3`. Also accepts the legacy spellings `tls12` and `tls13`.
     ///
-    /// Errors: [`TlsError::Version`].
+    /// Fails with [`TlsError::Version`] for unsupported versions.
     pub fn parse(text: &str) -> Result<Self, TlsError> {
         match text {
             "" | "TLSv1_2" | "tls12" => Ok(Self::Tls12),
@@ -57,48 +58,50 @@ impl TlsMinVersion {
     }
 }
 
-/// How long after its expiry the certificate of an agent can still be renewed.
+/// Grace period during which an expired agent certificate can still be renewed.
 pub const RENEWAL_GRACE: Duration = Duration::from_hours(90 * 24);
 
-/// The settings of one interface: the `tls {}` defaults merged with its overrides.
+/// TLS settings for one interface: the `tls {}` defaults merged with the interface's overrides.
 #[derive(Clone, Debug, Default)]
 pub struct TlsSettings {
     /// PEM file with CA certificates.
     pub ca_file: Option<PathBuf>,
     /// Directory with CA certificates (`*.pem`, `*.crt`).
     pub ca_path: Option<PathBuf>,
-    /// CAs that are trusted besides those in the files.
+    /// Additional CAs to trust, besides those in `ca_file` and `ca_path`.
     pub added_roots: Vec<DerCertificate>,
-    /// CAs that are not trusted, even if the files have them.
+    /// CAs that are not trusted even if they appear in `ca_file` or `ca_path`.
     pub retired_roots: Vec<DerCertificate>,
     /// PEM file with this node's certificate, followed by intermediates.
     pub cert_file: Option<PathBuf>,
-    /// `cert_file` may have expired, because this agent renews it. Peers accept it for nothing else.
+    /// If true, an expired `cert_file` can be loaded, because this agent renews its certificate. Peers accept an
+    /// expired certificate only for renewal.
     pub renews_expired: bool,
     /// PEM file with the private key of `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Decrypts `key_file`, if it is encrypted: that of an agent that joined with a token is.
+    /// Key used to decrypt `key_file` if it is encrypted, as it is on agents that joined with a token.
     pub sealing: SealingKey,
     pub min_version: TlsMinVersion,
-    /// The only cipher suites of TLS 1.2, by their IANA names; empty: all.
+    /// Allowed TLS 1.2 cipher suites, by IANA name. If empty, all suites are allowed.
     pub cipher_suites: Vec<String>,
     /// Clients must present a certificate signed by the CA.
     pub verify_incoming: bool,
     /// Servers must present a certificate signed by the CA.
     pub verify_outgoing: bool,
-    /// The peer of an outgoing connection must be a server of this datacenter: `server.<dc>.<domain>`.
+    /// If true, outgoing connections require a certificate for `server.<dc>.<domain>`, which identifies a server in
+    /// this datacenter.
     pub verify_server_hostname: bool,
-    /// The server's certificate must also be valid for the dialled name (command line over HTTPS).
+    /// If true, the server's certificate must also be valid for the dialed host name. Used by the CLI for HTTPS.
     pub verify_dialled_name: bool,
     /// The local datacenter.
     pub datacenter: String,
     /// The DNS domain, `consul` by default.
     pub domain: String,
-    /// ALPN protocols offered and accepted, preferred first; ALPN is not used if empty.
+    /// ALPN protocols to offer and accept, in order of preference. If empty, ALPN is not used.
     pub alpn: Vec<String>,
 }
 
-/// Why TLS is not available. The current configuration remains in use.
+/// Error returned when TLS settings cannot be loaded or a handshake fails. The current configuration remains in use.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("tls.{key}: {cause}")]
@@ -107,13 +110,13 @@ pub enum TlsError {
         key: &'static str,
         cause: FileError,
     },
-    /// A file has unusable content.
+    /// A file has invalid contents.
     #[error("tls.{key}: {path} {problem}; {remedy}")]
     Content {
         /// The configuration key.
         key: &'static str,
         path: String,
-        /// What is wrong with the file.
+        /// Description of the problem with the file.
         problem: String,
         remedy: &'static str,
     },
@@ -122,10 +125,10 @@ pub enum TlsError {
         "tls.key_file: {key} is not the key of the certificate in {certificate}; use the key and certificate that were created together"
     )]
     KeyMismatch { certificate: String, key: String },
-    /// A setting requires another one.
+    /// A setting depends on another setting that is missing.
     #[error("tls.{key} needs {needs}")]
     Missing {
-        /// The key that is set.
+        /// The setting that has the dependency.
         key: &'static str,
         /// The setting that is missing.
         needs: &'static str,
@@ -141,12 +144,12 @@ pub enum TlsError {
     Handshake {
         /// Address or name of the peer.
         peer: String,
-        /// Why it failed, and the remedy.
+        /// The cause of the failure and a suggested fix.
         reason: String,
         #[source]
         cause: io::Error,
     },
-    /// A handshake exceeded its time limit.
+    /// The handshake timed out.
     #[error(
         "TLS handshake with {peer} did not finish within {limit:?} (limits.rpc_handshake_timeout, limits.https_handshake_timeout)"
     )]
@@ -157,14 +160,14 @@ pub enum TlsError {
     },
 }
 
-/// Everything that a reload replaces.
+/// The TLS state that is swapped atomically on reload.
 #[derive(Debug)]
 struct LoadedTls {
     material: TlsSettings,
     server: Option<Arc<ServerConfig>>,
-    /// As `server`, but a client certificate is optional.
+    /// Like `server`, but the client certificate is optional.
     server_without_client_auth: Option<Arc<ServerConfig>>,
-    /// As `server_without_client_auth`, but a client certificate may have expired.
+    /// Like `server_without_client_auth`, but also accepts a recently expired client certificate.
     server_for_enrolment: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
     own_certificate: Option<CertificateFields>,
@@ -173,7 +176,7 @@ struct LoadedTls {
     roots: Vec<rustls_pki_types::CertificateDer<'static>>,
 }
 
-/// TLS for one interface (RPC, HTTPS, gRPC). Reloading does not close open connections.
+/// Reloadable TLS state for one interface (RPC, HTTPS or gRPC). Reloading does not close open connections.
 #[derive(Debug)]
 pub struct TlsContext {
     loaded: ArcSwap<LoadedTls>,
@@ -191,9 +194,9 @@ struct ConnectedPeer {
 }
 
 impl TlsContext {
-    /// Reads and checks the files. `now` is the wall-clock time, for checking expiry.
+    /// Reads and validates the configured files. `now` is the wall-clock time, used to check expiry.
     ///
-    /// Errors: [`TlsError`] has the setting, the file, the problem and the remedy.
+    /// A [`TlsError`] identifies the setting, the file and the problem, and suggests a fix.
     pub fn load(material: TlsSettings, now: UnixMillis) -> Result<Self, TlsError> {
         Ok(Self {
             loaded: ArcSwap::from_pointee(load::load(material, now)?),
@@ -202,9 +205,9 @@ impl TlsContext {
         })
     }
 
-    /// Reads the same files again.
+    /// Reloads the files using the current settings.
     ///
-    /// Errors: as [`Self::load`]; the previous configuration then remains in use.
+    /// Returns the same errors as [`Self::load`]. On error, the previous configuration remains in use.
     pub fn reload(&self, now: UnixMillis) -> Result<(), TlsError> {
         let _guard = self
             .reloading
@@ -215,9 +218,9 @@ impl TlsContext {
         Ok(())
     }
 
-    /// Replaces the settings and reads their files.
+    /// Replaces the settings and loads the files that they refer to.
     ///
-    /// Errors: as [`Self::load`]; the previous configuration then remains in use.
+    /// Returns the same errors as [`Self::load`]. On error, the previous configuration remains in use.
     pub fn replace(&self, material: TlsSettings, now: UnixMillis) -> Result<(), TlsError> {
         let _guard = self
             .reloading
@@ -232,7 +235,7 @@ impl TlsContext {
         let old = self.loaded.swap(Arc::new(new));
         if old.roots.iter().any(|root| !roots.contains(root)) {
             let mut peers = std::mem::take(&mut *self.peers());
-            // Without the lock, which each handshake needs.
+            // Re-verify the peers without holding the lock, because every handshake needs it.
             peers
                 .retain(|peer| issuer_among(&peer.chain, &roots, Some(peer.verified_at)).is_some());
             self.peers().append(&mut peers);
@@ -243,8 +246,10 @@ impl TlsContext {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Resolves when a reload removes the CA of a peer that has just presented `chain`. `roots_before`: [`Self::roots`] before
-    /// its handshake, which a reload may have overtaken.
+    /// Returns a receiver that resolves when a reload removes the CA that issued a peer's `chain`.
+    ///
+    /// `roots_before` is the value of [`Self::roots`] from before the peer's handshake. It is used to detect a reload
+    /// that raced with the handshake.
     pub fn until_distrusted(
         &self,
         chain: &[DerCertificate],
@@ -265,19 +270,20 @@ impl TlsContext {
         distrusted
     }
 
-    /// This node's certificate, then its intermediates.
+    /// Returns this node's certificate, followed by its intermediates.
     #[must_use]
     pub fn own_chain(&self) -> Vec<DerCertificate> {
         self.loaded.load().own_chain.clone()
     }
 
-    /// The trusted CA that has issued this node's certificate.
+    /// Returns the trusted CA that issued this node's certificate.
     #[must_use]
     pub fn issuer(&self) -> Option<DerCertificate> {
         self.loaded.load().issuer.clone()
     }
 
-    /// When the first CA above this node's certificate expires, or the last trusted one if that is earlier. Unix time.
+    /// Returns the earliest expiry among the intermediates and the root CA of this node's certificate, in Unix seconds.
+    /// If several trusted roots qualify, the one that expires last is used.
     #[must_use]
     pub fn ca_expires(&self) -> Option<i64> {
         let loaded = self.loaded.load();
@@ -298,40 +304,40 @@ impl TlsContext {
             .min()
     }
 
-    /// The current settings.
+    /// Returns the current settings.
     #[must_use]
     pub fn settings(&self) -> TlsSettings {
         self.loaded.load().material.clone()
     }
 
-    /// This node's own certificate, if one is configured.
+    /// Returns this node's certificate, if one is configured.
     #[must_use]
     pub fn own_certificate(&self) -> Option<CertificateFields> {
         self.loaded.load().own_certificate.clone()
     }
 
-    /// The CA certificates in use, DER.
+    /// Returns the trusted CA certificates in DER form.
     #[must_use]
     pub fn roots(&self) -> Vec<rustls_pki_types::CertificateDer<'static>> {
         self.loaded.load().roots.clone()
     }
 
-    /// The rustls configuration for accepting connections; `None` without `cert_file` and `key_file`.
+    /// Returns the rustls configuration for accepting connections, or `None` if `cert_file` and `key_file` are not set.
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.loaded.load().server.clone()
     }
 
-    /// The rustls configuration for outgoing connections.
+    /// Returns the rustls configuration for outgoing connections.
     #[must_use]
     pub fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.loaded.load().client)
     }
 
-    /// Performs the server side of a handshake. Returns the fields of the client's certificate, which is verified, if
-    /// it sent one.
+    /// Performs the server side of a handshake. Returns the stream and, if the client presented a certificate, its
+    /// verified fields. `peer` is used only in error messages.
     ///
-    /// `peer` is for error texts. Errors: [`TlsError::Handshake`], [`TlsError::Timeout`], [`TlsError::Missing`].
+    /// Fails with [`TlsError::Handshake`], [`TlsError::Timeout`] or [`TlsError::Missing`].
     pub async fn accept<S>(
         &self,
         stream: S,
@@ -345,9 +351,8 @@ impl TlsContext {
             .await
     }
 
-    /// As [`Self::accept`], but the client needs no certificate. If it sends one, that is verified.
-    ///
-    /// Errors: as [`Self::accept`].
+    /// Like [`Self::accept`], but the client certificate is optional. A certificate is still verified if the client
+    /// presents one.
     pub async fn accept_without_certificate<S>(
         &self,
         stream: S,
@@ -361,7 +366,8 @@ impl TlsContext {
         self.accept_with(config, stream, peer, limit).await
     }
 
-    /// As [`Self::accept_without_certificate`], but also accepts a certificate that has expired within [`RENEWAL_GRACE`].
+    /// Like [`Self::accept_without_certificate`], but also accepts a certificate that expired within the last
+    /// [`RENEWAL_GRACE`].
     pub async fn accept_for_enrolment<S>(
         &self,
         stream: S,
@@ -396,10 +402,11 @@ impl TlsContext {
         Ok((stream, facts))
     }
 
-    /// Performs the client side of a handshake with `host` (a name or an address).
+    /// Performs the client side of a handshake with `host`, which is a host name or an IP address.
     ///
-    /// With `verify_server_hostname`, the expected name is `server.<dc>.<domain>` instead of `host`.
-    /// Errors: [`TlsError::Handshake`], [`TlsError::Timeout`].
+    /// If `verify_server_hostname` is set, the certificate is checked against `server.<dc>.<domain>` instead of `host`.
+    ///
+    /// Fails with [`TlsError::Handshake`] or [`TlsError::Timeout`].
     pub async fn connect<S>(
         &self,
         stream: S,
@@ -414,9 +421,7 @@ impl TlsContext {
             .await
     }
 
-    /// As [`Self::connect`], to a server of another datacenter.
-    ///
-    /// Errors: as [`Self::connect`].
+    /// Like [`Self::connect`], but expects a server in the given `datacenter`.
     pub async fn connect_to_datacenter<S>(
         &self,
         stream: S,
@@ -470,7 +475,7 @@ impl TlsContext {
 }
 
 impl TlsError {
-    /// Whether a handshake failed because none of the trusted CAs has signed the peer's certificate.
+    /// Returns `true` if a handshake failed because the peer's certificate was not signed by a trusted CA.
     #[must_use]
     pub fn is_unknown_issuer(&self) -> bool {
         use rustls::CertificateError::{BadSignature, UnknownIssuer};

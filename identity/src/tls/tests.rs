@@ -8,7 +8,7 @@ use weft_proto::clock::{Clock as _, SystemClock};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// rustls uses the system clock, so the certificates must be valid now.
+/// Returns the real time. rustls uses the system clock, so test certificates must be valid now.
 fn now() -> UnixMillis {
     SystemClock::new().wall()
 }
@@ -52,8 +52,8 @@ fn context(material: &TlsSettings) -> TlsContext {
 
 type PeerCertificates = (Option<CertificateFields>, Option<CertificateFields>);
 
-/// Performs a handshake in memory, and sends a message in each direction. Returns the certificate fields that each side
-/// saw, or the errors of both sides.
+/// Performs an in-memory handshake and sends a message in each direction. Returns the peer certificate seen by each
+/// side, or each side's error.
 async fn meet(
     caller: &TlsContext,
     called: &TlsContext,
@@ -100,7 +100,7 @@ async fn refused(caller: &TlsContext, called: &TlsContext, by_caller: &str, by_c
 }
 
 #[tokio::test]
-async fn servers_know_each_other() {
+async fn servers_authenticate_each_other() {
     let house = TestCertificates::new();
     let one = house.cert(CertKind::Server, "dc1");
     let two = house.cert(CertKind::Server, "dc1");
@@ -120,7 +120,7 @@ async fn servers_know_each_other() {
 }
 
 #[tokio::test]
-async fn another_ca_is_refused_by_both_sides() {
+async fn certificate_from_other_ca_is_rejected_by_client_and_server() {
     let ours = TestCertificates::new();
     let theirs = TestCertificates::new();
     let one = context(&ours.cert(CertKind::Server, "dc1"));
@@ -135,7 +135,7 @@ async fn another_ca_is_refused_by_both_sides() {
 }
 
 #[tokio::test]
-async fn only_a_server_of_the_datacenter_passes_for_one() {
+async fn verify_server_hostname_requires_server_in_same_datacenter() {
     let house = TestCertificates::new();
     let caller = house.cert(CertKind::Client, "dc1");
     let strict = context(&caller);
@@ -159,7 +159,7 @@ async fn only_a_server_of_the_datacenter_passes_for_one() {
 }
 
 #[tokio::test]
-async fn verify_incoming_requires_a_client_certificate() {
+async fn verify_incoming_requires_client_certificate() {
     let house = TestCertificates::new();
     let called = house.cert(CertKind::Server, "dc1");
     let bare = TlsSettings {
@@ -195,7 +195,7 @@ async fn verify_incoming_requires_a_client_certificate() {
 }
 
 #[tokio::test]
-async fn a_name_constrained_ca_signs_only_its_names() {
+async fn certificate_outside_ca_name_constraints_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let request = CaRequest {
         name_constraint: true,
@@ -217,7 +217,7 @@ async fn a_name_constrained_ca_signs_only_its_names() {
 }
 
 #[tokio::test]
-async fn reload_takes_the_new_and_keeps_the_old_when_it_is_bad() {
+async fn reload_switches_certificate_only_when_new_files_are_valid() {
     let house = TestCertificates::new();
     let material = house.cert(CertKind::Server, "dc1");
     let context = context(&material);
@@ -246,7 +246,7 @@ async fn reload_takes_the_new_and_keeps_the_old_when_it_is_bad() {
 }
 
 #[tokio::test]
-async fn a_ca_directory_may_hold_the_old_and_the_new() {
+async fn ca_path_trusts_both_old_and_new_ca() {
     let old = TestCertificates::new();
     let new = TestCertificates::new();
     let directory = tempfile::tempdir().unwrap();
@@ -270,7 +270,7 @@ async fn a_ca_directory_may_hold_the_old_and_the_new() {
 }
 
 #[tokio::test]
-async fn a_peer_without_tls_gets_its_own_error() {
+async fn non_tls_peer_and_silent_peer_produce_distinct_errors() {
     let house = TestCertificates::new();
     let context = context(&house.cert(CertKind::Server, "dc1"));
     let (near, mut far) = tokio::io::duplex(4_096);
@@ -296,7 +296,7 @@ async fn a_peer_without_tls_gets_its_own_error() {
 }
 
 #[test]
-fn errors_name_key_file_and_remedy() {
+fn load_errors_include_setting_path_and_suggested_fix() {
     let house = TestCertificates::new();
     let good = house.cert(CertKind::Server, "dc1");
     let file = |name: &str, bytes: &[u8]| {

@@ -1,8 +1,8 @@
-//! Verification of certificates against those that an operator has named.
+//! Verifies certificates against operator-configured roots.
 //!
-//! Owns: the two forms that Go and OpenSSL accept and webpki does not: a certificate that is itself trusted, and one of
-//! X.509 version 1 that a trusted one has signed.
-//! Never: accepts a certificate unless a trusted key is its own or has signed it; applies to the mesh's certificates.
+//! In addition to normal webpki validation, accepts two cases that Go and OpenSSL allow: a certificate that is itself a
+//! trusted root, and an X.509 v1 certificate signed directly by a trusted root. In every case, the certificate's key is
+//! either trusted or certified by a trusted key. Mesh certificates are verified elsewhere.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::handshake_signatures::{is_signed_by, verify_handshake_signatures};
 
-/// Verifies servers: their chain, and the name that was dialled.
+/// Verifies a server's certificate chain and checks it against the dialed name.
 #[derive(Debug)]
 pub struct TrustedServers {
     roots: Arc<RootCertStore>,
@@ -34,7 +34,7 @@ impl TrustedServers {
         }
     }
 
-    /// Verifies all but the name.
+    /// Verifies the certificate chain without checking the server name.
     pub(crate) fn verify_chain(
         &self,
         own: &CertificateDer<'_>,
@@ -62,7 +62,8 @@ impl TrustedServers {
     }
 }
 
-/// Whether a verified certificate is one of the server `name`. One of version 1 has no names.
+/// Checks that an already verified certificate is valid for `name`. X.509 v1 certificates have no SANs, so they always
+/// fail this check.
 pub(super) fn verify_name(own: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
     let own = ParsedCertificate::try_from(own).map_err(|_| CertificateError::NotValidForName)?;
     verify_server_name(&own, name)
@@ -85,7 +86,7 @@ impl ServerCertVerifier for TrustedServers {
     verify_handshake_signatures!(algorithms);
 }
 
-/// Verifies the certificates of clients.
+/// Verifies client certificates.
 #[derive(Debug)]
 pub struct TrustedClients {
     usual: Arc<dyn ClientCertVerifier>,
@@ -96,10 +97,11 @@ pub struct TrustedClients {
 }
 
 impl TrustedClients {
-    /// Unless `is_required`, a client may have no certificate; one that it has is verified.
+    /// Creates a verifier. If `is_required` is false, a client certificate is optional, but is still verified when
+    /// presented.
     ///
     /// # Errors
-    /// `roots` is empty.
+    /// Fails if `roots` is empty.
     pub fn new(
         roots: Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
@@ -117,7 +119,8 @@ impl TrustedClients {
         })
     }
 
-    /// Also accepts a certificate that expired at most this long ago, if its chain was valid until then.
+    /// Makes the verifier accept certificates that expired at most `expiry_grace` ago, provided that the chain was
+    /// valid at the time of expiry.
     pub(super) fn with_expiry_grace(self, expiry_grace: Duration) -> Self {
         Self {
             expiry_grace,
@@ -125,7 +128,7 @@ impl TrustedClients {
         }
     }
 
-    /// The last second of a certificate that has expired within the grace period.
+    /// Returns the certificate's expiry time if it has expired but is still within the grace period.
     fn recent_expiry(&self, own: &CertificateDer<'_>, now: UnixTime) -> Option<UnixTime> {
         if self.expiry_grace.is_zero() {
             return None;
@@ -172,10 +175,10 @@ enum KeyPurpose {
     Client,
 }
 
-/// Verifies a certificate of one of the two forms; `None`: it has neither.
+/// Verifies a certificate that is itself a trusted root, or is X.509 v1. Returns `None` if neither case applies.
 ///
-/// The holder of a trusted key could sign any certificate, so one with this key may say what it likes. That is not so if
-/// the trusted certificate has name constraints, which only webpki checks.
+/// A certificate that has a trusted root's key needs no further signature, because the key's holder could sign any
+/// certificate anyway. That does not hold for roots with name constraints, so those roots are left to webpki.
 fn verify_directly(
     own: &CertificateDer<'_>,
     purpose: KeyPurpose,
@@ -193,7 +196,8 @@ fn verify_directly(
         let has_signed = || {
             let signed = certificate.tbs_certificate.as_ref();
             let signature = &certificate.signature_value.data;
-            // The name of a root lacks the tag and length that the issuer's has.
+            // Compare by suffix, because the root's subject is stored without the DER tag and length that the raw
+            // issuer name includes.
             certificate.issuer().as_raw().ends_with(&root.subject)
                 && is_signed_by(
                     &webpki::spki_for_anchor(root),

@@ -1,4 +1,4 @@
-//! Verification of servers on outgoing connections, and explanations of failed handshakes.
+//! Verifies servers on outgoing connections, and builds human-readable explanations of handshake failures.
 
 use std::io;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use super::{InsecureVerifier, TlsSettings};
 use crate::certificate::{server_datacenter, server_name};
 use crate::handshake_signatures::verify_handshake_signatures;
 
-/// The verifier for outgoing connections. Without `verify_outgoing` and `verify_dialled_name` it accepts any
-/// certificate.
+/// Returns the verifier for outgoing connections. If neither `verify_outgoing` nor `verify_dialled_name` is set, it
+/// accepts any certificate.
 pub(super) fn server_verifier(
     material: &TlsSettings,
     provider: &Arc<CryptoProvider>,
@@ -27,10 +27,10 @@ pub(super) fn server_verifier(
     }
 }
 
-/// A client of gRPC that accepts every certificate of the CAs in `roots` (PEM), whatever its names: as Envoy does with the
-/// agent, whose name is not known at a Unix socket.
+/// Builds a gRPC client configuration that accepts any certificate issued by a CA in `roots` (PEM), without checking
+/// the server name. Envoy verifies the agent the same way, because a Unix socket has no host name.
 ///
-/// Errors: `roots` has no certificate.
+/// Fails if `roots` contains no certificates.
 pub fn grpc_client_config(roots: &str) -> Result<rustls::ClientConfig, Error> {
     use rustls_pki_types::pem::PemObject as _;
     let mut store = RootCertStore::empty();
@@ -49,7 +49,8 @@ pub fn grpc_client_config(roots: &str) -> Result<rustls::ClientConfig, Error> {
     Ok(config)
 }
 
-/// Verifies a server's certificate and, according to `verify_server_hostname` and `verify_dialled_name`, its name.
+/// Verifies a server's certificate. The name is checked only if `verify_server_hostname` or `verify_dialled_name` is
+/// set.
 #[derive(Debug)]
 struct PeerVerifier {
     provider: Arc<CryptoProvider>,
@@ -61,7 +62,8 @@ struct PeerVerifier {
 enum ExpectedName {
     Any,
     Dialled,
-    /// `server.<dc>.<domain>`: of this datacenter, unless the dialled name is that of another one.
+    /// Expects `server.<dc>.<domain>`. Uses the local datacenter, unless the dialed name is the server name of another
+    /// datacenter.
     Role {
         own: ServerName<'static>,
         domain: String,
@@ -80,7 +82,8 @@ impl PeerVerifier {
                 own,
                 domain: material.domain.clone(),
             },
-            // A datacenter whose name is not a DNS label cannot be in a certificate: check the dialled name instead.
+            // If the datacenter name is not a valid DNS label, it cannot appear in a certificate, so check the dialed
+            // name instead.
             Err(_) if material.verify_server_hostname => ExpectedName::Dialled,
             _ if material.verify_dialled_name => ExpectedName::Dialled,
             _ => ExpectedName::Any,
@@ -125,7 +128,7 @@ impl ServerCertVerifier for PeerVerifier {
     verify_handshake_signatures!(provider.signature_verification_algorithms);
 }
 
-/// Why a handshake failed, with the remedy.
+/// Returns a human-readable explanation of a handshake failure, with a suggested fix.
 pub(super) fn explain(cause: &io::Error, material: &TlsSettings) -> String {
     let ca = material.ca_file.as_ref().or(material.ca_path.as_ref());
     let ca = ca.map_or_else(

@@ -1,4 +1,4 @@
-//! Each kind of invalid certificate chain is refused with its own reason.
+//! Tests that each kind of invalid certificate chain is rejected with a specific reason.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::ca::{CHAIN_BYTES_MAX, PeerRole, RootPems, TrustBundle, root_facts};
 
-/// A valid intermediate CA below the root, modified by `change`.
+/// Creates an intermediate CA signed by the root, after applying `change` to its otherwise valid parameters.
 fn middle(
     pems: &RootPems,
     change: impl FnOnce(&mut CertificateParams),
@@ -29,7 +29,7 @@ fn middle(
 }
 
 #[test]
-fn a_malformed_or_forged_chain_is_refused_with_its_reason() {
+fn malformed_or_forged_chain_is_rejected_with_specific_reason() {
     let (_, pems) = root();
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let check = |case: &str, chain: &[CertificateDer<'_>], reason: &str| {
@@ -91,7 +91,7 @@ fn a_malformed_or_forged_chain_is_refused_with_its_reason() {
         &[CertificateDer::from(broken), good.clone()],
         "identity.signature",
     );
-    // A forged root: the same name with a different key.
+    // Sign the leaf with untrusted roots: first one with an unknown name, then one that copies the real root's name.
     let forged = leaf_under(
         &Issuer::new(
             crate::pki::params_for("x", vec![1], HOUR, NOW),
@@ -114,7 +114,7 @@ fn a_malformed_or_forged_chain_is_refused_with_its_reason() {
 }
 
 #[test]
-fn an_unfit_intermediate_or_key_is_refused_with_its_reason() {
+fn invalid_intermediate_or_key_is_rejected_with_specific_reason() {
     let (_, pems) = root();
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let check = |case: &str, chain: &[CertificateDer<'_>], reason: &str| {
@@ -216,7 +216,7 @@ fn an_unfit_intermediate_or_key_is_refused_with_its_reason() {
     }
 }
 
-/// A public RSA key of 1,024 bits without a private key.
+/// A 1024-bit RSA public key with no corresponding private key.
 struct SmallRsa;
 
 impl rcgen::PublicKeyData for SmallRsa {

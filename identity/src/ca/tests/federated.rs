@@ -1,20 +1,21 @@
-//! Several clusters: the roots of each verify its own names, and no others.
+//! Tests that each cluster's roots verify only identities in that cluster's trust domain.
 
 use std::sync::Arc;
 
 use super::*;
 use crate::ca::{FederatedTrust, RefusalReason};
 
-/// Clusters, the local one first.
+/// Names of the test clusters. The first is the local cluster.
 const CLUSTERS: [&str; 4] = ["local", "east", "west", "stranger"];
 
 fn trust_domain(cluster: &str) -> TrustDomain {
     TrustDomain::parse(&format!("{cluster}.consul")).unwrap()
 }
 
-/// Every pair of a name's trust domain and the roots that sign it, as seen by a cluster that trusts the first three.
+/// Tests every combination of claimed trust domain and signing root, using a verifier that trusts the first three
+/// clusters.
 #[test]
-fn roots_verify_only_the_names_of_their_own_cluster() {
+fn roots_verify_only_ids_in_matching_trust_domain() {
     let roots = CLUSTERS.map(|cluster| {
         let domain = trust_domain(cluster);
         Authority::create(&domain, YEAR * 10, NOW).unwrap()
@@ -56,7 +57,7 @@ fn roots_verify_only_the_names_of_their_own_cluster() {
 }
 
 #[test]
-fn a_trust_domain_belongs_to_one_cluster() {
+fn peer_with_duplicate_trust_domain_is_rejected() {
     let (_, pems) = root();
     let bundle = |cluster: &str| {
         let root = pems.certificate.as_str();

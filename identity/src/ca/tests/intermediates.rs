@@ -1,9 +1,10 @@
-//! The chains of a secondary datacenter, whose CA is an intermediate of the primary one's root.
+//! Tests for certificate chains from a secondary datacenter, which uses an intermediate CA signed by the primary
+//! datacenter's root.
 
 use super::*;
 use crate::ca::{create_request, csr_public_key};
 
-/// The CA of a secondary datacenter, with its certificate.
+/// Creates a secondary datacenter's intermediate CA, and returns it with its certificate.
 fn secondary(root: &Authority) -> (Authority, String) {
     let made = create_request("spiffe://x").unwrap();
     let public_key = csr_public_key(&made.request).unwrap();
@@ -25,7 +26,7 @@ fn leaf(authority: &Authority) -> (SpiffeId, String) {
 }
 
 #[test]
-fn leaves_of_a_secondary_datacenter_verify_under_the_root_of_the_primary_one() {
+fn secondary_datacenter_leaf_verifies_against_primary_root() {
     let (old, old_pems) = root();
     let (new, new_pems) = root();
     let bridge = old.cross_sign(&new_pems.certificate, NOW).unwrap();
@@ -47,7 +48,7 @@ fn leaves_of_a_secondary_datacenter_verify_under_the_root_of_the_primary_one() {
 }
 
 #[test]
-fn a_secondary_datacenter_cannot_sign_further_cas() {
+fn secondary_datacenter_cannot_issue_ca_certificates() {
     let (root, pems) = root();
     let (authority, intermediate) = secondary(&root);
     let (further, second) = secondary(&authority);

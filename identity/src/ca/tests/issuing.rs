@@ -1,4 +1,4 @@
-//! What the authority signs, and what it refuses to sign.
+//! Tests for issuing certificates and for rejecting invalid signing requests.
 
 use rcgen::{
     CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519,
@@ -13,7 +13,7 @@ use crate::ca::{
 };
 
 #[test]
-fn a_leaf_proves_the_identity_of_client_and_server() {
+fn issued_leaf_verifies_as_both_client_and_server() {
     let (authority, pems) = root();
     let request = create_request("spiffe://somebody.else/ns/default/dc/dc1/svc/admin").unwrap();
     let public = csr_public_key(&request.request).unwrap();
@@ -37,7 +37,7 @@ fn a_leaf_proves_the_identity_of_client_and_server() {
     let facts = crate::CertificateFields::read(&der(&leaf.certificate)).unwrap();
     assert_eq!(facts.common_name, "web.svc.default.11111111.consul");
     assert!(facts.dns_names.is_empty() && facts.addresses.is_empty());
-    // The key is also available in the form that Consul's API returns.
+    // The key is also available in SEC 1 format, which Consul's API returns.
     assert!(
         request
             .key_sec1
@@ -52,7 +52,7 @@ fn a_leaf_proves_the_identity_of_client_and_server() {
 }
 
 #[test]
-fn no_leaf_outlives_its_root_and_no_root_is_used_beyond_its_end() {
+fn leaf_expiry_is_capped_by_root_and_expired_root_cannot_sign() {
     let pems = Authority::create(&domain(), HOUR, NOW).unwrap();
     let authority = Authority::load(&pems, &domain(), NOW).unwrap();
     let (_, public) = crate::pki::create_key().unwrap();
@@ -74,7 +74,7 @@ fn no_leaf_outlives_its_root_and_no_root_is_used_beyond_its_end() {
 }
 
 #[test]
-fn cross_signing_lets_the_old_root_verify_leaves_of_the_new_one() {
+fn cross_signing_lets_old_root_verify_leaves_from_new_root() {
     let (old, old_pems) = root();
     let (new, new_pems) = root();
     let (_, public) = crate::pki::create_key().unwrap();
@@ -122,7 +122,7 @@ fn cross_signing_lets_the_old_root_verify_leaves_of_the_new_one() {
 }
 
 #[test]
-fn an_operators_root_must_be_a_pair_of_this_cluster() {
+fn supplied_root_must_match_private_key_and_trust_domain() {
     let (_, ours) = root();
     let (_, other) = root();
     let key = |pems: &RootPems| crate::pki::pem_block("PRIVATE KEY", pems.key.reveal());
@@ -159,7 +159,7 @@ fn an_operators_root_must_be_a_pair_of_this_cluster() {
 }
 
 #[test]
-fn of_a_request_only_a_proven_key_is_taken() {
+fn csr_must_have_p256_key_and_valid_signature() {
     let good = create_request("spiffe://x").unwrap().request;
     assert!(csr_public_key(&good).is_ok());
     let pem = crate::pki::pem_block("CERTIFICATE REQUEST", &good);
@@ -187,7 +187,7 @@ fn of_a_request_only_a_proven_key_is_taken() {
     for (csr, why) in cases {
         assert_eq!(csr_public_key(csr).unwrap_err(), why);
     }
-    // A request with another requester's public key: the signature does not match that key.
+    // Replace the CSR's public key with a different key, so that the signature no longer matches.
     let theirs = create_request("spiffe://x").unwrap();
     let theirs = csr_public_key(&theirs.request).unwrap();
     let mine = csr_public_key(&good).unwrap();
@@ -201,7 +201,7 @@ fn of_a_request_only_a_proven_key_is_taken() {
 }
 
 #[test]
-fn roots_with_keys_of_all_kinds_sign_each_other() {
+fn roots_with_different_key_types_can_cross_sign() {
     let now = NOW;
     let hour = HOUR;
     let id = SpiffeId::service(&domain(), "dc1", "web").unwrap();

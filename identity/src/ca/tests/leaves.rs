@@ -1,4 +1,4 @@
-//! Each kind of invalid leaf certificate is refused with its own reason.
+//! Tests that each kind of invalid leaf certificate is rejected with a specific reason.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{
 use crate::ca::{PeerRole, RefusalReason, TrustBundle};
 
 #[test]
-fn an_identity_that_was_cut_off_needs_a_leaf_made_since() {
+fn leaf_issued_before_revocation_cutoff_is_rejected() {
     let (authority, pems) = root();
     let (_, public) = crate::pki::create_key().unwrap();
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
@@ -40,7 +40,7 @@ fn an_identity_that_was_cut_off_needs_a_leaf_made_since() {
     verify(&bundle, &[made("api", NOW)], PeerRole::Client, at).unwrap();
 }
 
-/// A subject alternative name extension with these names, each (tag, bytes).
+/// Builds a subject alternative name extension from `(tag, bytes)` pairs.
 fn names(names: &[(u8, &[u8])]) -> CustomExtension {
     let mut body = Vec::new();
     for (tag, name) in names {
@@ -52,7 +52,7 @@ fn names(names: &[(u8, &[u8])]) -> CustomExtension {
     extension(&[2, 5, 29, 17], &content, false)
 }
 
-/// Invalid leaf certificates, and the reason id each must be refused with.
+/// Invalid leaf certificates, each with the reason id that verification should return.
 const BAD_LEAVES: &[(&str, Change, &str)] = &[
     (
         "foreign trust domain",
@@ -426,7 +426,7 @@ const BAD_LEAVES: &[(&str, Change, &str)] = &[
 ];
 
 #[test]
-fn each_fault_of_a_leaf_is_refused_with_its_own_reason() {
+fn invalid_leaves_are_rejected_with_specific_reasons() {
     let (_, pems) = root();
     let issuer = issuer(&pems);
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
@@ -455,7 +455,7 @@ fn each_fault_of_a_leaf_is_refused_with_its_own_reason() {
 }
 
 #[test]
-fn times_are_explained_with_the_clock() {
+fn validity_errors_report_offset_from_local_clock() {
     let ((leaf, _), pems) = leaf_of(|_| ());
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let leaf = [leaf];

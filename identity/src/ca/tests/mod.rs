@@ -1,4 +1,4 @@
-//! Certificates signed by an authority are accepted, and each kind of invalid certificate is refused with its own
+//! Tests that certificates issued by the CA are accepted, and that invalid certificates are rejected with a specific
 //! reason.
 
 mod chains;
@@ -62,7 +62,8 @@ fn later(by: Duration) -> UnixMillis {
     UnixMillis(NOW.get() + u64::try_from(by.as_millis()).unwrap())
 }
 
-/// A valid leaf certificate, modified by `change`, with its key and its signer.
+/// Creates a leaf certificate after applying `change` to its otherwise valid parameters. Also returns the leaf's key
+/// and the root that signed it.
 fn leaf_of(
     change: impl FnOnce(&mut CertificateParams),
 ) -> ((CertificateDer<'static>, String), RootPems) {
@@ -99,7 +100,7 @@ fn leaf_under(
     )
 }
 
-/// A URI; `DOMAIN` is replaced by the local trust domain.
+/// Builds a URI SAN, replacing `DOMAIN` with the local trust domain.
 fn uri(text: &str) -> SanType {
     SanType::URI(
         text.replace("DOMAIN", domain().as_str())

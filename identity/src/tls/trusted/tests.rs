@@ -1,4 +1,4 @@
-//! Certificates as `openssl` makes them by default, in real handshakes.
+//! Handshake tests with certificates like those that `openssl` generates by default.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
@@ -21,7 +21,7 @@ struct Holder {
 }
 
 impl Holder {
-    /// As `openssl req -x509` makes it: marked as a CA.
+    /// Creates a self-signed certificate that is marked as a CA, as `openssl req -x509` does.
     fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = CertificateParams::new([NAME.to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, NAME);
@@ -34,7 +34,8 @@ impl Holder {
         }
     }
 
-    /// A certificate of version 1, which rcgen cannot make, valid until `not_after`.
+    /// Issues an X.509 v1 certificate that is valid until `not_after`. It is encoded by hand, because rcgen does not
+    /// support v1.
     fn issue_version_1(&self, not_after: &str) -> Self {
         let tagged = |tag: u8, content: &[u8]| {
             let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
@@ -84,7 +85,8 @@ impl Holder {
     }
 }
 
-/// A handshake in which each side has a certificate, and trusts one. Returns the first error, or "accepted".
+/// Performs a mutual TLS handshake in which each side presents one certificate and trusts one root. Returns the error
+/// messages, or "accepted" on success.
 async fn handshake(
     version: &'static SupportedProtocolVersion,
     (server, trusted_by_client): (&Holder, &Holder),
@@ -119,7 +121,7 @@ async fn handshake(
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_is_accepted_only_if_it_is_itself_trusted_and_valid() {
+async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
     let [plain, stranger] = [(); 2].map(|()| Holder::self_signed(|_| {}));
     let expired = Holder::self_signed(|params| params.not_after = date_time_ymd(2020, 1, 1));
     let misnamed = Holder::self_signed(|params| params.subject_alt_names.clear());
@@ -165,8 +167,8 @@ async fn a_self_signed_certificate_is_accepted_only_if_it_is_itself_trusted_and_
 }
 
 #[tokio::test]
-async fn a_certificate_of_version_1_needs_the_signature_of_a_trusted_one() {
-    // Both have the same name.
+async fn x509_v1_certificate_must_be_signed_by_trusted_root() {
+    // The trusted and untrusted CAs have the same subject name.
     let [authority, stranger] = [(); 2].map(|()| Holder::self_signed(|_| {}));
     let [issued, foreign] =
         [&authority, &stranger].map(|issuer| issuer.issue_version_1("491231000000Z"));
@@ -189,7 +191,7 @@ async fn a_certificate_of_version_1_needs_the_signature_of_a_trusted_one() {
 }
 
 #[test]
-fn a_certificate_of_version_1_needs_its_own_key() {
+fn x509_v1_certificate_with_mismatched_key_is_rejected() {
     let authority = Holder::self_signed(|_| {});
     let issued = authority.issue_version_1("491231000000Z");
     let key = PrivateKeyDer::try_from(authority.key.serialize_der()).unwrap();
