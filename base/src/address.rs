@@ -1,19 +1,19 @@
-//! Parses the addresses of HTTP and gRPC servers in flags, environment variables and settings.
+//! Parses HTTP and gRPC server addresses from flags, environment variables and settings.
 //!
-//! Every part of an address is either returned or refused. A part that is dropped, such as a path, could send requests to
-//! another server than the user has named.
+//! Every component of an address is either returned or rejected. Silently dropping a component such as the path could
+//! send requests to the wrong server.
 
 use std::fmt;
 use std::net::Ipv6Addr;
 
-/// `[http[s]://]host[:port][/path]`.
+/// An address of the form `[http[s]://]host[:port][/path]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpAddress {
     pub scheme: Option<AddressScheme>,
-    /// A name or an IP address, without brackets. Empty only in `:port`.
+    /// Host name or IP address, without brackets. Empty only for addresses of the form `:port`.
     pub host: String,
     pub port: Option<u16>,
-    /// Empty, or a percent-encoded path that begins with a slash and does not end with one.
+    /// Percent-encoded path with a leading slash and no trailing slash. Empty if the address has no path.
     pub path: String,
 }
 
@@ -23,7 +23,8 @@ pub enum AddressScheme {
     Https,
 }
 
-/// The part of an address that is invalid. The message does not quote the address, which may contain a password.
+/// Identifies the invalid component of an address. The message does not quote the address, which may contain a
+/// password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressError {
     Scheme,
@@ -109,7 +110,8 @@ fn parse_port(text: &str) -> Result<u16, AddressError> {
     }
 }
 
-/// RFC 3986, section 3.3, without the segments that a reverse proxy would remove.
+/// Returns `true` if `segment` is a valid path segment (RFC 3986, section 3.3). Empty, `.` and `..` segments are
+/// rejected, because a reverse proxy would normalize them away.
 fn is_path_segment(segment: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:@%".contains(c);
     let starts_with_byte = |text: &str| {
@@ -127,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_is_returned() {
+    fn parse_returns_all_address_components() {
         for (text, scheme, host, port, path) in [
             ("db", None, "db", None, ""),
             (":9500", None, "", Some(9500), ""),
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_invalid_part_is_named() {
+    fn parse_error_identifies_invalid_component() {
         for (error, texts) in [
             (AddressError::Scheme, &["ftp://h", "htps://h", "://h"][..]),
             (AddressError::UserInfo, &["u@h", "http://u:p#?@h:1"]),

@@ -1,11 +1,12 @@
-//! Pauses between attempts, which double with each failure.
+//! Exponential backoff for retry loops.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 
-/// The limits of a retry loop, and its failures since the last success. Declare one as a constant, and copy it.
+/// Exponential backoff state: the delay bounds and the number of consecutive failures. Declare a policy as a constant
+/// and copy it for each retry loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
@@ -14,8 +15,10 @@ pub struct Backoff {
 }
 
 impl Backoff {
+    /// Creates a backoff that starts at `first` and doubles up to `max`.
+    ///
     /// # Panics
-    /// If `first` is zero or above `max`; in a constant, that fails the build.
+    /// Panics if `first` is zero or greater than `max`. In a constant, this is a compile error.
     #[must_use]
     pub const fn new(first: Duration, max: Duration) -> Self {
         assert!(
@@ -29,7 +32,7 @@ impl Backoff {
         }
     }
 
-    /// The pause that follows this number of earlier failures.
+    /// Returns the delay for a failure that follows `failures` earlier failures.
     #[must_use]
     pub fn pause_after(&self, failures: u32) -> Duration {
         self.first
@@ -37,32 +40,33 @@ impl Backoff {
             .min(self.max)
     }
 
-    /// The pause that the next failure causes.
+    /// Returns the delay that will apply after the next failure.
     #[must_use]
     pub fn pause(&self) -> Duration {
         self.pause_after(self.failures)
     }
 
-    /// Counts a failure, and returns the pause before the next attempt.
+    /// Records a failure and returns the delay before the next attempt.
     pub fn fail(&mut self) -> Duration {
         let pause = self.pause();
         self.failures = self.failures.saturating_add(1);
         pause
     }
 
-    /// Begins again with the first pause.
+    /// Resets the backoff to its initial delay.
     pub const fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// The longest pause.
+    /// Returns the maximum delay.
     #[must_use]
     pub const fn max(&self) -> Duration {
         self.max
     }
 }
 
-/// The pause times a random one of `factors`, so that machines that failed together do not retry together.
+/// Multiplies `pause` by a random factor from `factors`, so that machines that failed at the same time do not retry in
+/// lockstep.
 pub fn jittered(pause: Duration, factors: RangeInclusive<f64>, rng: &mut impl Rng) -> Duration {
     pause.mul_f64(rng.random_range(factors))
 }
@@ -74,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_limit_until_a_success() {
+    fn delay_doubles_up_to_maximum_until_reset() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         assert_eq!([(); 5].map(|()| backoff.fail().as_secs()), [1, 2, 4, 5, 5]);
         assert_eq!(backoff.pause_after(u32::MAX), backoff.max());
@@ -83,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_stays_within_its_factors() {
+    fn jittered_delay_is_within_factor_range() {
         let mut rng = rand::rngs::SmallRng::seed_from_u64(1);
         let pauses =
             [(); 50].map(|()| jittered(Duration::from_secs(1), 0.5..=1.0, &mut rng).as_millis());

@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole: after a crash or a power failure, one has either its old or its new content.
+//! Atomic replacement of small files. After a crash or power failure, a file has either its old or its new contents.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use crate::platform;
 
-/// Replaces the file by one that only its owner may read.
+/// Atomically replaces the file with a new file that only its owner can read.
 ///
-/// Errors: the old file is unchanged, unless only the last sync has failed.
+/// On error, the old file is unchanged, unless the final directory sync was the step that failed.
 pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     write_with_mode(path, content, 0o600)
 }
 
-/// As [`write()`], with exactly this mode, whatever the umask is.
+/// Like [`write()`], but sets exactly `mode`, regardless of the umask.
 pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let (file, temporary) = write_temporary(path, content, mode)?;
     file.sync_all()?;
@@ -22,13 +22,13 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()>
     sync_parent(path)
 }
 
-/// As [`write()`], without waiting for the disk: for a cache whose reader detects damage after a power failure.
+/// Like [`write()`], but does not sync to disk. Suitable for caches that can detect corruption after a power failure.
 pub fn write_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
     let (_, temporary) = write_temporary(path, content, 0o600)?;
     fs::rename(temporary, path)
 }
 
-/// Removes the file so that it stays removed after a power failure.
+/// Removes the file and syncs its directory, so that the removal survives a power failure.
 pub fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path)?;
     sync_parent(path)
@@ -46,7 +46,7 @@ fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<(File, 
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // `create_new`: never write a key into a file or link that another process put there.
+    // Use `create_new`, so that a secret is never written to a file or symlink planted by another process.
     let mut file = platform::file_with_mode(mode)
         .write(true)
         .create_new(true)
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_at_the_temporary_name_is_not_followed_and_nothing_stays_there() {
+    fn write_replaces_symlink_at_temporary_path_without_following() {
         let dir = tempfile::tempdir().unwrap();
         let other = dir.path().join("other");
         let path = dir.path().join("key");

@@ -1,11 +1,11 @@
-//! Shortens input that an error message quotes.
+//! Truncates input for quoting in error messages.
 
 use std::borrow::Cow;
 
 /// Maximum number of characters that [`excerpt`] keeps.
 const EXCERPT_CHARS_MAX: usize = 80;
 
-/// Returns the beginning of a text, followed by an ellipsis if the text is longer.
+/// Returns `text`, truncated with a trailing ellipsis if it is too long.
 #[must_use]
 pub fn excerpt(text: &str) -> Cow<'_, str> {
     match text.char_indices().nth(EXCERPT_CHARS_MAX) {
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_text_is_cut_at_a_character_boundary() {
+    fn long_text_is_truncated_at_character_boundary() {
         assert_eq!(excerpt(&"ä".repeat(80)), "ä".repeat(80));
         assert_eq!(excerpt(&"ä".repeat(81)), "ä".repeat(80) + "…");
     }

@@ -2,10 +2,10 @@
 
 use crate::terminal::printable_line;
 
-/// Returns a quoted HCL string whose value is exactly `text`.
+/// Returns a quoted HCL string literal that evaluates to exactly `text`.
 ///
-/// `${` would begin an interpolation, in which quotes and escapes have another meaning. Version 1 of HCL has no escape
-/// for it, so the dollar sign is written as a code point.
+/// `${` would start an interpolation, inside which quotes and escapes are parsed differently. HCL 1 has no escape
+/// sequence for `${`, so the dollar sign is written as a Unicode escape.
 #[must_use]
 pub fn hcl_string(text: &str) -> String {
     let escaped = text
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_controls_and_interpolations_are_escaped() {
+    fn quotes_control_characters_and_interpolations_are_escaped() {
         assert_eq!(hcl_string("/srv/é $a"), "\"/srv/é $a\"");
         assert_eq!(
             hcl_string("\"\\${a\n\x1b"),

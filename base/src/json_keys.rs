@@ -1,6 +1,6 @@
-//! Finds repeated keys in JSON text.
+//! Finds duplicate keys in JSON text.
 //!
-//! `serde_json` silently keeps the last value of a repeated key, and its visitors do not report the positions of keys.
+//! `serde_json` silently keeps the last value of a duplicate key, and its visitors do not report key positions.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ pub const DUPLICATES_MAX: usize = 50;
 /// A key that occurs more than once in the same object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DuplicateJsonKey {
-    /// Path from the root, such as `Checks[1].Name`. Long keys are shortened.
+    /// Path from the root, such as `Checks[1].Name`. Long keys are truncated.
     pub path: String,
-    /// Line of the first occurrence, counted from 1.
+    /// 1-based line number of the first occurrence.
     pub first_line: usize,
-    /// Line of the repetition.
+    /// 1-based line number of the duplicate.
     pub line: usize,
 }
 
@@ -40,12 +40,12 @@ impl fmt::Display for DuplicateJsonKey {
     }
 }
 
-/// An object or array whose end has not been reached yet.
+/// A JSON object or array that has been opened but not yet closed.
 enum OpenValue<'t> {
     Object {
-        /// The line of each key.
+        /// The line on which each key first appeared.
         keys: BTreeMap<Cow<'t, str>, usize>,
-        /// The key of the value that is being read; `None` if the next string is a key.
+        /// Key of the value currently being read, or `None` if the next string is a key.
         current: Option<Cow<'t, str>>,
     },
     Array {
@@ -53,9 +53,9 @@ enum OpenValue<'t> {
     },
 }
 
-/// Returns the first [`DUPLICATES_MAX`] repetitions of keys, in the order of the text.
+/// Returns up to [`DUPLICATES_MAX`] duplicate keys, in document order.
 ///
-/// The text must be valid JSON, so parse it first. The result for other input is unspecified.
+/// The input must be valid JSON, so parse it first. The result for invalid input is unspecified.
 #[must_use]
 pub fn duplicate_keys(json: impl AsRef<[u8]>) -> Vec<DuplicateJsonKey> {
     let text = json.as_ref();
@@ -95,7 +95,7 @@ pub fn duplicate_keys(json: impl AsRef<[u8]>) -> Vec<DuplicateJsonKey> {
     duplicates
 }
 
-/// Returns the offset after the closing quote of the string whose content starts at `offset`.
+/// Returns the offset just past the closing quote of a string. `offset` points to the start of the string's contents.
 fn string_end(text: &[u8], mut offset: usize) -> usize {
     while let Some(byte) = text.get(offset) {
         offset += if *byte == b'\\' { 2 } else { 1 };
@@ -106,7 +106,7 @@ fn string_end(text: &[u8], mut offset: usize) -> usize {
     offset.min(text.len())
 }
 
-/// Records a string if it is a key. Returns the line of an earlier occurrence of that key.
+/// Records `quoted` if it is an object key. If the key is a duplicate, returns the line of its first occurrence.
 fn record_key<'t>(open: &mut [OpenValue<'t>], quoted: &'t [u8], line: usize) -> Option<usize> {
     let OpenValue::Object {
         keys,
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_have_a_path_and_both_lines() {
+    fn duplicate_is_reported_with_path_and_both_line_numbers() {
         let json = "{\"a\": 1,\n\"b\": [{}, {\"c\": 1, \"\\u0063\": 2}],\n\"a\": 2}";
         let expected = [
             "key \"b[1].c\" is set twice in line 2",
@@ -162,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn values_and_keys_of_other_objects_are_not_duplicates() {
+    fn string_values_and_keys_in_other_objects_are_not_duplicates() {
         let json = r#"{"a": "a", "b": {"a": ["a", "a"]}, "c": "\", \"a\": \\", "d": [{"a": 1}, {"a": 1}]}"#;
         assert_eq!(messages(json), [""; 0]);
     }
 
     #[test]
-    fn result_is_bounded() {
+    fn duplicate_count_and_path_length_are_bounded() {
         let member = format!("\"{}\": 1", "k".repeat(1_000));
         let duplicates = duplicate_keys(format!("{{{}}}", vec![member; 100].join(",")));
         assert_eq!(duplicates.len(), DUPLICATES_MAX);

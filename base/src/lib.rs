@@ -1,6 +1,6 @@
-//! Small mechanisms that many crates need.
+//! Small utilities shared by many crates.
 //!
-//! Never: knows anything of weft's domain, reads a clock, or starts a task.
+//! This crate contains no weft-specific domain logic, reads no clocks and spawns no tasks.
 #![forbid(unsafe_code)]
 
 pub mod address;

@@ -1,17 +1,18 @@
-//! Limits log messages that a client or a lasting fault can repeat: a full disk must not be filled by its own log.
+//! Rate-limits log messages that a client or a persistent fault can trigger repeatedly, so that they cannot fill the
+//! disk.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// With more subjects than this in one interval, further ones are not logged.
+/// Maximum number of subjects tracked per interval. Messages about additional subjects are suppressed.
 const SUBJECTS_MAX: usize = 256;
 
-/// Allows one message for each subject and interval, and counts the others.
+/// Allows one log message per subject per interval, and counts the suppressed messages.
 #[derive(Debug)]
 pub struct LogThrottle<K> {
     interval: Duration,
-    /// Time of the last message, and the number suppressed since.
+    /// For each subject, the time of the last logged message and the number of messages suppressed since then.
     subjects: BTreeMap<K, (Duration, u64)>,
 }
 
@@ -24,7 +25,8 @@ impl<K: Ord> LogThrottle<K> {
         }
     }
 
-    /// `Some(n)` if the message should be logged now; `n` were suppressed since the last one.
+    /// Returns `Some(n)` if the message should be logged now, where `n` is the number of messages suppressed since the
+    /// last one. Returns `None` if it should be suppressed.
     pub fn admit<Q>(&mut self, subject: &Q, now: Duration) -> Option<u64>
     where
         K: Borrow<Q>,
@@ -48,7 +50,7 @@ impl<K: Ord> LogThrottle<K> {
         })
     }
 
-    /// As [`Self::admit`], for a message that does not state the number.
+    /// Like [`Self::admit`], for callers that do not need the number of suppressed messages.
     pub fn should_log(&mut self, now: Duration, subject: K) -> bool
     where
         K: Clone,
@@ -64,7 +66,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn repetitions_are_counted_for_each_subject() {
+    fn suppressed_messages_are_counted_per_subject() {
         let mut throttle = LogThrottle::<String>::new(SECOND);
         let ms = Duration::from_millis;
         assert_eq!(throttle.admit("raft.disk_full", ms(0)), Some(0));
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_subjects_is_limited_in_each_interval() {
+    fn number_of_subjects_per_interval_is_limited() {
         let mut throttle = LogThrottle::new(SECOND);
         assert_eq!(
             (0..1_000)

@@ -1,12 +1,13 @@
-//! Finds the name that a misspelt one probably means.
+//! Finds the closest known name to a misspelled name, for "did you mean" suggestions.
 
-/// The number of edits that are a likely mistake in a name of this length.
+/// Returns the maximum edit distance at which `written` is plausibly a typo, based on its length.
 #[must_use]
 pub fn likely_edits(written: &str) -> usize {
     (written.chars().count() / 3).max(1)
 }
 
-/// The value of the first known name with the fewest edits; `None` if all need more than `edits_max`.
+/// Returns the value for the known name closest to `written`, preferring the first on a tie. Returns `None` if no name
+/// is within `edits_max` edits.
 pub fn nearest_name<T>(
     written: &str,
     known: impl IntoIterator<Item = (impl AsRef<str>, T)>,
@@ -18,10 +19,10 @@ pub fn nearest_name<T>(
     near.min_by_key(|(edits, _)| *edits).map(|(_, value)| value)
 }
 
-/// The number of characters to add, remove, replace or swap; `None` if it is more than `edits_max`.
+/// Returns the Damerau-Levenshtein distance between two names, or `None` if it exceeds `edits_max`.
 #[must_use]
 pub fn edit_distance(written: &str, known: &str, edits_max: usize) -> Option<usize> {
-    // The algorithm needs time and memory in proportion to the product of both lengths.
+    // Return early if the lengths differ too much, because the algorithm needs O(n * m) time and memory.
     if written.chars().count().abs_diff(known.chars().count()) > edits_max {
         return None;
     }
@@ -33,14 +34,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_name_is_found_within_the_limit() {
+    fn nearest_name_is_found_within_edit_limit() {
         let known = [("sport", 1), ("port", 2), ("sort", 3)];
         assert_eq!(nearest_name("prot", known, 2), Some(2));
         assert_eq!(nearest_name("name", known, likely_edits("name")), None);
     }
 
     #[test]
-    fn edits_are_counted_up_to_the_limit() {
+    fn edit_distance_is_none_above_limit() {
         assert_eq!(edit_distance("prot", "port", 1), Some(1));
         assert_eq!(edit_distance("portää", "port", 2), Some(2));
         assert_eq!(edit_distance("portää", "port", 1), None);

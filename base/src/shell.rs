@@ -1,7 +1,7 @@
-//! Builds the commands that messages suggest and that users paste into a shell.
+//! Builds shell commands that are suggested in messages for users to copy and paste.
 //!
-//! Names, ids and paths come from other users. Each must reach the program as one unchanged argument: the shell must
-//! not expand it, and the program must not take it for a flag.
+//! Names, ids and paths may be controlled by other users. Each value is quoted so that it reaches the program as one
+//! unchanged argument, without being expanded by the shell or parsed as a flag.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Write as _};
@@ -10,8 +10,9 @@ use crate::terminal::is_terminal_control;
 
 /// A command line for a POSIX shell. [`Display`] prints it on one line, without control characters.
 ///
-/// `ShellCommand::new("weft tap").arg("db").flag("from", "my app")` is `weft tap db -from='my app'`. The parts keep
-/// their order, unless a positional argument begins with a dash: then all positional arguments follow `--`.
+/// For example, `ShellCommand::new("weft tap").arg("db").flag("from", "my app")` prints `weft tap db -from='my app'`.
+/// Arguments are printed in the order they were added. However, if any positional argument starts with a dash, all
+/// positional arguments are moved after `--`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct ShellCommand {
@@ -29,7 +30,7 @@ enum Part {
 }
 
 impl ShellCommand {
-    /// Starts a command. `program` is printed as it is, so it may include subcommands and constant flags.
+    /// Creates a command. `program` is printed verbatim, so it may include subcommands and constant flags.
     pub const fn new(program: &'static str) -> Self {
         Self {
             program,
@@ -51,7 +52,7 @@ impl ShellCommand {
         self
     }
 
-    /// Adds `-name value`, or `-name=value` if the value begins with a dash. Not for boolean flags.
+    /// Adds `-name value`, or `-name=value` if the value starts with a dash. Do not use this for boolean flags.
     pub fn spaced_flag(mut self, name: &'static str, value: impl Display) -> Self {
         let value = value.to_string();
         if value.starts_with('-') {
@@ -68,7 +69,7 @@ impl ShellCommand {
         self
     }
 
-    /// Ends the line with `# text`. Line breaks in the text are escaped, because they would end the comment.
+    /// Appends a `# text` comment. Line breaks in `text` are escaped, because they would terminate the comment.
     pub fn comment(mut self, text: impl Display) -> Self {
         self.comment = Some(shell_comment(&text.to_string()));
         self
@@ -112,7 +113,7 @@ impl From<ShellCommand> for String {
 #[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    // zsh expands `=name` to the path of a program.
+    // Quote words that start with `=`, because zsh expands `=name` to the path of a program.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
         text.into()
     } else if text.chars().any(is_terminal_control) {
@@ -122,7 +123,7 @@ pub fn shell_word(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// `# text`, with escapes for the characters that would end the comment or control the terminal.
+/// Formats `text` as a `# text` shell comment, escaping line breaks and terminal control characters.
 #[must_use]
 pub fn shell_comment(text: &str) -> String {
     let mut comment = String::from("# ");
@@ -136,7 +137,8 @@ pub fn shell_comment(text: &str) -> String {
     comment
 }
 
-/// `$'…'` (POSIX.1-2024, "Dollar-Single-Quotes"), the only quoting that spells control characters visibly.
+/// Quotes `text` as `$'…'` (POSIX.1-2024, "Dollar-Single-Quotes"), the only quoting style that can escape control
+/// characters.
 fn dollar_quoted(text: &str) -> String {
     let mut word = String::from("$'");
     for c in text.chars() {
@@ -144,9 +146,11 @@ fn dollar_quoted(text: &str) -> String {
             '\n' => word.push_str(r"\n"),
             '\t' => word.push_str(r"\t"),
             '\\' => word.push_str(r"\\"),
-            // No argument can contain NUL. The shell would cut the word there, and the rest could be another name.
+            // Arguments cannot contain NUL, so emit a literal `\0`. A real NUL would make the shell truncate the word,
+            // possibly to a different valid name.
             '\0' => word.push_str(r"\\0"),
-            // An older shell reads the word as single-quoted, and `\'` would end the quotes there.
+            // Escape quotes in octal. An older shell parses the word as plain single-quoted text, where `\'` would
+            // close the quotes.
             c if c == '\'' || is_terminal_control(c) => {
                 for byte in c.encode_utf8(&mut [0; 4]).bytes() {
                     let _ = write!(word, "\\{byte:03o}");
@@ -163,7 +167,7 @@ fn dollar_quoted(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// The arguments that bash passes to `program`.
+    /// Runs `command` in bash and returns the arguments that `program` receives.
     fn arguments(command: &ShellCommand) -> Vec<String> {
         let script = format!("program() {{ printf '%s\\0' \"$@\"; }}\n{command}");
         let mut bash = std::process::Command::new("bash");
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leading_dash_does_not_make_a_flag() {
+    fn argument_with_leading_dash_is_not_treated_as_flag() {
         let command = ShellCommand::new("weft intention create")
             .arg("web")
             .arg("-rfm")
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shell_passes_every_name_unchanged() {
+    fn special_characters_round_trip_through_bash() {
         for name in [
             "",
             "a b",
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn nul_does_not_shorten_a_name() {
+    fn nul_byte_does_not_truncate_argument() {
         let command = ShellCommand::new("program").arg("db\0old");
         assert_eq!(arguments(&command), [r"db\0old"]);
     }

@@ -1,12 +1,13 @@
-//! Makes text safe to show in a terminal.
+//! Escapes text for safe display in a terminal.
 //!
-//! Names, tags and the output of checks come from other users. Unescaped, they could erase lines, imitate weft's own
-//! advice, or write to the clipboard. The escapes are those of JSON and HCL, so strings in both formats keep their value.
+//! Names, tags and health check output may be controlled by other users. Without escaping, they could erase lines,
+//! spoof weft's own messages, or write to the clipboard. The escape sequences are valid in JSON and HCL, so escaping
+//! does not change the value of strings in those formats.
 
 use std::fmt::Write as _;
 
-/// Escapes control characters, except line breaks and tabs. For text whose lines were built with [`printable_line`], and
-/// for documents.
+/// Escapes control characters other than newlines and tabs. Use this for whole documents, or for text assembled from
+/// [`printable_line`] output.
 #[must_use]
 pub fn printable(text: &str) -> String {
     escaped(text, |c| matches!(c, '\n' | '\t'))
@@ -18,7 +19,7 @@ pub fn printable_line(text: &str) -> String {
     escaped(text, |_| false)
 }
 
-/// Escapes each line with [`printable_line`], and ends it with a line break.
+/// Escapes each line with [`printable_line`] and terminates it with a newline.
 #[must_use]
 pub fn printable_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     lines
@@ -27,8 +28,8 @@ pub fn printable_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> Stri
         .collect()
 }
 
-/// Whether a terminal obeys the character instead of showing it: C0 and C1 controls, line and paragraph separators, and
-/// the controls of bidirectional text.
+/// Returns `true` if a terminal interprets `c` instead of displaying it. This covers C0 and C1 controls, line and
+/// paragraph separators, and bidirectional text controls.
 pub(crate) fn is_terminal_control(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_become_visible() {
+    fn control_characters_are_escaped() {
         assert_eq!(
             printable("\x1b]0;é\x07\u{9b}\u{202e}\u{200f}\u{2028}\r\n\tnext"),
             "\\u001b]0;é\\u0007\\u009b\\u202e\\u200f\\u2028\\u000d\n\tnext"
@@ -63,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_cannot_start_a_line() {
+    fn embedded_newline_is_escaped_in_printable_lines() {
         assert_eq!(printable_lines(["a\nb", "c\t"]), "a\\nb\nc\\t\n");
     }
 }

@@ -1,15 +1,15 @@
-//! Forms of URLs that Go accepts, and that users of Consul therefore have.
+//! Normalizes lenient URL forms that Go accepts, and that therefore appear in Consul configurations.
 
 use std::borrow::Cow;
 
-/// The target of a request. An empty path is sent as `/` (RFC 9112, 3.2.1), also before a query.
+/// Builds an HTTP request target. An empty path becomes `/` (RFC 9112, 3.2.1), even if a query follows.
 #[must_use]
 pub fn request_target(path: &str, query: Option<&str>) -> String {
     let path = if path.is_empty() { "/" } else { path };
     query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
 }
 
-/// A URL with a port and no host means this machine.
+/// Inserts `localhost` into a URL that has a port but no host.
 #[must_use]
 pub fn with_host(url: &str) -> Cow<'_, str> {
     let is_port = |rest: &str| {
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_path_and_a_missing_host_are_filled_in() {
+    fn missing_path_and_host_are_filled_with_defaults() {
         assert_eq!(request_target("", Some("probe=1")), "/?probe=1");
         assert_eq!(request_target("/up", None), "/up");
         assert_eq!(with_host("http://:9000?a"), "http://localhost:9000?a");

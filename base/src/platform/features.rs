@@ -4,20 +4,21 @@ use std::{error, fmt, io};
 
 use super::{PLATFORM_NAME, UNSUPPORTED_FEATURES};
 
-/// A feature that needs Linux.
+/// A feature that is available only on Linux.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlatformFeature {
     /// Redirecting an application's connections to its proxy with packet filter rules.
     TransparentCapture,
     /// Entering the network namespaces of containers and pods.
     Containers,
-    /// Running the proxies in a process that outlives the agent.
+    /// Running the proxies in a separate process that outlives the agent.
     ProxyProcess,
-    /// Replacing a running Consul agent, which is found through `/proc` and systemd.
+    /// Taking over from a running Consul agent, which is discovered through `/proc` and systemd.
     HostMigration,
 }
 
-/// A setting or command needs a feature that this platform lacks. Nothing has changed.
+/// Error returned when a setting or command requires a feature that this platform does not support. No changes were
+/// made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnsupportedFeature(pub PlatformFeature);
 
@@ -45,7 +46,7 @@ impl PlatformFeature {
 }
 
 impl UnsupportedFeature {
-    /// What the user can do instead.
+    /// Returns a suggested workaround for the user.
     #[must_use]
     pub fn hint(self) -> &'static str {
         match self.0 {

@@ -1,21 +1,21 @@
-//! macOS: the portable implementations, and the calls that must differ from them.
+//! The macOS implementation, which reuses the portable implementation with a few overrides.
 
 use std::fs::File;
 use std::io;
 
 pub use super::portable::*;
 
-/// The platform's name in messages.
+/// The platform name used in messages.
 pub const PLATFORM_NAME: &str = "macOS";
-/// Where the syslog daemon listens.
+/// Path of the syslog daemon's socket.
 pub const SYSLOG_SOCKET: &str = "/var/run/syslog";
 /// The program that opens a URL in the user's browser.
 pub const URL_OPENER: &str = "open";
 
-/// Makes the content of the file durable. After an error the content is undefined, and the call must not be retried.
+/// Flushes the file's contents to disk. After an error, the contents are undefined and the call must not be retried.
 ///
-/// On macOS, `fsync` leaves the data in the drive's cache. The standard library's `File::sync_all` and `File::sync_data`,
-/// which weft uses for directories and small files, issue `F_FULLFSYNC` too.
+/// Uses `F_FULLFSYNC`, because on macOS `fsync` leaves data in the drive's cache. The standard library's
+/// `File::sync_all` and `File::sync_data`, which weft uses for directories and small files, also issue `F_FULLFSYNC`.
 pub fn sync_data(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fcntl_fullfsync(file)?)
 }

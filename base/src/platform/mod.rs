@@ -1,17 +1,17 @@
-//! The interface to the operating system (ADR 72).
+//! Operating system abstraction layer (ADR 72).
 //!
-//! Other crates use no operating system API directly; `tools/tidy.py` enforces this. Each system provides the same
-//! functions:
+//! Other crates must not call operating system APIs directly, which `tools/tidy.py` enforces. Every platform provides
+//! the same functions:
 //!
 //! | Module | Used by |
 //! |---|---|
-//! | `unix` | every build: the calls that are the same on Linux and macOS |
-//! | `linux` | Linux, with its fast paths and `/proc` |
-//! | `portable` | macOS, and Linux with the cargo feature `portable`, so that the tests can run this code |
-//! | `macos` | macOS: `portable`, and the few calls that differ |
+//! | `unix` | all builds, for calls that are identical on Linux and macOS |
+//! | `linux` | Linux, for its fast paths and `/proc` |
+//! | `portable` | macOS, and Linux with the cargo feature `portable` so that this code can be tested there |
+//! | `macos` | macOS, for the few calls that override `portable` |
 //!
-//! A function returns `None` or [`std::io::ErrorKind::Unsupported`] if the system cannot provide a value. Features that
-//! a system lacks entirely are listed in [`PlatformFeature`].
+//! A function returns `None` or [`std::io::ErrorKind::Unsupported`] if the platform cannot provide a value. Features
+//! that are entirely unavailable on some platforms are listed in [`PlatformFeature`].
 
 mod features;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]

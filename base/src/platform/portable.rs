@@ -1,4 +1,5 @@
-//! Implementations that use only what every Unix system has. `linux` documents each function.
+//! Implementations that use only APIs available on every Unix system. See the `linux` module for the documentation of
+//! each function.
 
 mod interfaces;
 mod processes;
@@ -52,7 +53,7 @@ pub fn path_of_open_file(file: &File) -> PathBuf {
     super::path_of_inherited_file(file)
 }
 
-/// A lock on a name among the processes of this user, which ends with its process.
+/// A named lock shared by the current user's processes, which is released when its process exits.
 #[derive(Debug)]
 pub struct NameLock {
     _file: File,
@@ -60,7 +61,7 @@ pub struct NameLock {
 
 impl NameLock {
     pub fn try_acquire(name: &str) -> io::Result<Option<Self>> {
-        // The empty file stays. Removing it would let two processes lock different files of the same name.
+        // The lock file is never deleted, because that would let two processes lock different files with the same name.
         let path = std::env::temp_dir().join(format!(".{name}.{}.lock", effective_user()));
         let file = private_file()
             .write(true)
@@ -88,7 +89,7 @@ pub fn machine_ids() -> Vec<String> {
 
 #[must_use]
 pub fn uptime() -> Duration {
-    // Linux and macOS start this clock at boot.
+    // On Linux and macOS, the monotonic clock starts at boot.
     clock_gettime(ClockId::Monotonic)
         .try_into()
         .unwrap_or_default()

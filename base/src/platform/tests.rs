@@ -1,4 +1,5 @@
-//! The behavior that every implementation must have. A Linux build runs these tests for both of its implementations.
+//! Contract tests for the platform implementations. On Linux, they run against both the native and the portable
+//! implementation.
 
 use super::*;
 
@@ -14,7 +15,7 @@ macro_rules! contract_tests {
             use crate::platform::{file_mode, link_flags, own_pid, pid_of};
 
             #[test]
-            fn unnamed_file_is_private_and_can_be_opened_again() {
+            fn unnamed_file_is_private_and_can_be_reopened() {
                 let dir = tempfile::tempdir().unwrap();
                 let mut file = system::unnamed_file(dir.path()).unwrap();
                 file.write_all(b"secret").unwrap();
@@ -46,7 +47,7 @@ macro_rules! contract_tests {
             }
 
             #[test]
-            fn accepted_connection_does_not_block() {
+            fn accepted_connection_is_nonblocking() {
                 let listener = TcpListener::bind("127.0.0.1:0").unwrap();
                 let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
                 let (mut stream, peer) = system::accept_nonblocking(&listener).unwrap();
@@ -79,7 +80,7 @@ macro_rules! contract_tests {
             }
 
             #[tokio::test]
-            async fn disconnect_is_reported_but_data_is_not() {
+            async fn disconnect_watch_reports_close_but_ignores_data() {
                 let listener = TcpListener::bind("127.0.0.1:0").unwrap();
                 let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
                 let (stream, _) = system::accept_nonblocking(&listener).unwrap();
@@ -115,7 +116,7 @@ macro_rules! contract_tests {
             }
 
             #[test]
-            fn process_and_machine_report_their_usage() {
+            fn open_file_count_and_uptime_are_reported() {
                 assert!(system::open_file_count().unwrap() >= 3);
                 assert!(system::uptime() > Duration::ZERO);
             }
@@ -131,7 +132,7 @@ contract_tests!(portable, crate::platform::portable, ignore = "needs ps");
 contract_tests!(macos, crate::platform::macos);
 
 #[test]
-fn unsupported_feature_is_named_with_the_platform() {
+fn unsupported_feature_error_includes_platform_name() {
     let error = UnsupportedFeature(PlatformFeature::ProxyProcess).to_string();
     let expected = format!("a separate proxy process is not supported on {PLATFORM_NAME}");
     assert_eq!(error, expected);

@@ -1,4 +1,4 @@
-//! Values that every system reports in the same form.
+//! Types shared by all platform implementations.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,13 +15,13 @@ pub struct InterfaceAddress {
     pub prefix: u8,
     /// Whether the interface is administratively up.
     pub up: bool,
-    /// The interface's flags, as bits of [`link_flags`].
+    /// The interface's flags, as a bitmask of [`link_flags`].
     pub link_flags: u32,
-    /// Whether the interface has a default route of the address's family.
+    /// Whether the interface has a default route for this address family.
     pub has_default_route: bool,
 }
 
-/// Flags of a network interface. The values are Linux's `IFF_…` on every system.
+/// Network interface flags. All platforms use the values of Linux's `IFF_…` constants.
 pub mod link_flags {
     pub const UP: u32 = 1;
     pub const BROADCAST: u32 = 2;
@@ -30,13 +30,13 @@ pub mod link_flags {
     pub const MULTICAST: u32 = 0x1000;
 }
 
-/// A listening TCP socket of any process.
+/// A listening TCP socket, which may belong to any process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpListenerInfo {
     pub address: SocketAddr,
     /// Id of the user who opened the socket.
     pub user: u32,
-    /// Identifies the socket in [`open_sockets`](super::open_sockets).
+    /// The socket's inode, as returned by [`open_sockets`](super::open_sockets).
     pub inode: u64,
 }
 
@@ -45,16 +45,16 @@ pub struct TcpListenerInfo {
 pub struct ProcessInfo {
     pub pid: Pid,
     pub parent: Option<Pid>,
-    /// File name of the program; empty if it is hidden from this user.
+    /// File name of the executable. Empty if the current user cannot inspect the process.
     pub program_name: String,
     pub has_terminal: bool,
-    /// Whether the process is in the group that gets the signals of its terminal.
+    /// Whether the process is in its terminal's foreground process group.
     pub is_in_foreground: bool,
-    /// `None`: the system does not report it.
+    /// The process's signal masks, or `None` if the platform does not report them.
     pub signals: Option<SignalHandling>,
 }
 
-/// How a process treats signals.
+/// The signals that a process blocks, ignores and catches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SignalHandling {
     pub blocked: SignalMask,
@@ -73,29 +73,29 @@ impl SignalMask {
     }
 }
 
-/// How a process was started.
+/// The working directory, environment and credentials of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessContext {
     pub directory: std::path::PathBuf,
-    /// Variables in the form `NAME=value`.
+    /// Environment variables, in the form `NAME=value`.
     pub environment: Vec<String>,
     pub user: u32,
     pub group: u32,
 }
 
-/// Which of its namespaces another process shares with this process.
+/// The namespaces that another process shares with the current process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SharedNamespaces {
     pub network: bool,
     pub mounts: bool,
 }
 
-/// Memory of this process. `None`: the system does not report the value.
+/// Memory usage of the current process. A field is `None` if the platform does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
     pub resident_bytes: Option<u64>,
     pub virtual_bytes: Option<u64>,
 }
 
-/// Names and values of a processor, as in Linux's `/proc/cpuinfo`.
+/// Key-value properties of a processor, as in Linux's `/proc/cpuinfo`.
 pub type ProcessorInfo = BTreeMap<String, String>;

@@ -1,4 +1,4 @@
-//! Calls that are the same on Linux and macOS.
+//! System calls that are identical on Linux and macOS.
 
 mod files;
 mod packet_info;
@@ -10,7 +10,7 @@ pub use packet_info::*;
 pub use processes::*;
 pub use sockets::*;
 
-/// The names by which the kernel describes itself.
+/// System identification, as reported by `uname`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KernelNames {
     pub host_name: String,

@@ -1,9 +1,7 @@
-//! Notices that the clients of unread connections have left.
+//! Detects client disconnects on connections that are not currently being read.
 //!
-//! The runtime's poller would also report all data that they send, which takes several percent of the CPU during a flood.
-//!
-//! Owns: an epoll instance that reports only closed and reset connections.
-//! Never: reads or closes a connection.
+//! Uses a dedicated epoll instance that reports only closed and reset connections. The runtime's poller would also wake
+//! for incoming data, which costs several percent of CPU during a flood. The connections are never read or closed here.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -22,14 +20,15 @@ use tokio::sync::oneshot;
 
 use crate::platform::register_readable;
 
-/// Maximum number of events that one system call returns.
+/// Maximum number of events fetched per `epoll_wait` call.
 const EVENTS_MAX: usize = 256;
 
-/// Watches connections while [`Self::run`] is polled.
+/// Watches connections for client disconnects. Makes progress only while [`Self::run`] is being polled.
 pub struct DisconnectWatch {
     epoll: AsyncFd<OwnedFd>,
     next_ticket: AtomicU64,
-    /// By ticket. Dropping the sender reports that the client has left.
+    /// One sender per watched connection, keyed by ticket. Dropping the sender signals that the client has
+    /// disconnected.
     watched: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
 }
 
@@ -43,7 +42,7 @@ impl DisconnectWatch {
         })
     }
 
-    /// Ends only with an error. Cancel-safe.
+    /// Processes disconnect events, returning only on error. Cancel-safe.
     pub async fn run(&self) -> io::Result<()> {
         loop {
             self.epoll
@@ -69,7 +68,7 @@ impl DisconnectWatch {
         }
     }
 
-    /// Waits until the client has closed or reset the connection. hyper would drop its request in both cases.
+    /// Waits until the client closes or resets the connection. hyper would drop the request in either case.
     pub async fn client_left(&self, stream: &TcpStream) {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, left) = oneshot::channel();
@@ -82,13 +81,14 @@ impl DisconnectWatch {
         let flags = EventFlags::RDHUP | EventFlags::ONESHOT;
         match epoll::add(&self.epoll, stream, EventData::new_u64(ticket), flags) {
             Ok(()) => left.await.unwrap_or_default(),
-            // The kernel's limit of watches is reached. hyper notices the end when the connection's turn has come.
+            // The kernel's limit on epoll watches has been reached. hyper will detect the disconnect once it reads from
+            // the connection.
             Err(_) => pending().await,
         }
     }
 }
 
-/// Ends the watch of a connection when it is dropped.
+/// Guard that stops watching a connection when dropped.
 struct WatchedConnection<'a> {
     watch: &'a DisconnectWatch,
     stream: &'a TcpStream,
@@ -98,9 +98,10 @@ struct WatchedConnection<'a> {
 impl Drop for WatchedConnection<'_> {
     fn drop(&mut self) {
         let is_open = self.watch.watched.lock().remove(&self.ticket).is_some();
-        // Closing the others removes them.
+        // Deregister only connections that are still open. A disconnected socket is removed from epoll when it is
+        // closed.
         if is_open {
-            // An error means that it was never added.
+            // An error means that the connection was never registered.
             let _ = epoll::delete(&self.watch.epoll, self.stream);
         }
     }

@@ -1,6 +1,6 @@
-//! Facts about the machine.
+//! Information about the host machine.
 //!
-//! Source: proc(5).
+//! See proc(5).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,13 +11,13 @@ use crate::platform::ProcessorInfo;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// An id that changes with each boot.
+/// Returns an id that changes on every boot.
 #[must_use]
 pub fn boot_id() -> Option<String> {
     fs::read_to_string(BOOT_ID).ok()
 }
 
-/// The ids of this machine, the most stable first.
+/// Returns the available machine ids, most stable first.
 #[must_use]
 pub fn machine_ids() -> Vec<String> {
     ["/sys/class/dmi/id/product_uuid", "/etc/machine-id", BOOT_ID]
@@ -28,12 +28,13 @@ pub fn machine_ids() -> Vec<String> {
 
 #[must_use]
 pub fn uptime() -> Duration {
-    // Not /proc/uptime: systemd can restrict a service to the processes in /proc.
+    // Avoid /proc/uptime, because systemd can hide everything in /proc except the process directories.
     let seconds = rustix::system::sysinfo().uptime;
     Duration::from_secs(seconds.try_into().unwrap_or_default())
 }
 
-/// The machine's memory by the names of `/proc/meminfo`. Sizes are in bytes; the other values are counts.
+/// Returns memory statistics, keyed by the field names in `/proc/meminfo`. Sizes are in bytes, and all other values are
+/// counts.
 pub fn memory_statistics() -> io::Result<BTreeMap<String, u64>> {
     Ok(parse_memory(&read("/proc/meminfo")?))
 }
@@ -42,7 +43,7 @@ pub fn processors() -> io::Result<Vec<ProcessorInfo>> {
     Ok(parse_processors(&read("/proc/cpuinfo")?))
 }
 
-/// The type of the file system that is mounted at `mount_point`, such as `ext4`.
+/// Returns the type of the file system mounted at `mount_point`, such as `ext4`.
 pub fn file_system_type(mount_point: &str) -> io::Result<String> {
     let mounts = read("/proc/self/mounts")?;
     let mut types = mounts.lines().filter_map(|line| {
@@ -86,14 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_sizes_become_bytes_and_counts_stay() {
+    fn meminfo_converts_sizes_to_bytes_and_preserves_counts() {
         let memory = parse_memory("MemTotal: 100 kB\nHugePages_Total: 3\nbad\n");
         assert_eq!(memory["MemTotal"], 102_400);
         assert_eq!((memory["HugePages_Total"], memory.len()), (3, 2));
     }
 
     #[test]
-    fn only_blocks_of_processors_are_listed() {
+    fn cpuinfo_parser_skips_non_processor_blocks() {
         let found = parse_processors(
             "processor\t: 0\ncpu MHz\t: 2600.004\n\nprocessor\t: 1\n\nHardware: x\n",
         );

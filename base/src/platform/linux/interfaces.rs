@@ -1,8 +1,9 @@
 //! Lists the machine's network interfaces, as reported by the Linux kernel.
 //!
-//! Owns: two rtnetlink dumps, of links and of addresses, and the files with the routes.
-//! Never: changes anything, or keeps a socket open.
-//! Source: rtnetlink(7), `RTM_GETADDR` and `RTM_GETLINK`.
+//! Dumps links and addresses over a short-lived rtnetlink socket, and reads the routing tables from `/proc`. Nothing is
+//! modified.
+//!
+//! See `RTM_GETADDR` and `RTM_GETLINK` in rtnetlink(7).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,10 +27,10 @@ const IFLA_IFNAME: u16 = 3;
 const RTF_REJECT: u32 = 0x200;
 const HEADER_BYTES: usize = 16;
 
-/// Every address of every interface, in the kernel's order.
+/// Returns the addresses of all interfaces, in the order reported by the kernel.
 ///
 /// # Errors
-/// The kernel's error. The list is complete or absent, never partial.
+/// Fails if a netlink request fails. A partial list is never returned.
 pub fn network_interfaces() -> io::Result<Vec<InterfaceAddress>> {
     let defaults = default_routes();
     let mut links = BTreeMap::new();
@@ -74,7 +75,7 @@ pub fn network_interfaces() -> io::Result<Vec<InterfaceAddress>> {
 
 /// Sends a dump request and passes the body of each reply message to `each`, until the kernel reports the end.
 fn dump(request: u16, answer: u16, mut each: impl FnMut(&[u8]) -> Option<()>) -> io::Result<()> {
-    // `None`: protocol 0, which is NETLINK_ROUTE for this address family.
+    // Passing `None` selects protocol 0, which is NETLINK_ROUTE for this address family.
     let socket = rustix::net::socket_with(
         AddressFamily::NETLINK,
         SocketType::RAW,
@@ -122,7 +123,7 @@ fn dump(request: u16, answer: u16, mut each: impl FnMut(&[u8]) -> Option<()>) ->
     }
 }
 
-/// The attributes of a message, after its fixed part of `skip` bytes.
+/// Iterates over the attributes of a netlink message, which follow a fixed header of `skip` bytes.
 fn attributes(body: &[u8], skip: usize) -> impl Iterator<Item = (u16, &[u8])> {
     let mut rest = body.get(skip..).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -152,7 +153,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-/// The default routes, each as (interface, whether it is IPv6).
+/// Returns the default routes as `(interface, is_ipv6)` pairs.
 fn default_routes() -> Vec<(String, bool)> {
     // Do not use `/proc/net`: under systemd's `ProcSubset=pid`, only the directories of processes are visible in /proc.
     let read = |file: &str| std::fs::read_to_string(format!("/proc/self/net/{file}"));
@@ -175,7 +176,7 @@ fn routes_of(v4: &str, v6: &str) -> Vec<(String, bool)> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let everywhere = words.first().is_some_and(|d| d.bytes().all(|b| b == b'0'))
             && words.get(1) == Some(&"00");
-        // The kernel's table ends with a reject route for unreachable destinations; it does not count.
+        // Skip the catch-all reject route that the kernel keeps at the end of the table.
         let flags = words.get(8).map(|hex| u32::from_str_radix(hex, 16));
         let leads_on = matches!(flags, Some(Ok(flags)) if flags & RTF_REJECT == 0);
         if let (true, Some(name)) = (everywhere && leads_on, words.last()) {
@@ -188,7 +189,7 @@ fn routes_of(v4: &str, v6: &str) -> Vec<(String, bool)> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn default_routes_are_found_in_the_kernels_tables() {
+    fn default_routes_are_parsed_from_kernel_routing_tables() {
         let v4 = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n\
             eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
             eth1\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";

@@ -1,6 +1,6 @@
-//! This process and others, as `/proc` shows them.
+//! Reads information about processes from `/proc`.
 //!
-//! Source: proc(5), proc_pid_stat(5).
+//! See proc(5) and proc_pid_stat(5).
 
 use std::fmt::Display;
 use std::fs;
@@ -19,15 +19,16 @@ use crate::platform::{
 /// Whether [`adopt_orphans`] has an effect.
 pub const CAN_ADOPT_ORPHANS: bool = true;
 
-/// Makes descendants of this process its children when their parent exits, if the system supports that.
+/// Makes this process a subreaper, so that orphaned descendants are reparented to it. Does nothing on systems without
+/// subreapers.
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(rustix::process::set_child_subreaper(Some(own_pid()))?)
 }
 
-/// All processes that this user can see. Empty if the list is not available.
+/// Returns all processes visible to the current user, or an empty list if the process list is unavailable.
 #[must_use]
 pub fn list_processes() -> Vec<ProcessInfo> {
-    // The ids in the /proc of another PID namespace mean other processes.
+    // If /proc belongs to another PID namespace, its PIDs would refer to different processes here.
     if own_process().is_none_or(|own| own.pid != own_pid()) {
         return Vec::new();
     }
@@ -39,7 +40,7 @@ pub fn own_process() -> Option<ProcessInfo> {
     read_process("self")
 }
 
-/// The ids of all processes that this user can see.
+/// Returns the ids of all processes visible to the current user.
 #[must_use]
 pub fn process_ids() -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -48,7 +49,7 @@ pub fn process_ids() -> Vec<u32> {
         .collect()
 }
 
-/// `name` is the process's directory in `/proc`.
+/// Reads a process's information from `/proc`. `name` is its directory name, either a PID or `self`.
 fn read_process(name: impl Display) -> Option<ProcessInfo> {
     let stat = fs::read(format!("/proc/{name}/stat")).ok()?;
     let program = read_program(name).unwrap_or_default();
@@ -57,7 +58,7 @@ fn read_process(name: impl Display) -> Option<ProcessInfo> {
 }
 
 fn parse_stat(stat: &str, program_name: String) -> Option<ProcessInfo> {
-    // The second field is the name, which may contain spaces and parentheses.
+    // Split at the last `)`, because the second field is the process name, which may contain spaces and parentheses.
     let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
     let field = |number: usize| fields.get(number - 3).copied();
     let mask = |number| field(number)?.parse().ok().map(SignalMask);
@@ -75,21 +76,21 @@ fn parse_stat(stat: &str, program_name: String) -> Option<ProcessInfo> {
     })
 }
 
-/// The path from which a process was started. Fails once the process has exited, even before its parent collects it.
+/// Returns the path of a process's executable. Fails once the process has exited, even if it has not been reaped yet.
 pub fn process_program(pid: u32) -> io::Result<PathBuf> {
     read_program(pid)
 }
 
 fn read_program(name: impl Display) -> io::Result<PathBuf> {
     let program = fs::read_link(format!("/proc/{name}/exe"))?;
-    // A package upgrade may have replaced the file.
+    // The kernel appends " (deleted)" if the executable has been replaced, for example by a package upgrade.
     Ok(program
         .to_string_lossy()
         .trim_end_matches(" (deleted)")
         .into())
 }
 
-/// The arguments of a process, without the name of its program.
+/// Returns a process's command-line arguments, excluding the program name.
 pub fn process_arguments(pid: u32) -> io::Result<Vec<String>> {
     Ok(read_words(pid, "cmdline")?.into_iter().skip(1).collect())
 }
@@ -124,7 +125,7 @@ pub fn shared_namespaces(pid: u32) -> SharedNamespaces {
     }
 }
 
-/// The systemd service to which a process belongs.
+/// Returns the name of the systemd service that a process belongs to.
 #[must_use]
 pub fn service_of_process(pid: u32) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
@@ -134,7 +135,7 @@ pub fn service_of_process(pid: u32) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// A path of the running program. On Linux it stays valid if the file is replaced.
+/// Returns a path to the current executable. On Linux, the path remains valid even if the file is replaced.
 #[must_use]
 pub fn running_program() -> PathBuf {
     "/proc/self/exe".into()
@@ -157,19 +158,21 @@ fn parse_memory_usage(status: &str) -> MemoryUsage {
     }
 }
 
-/// Number of descriptors that this process has open.
+/// Returns the number of file descriptors that this process has open.
 #[must_use]
 pub fn open_file_count() -> Option<u64> {
     let files = fs::read_dir("/proc/self/fd").ok()?;
-    // Reading the directory opens a descriptor too.
+    // Subtract the descriptor that was opened to read the directory.
     Some((files.count() as u64).saturating_sub(1))
 }
 
-/// Leaves the terminal's session, and drops all privileges except binding low ports. Must be called before other threads
-/// exist. Failures are ignored, because each step only reduces what the process may do.
+/// Detaches from the controlling terminal and drops all privileges except binding to low ports. Must be called before
+/// any other threads are spawned.
+///
+/// Errors are ignored, because each step is only a hardening measure.
 pub fn detach_and_drop_privileges() {
     let _ = rustix::process::setsid();
-    // Core dumps would contain private keys.
+    // Disable core dumps, which would contain private keys.
     let _ = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable);
     let _ = rustix::thread::set_no_new_privs(true);
     if let Ok(mut sets) = rustix::thread::capabilities(None) {
@@ -187,7 +190,7 @@ mod tests {
     use crate::platform::Signal;
 
     #[test]
-    fn stat_is_parsed_despite_parentheses_in_the_name() {
+    fn stat_parser_handles_parentheses_in_process_name() {
         let stat = format!("9 (a) b) S 7 9 7 34816 9 {}1 2 16384", "0 ".repeat(23));
         let process = parse_stat(&stat, "nginx".into()).unwrap();
         assert_eq!(process.parent, Pid::from_raw(7));
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_converted_to_bytes_or_unknown() {
+    fn memory_usage_is_parsed_as_bytes_or_none_if_missing() {
         let usage = parse_memory_usage("Name:\tweft\nVmSize:\t  2048 kB\nVmRSS:\t    12 kB\n");
         assert_eq!(usage.resident_bytes, Some(12_288));
         assert_eq!(usage.virtual_bytes, Some(2_097_152));

@@ -1,4 +1,4 @@
-//! Socket calls and options that only Linux has.
+//! Linux-specific socket calls and options.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -16,7 +16,7 @@ use socket2::SockRef;
 
 /// Whether the kernel distributes connections among the sockets that share a port with `SO_REUSEPORT`.
 pub const BALANCES_SHARED_PORTS: bool = true;
-/// Number of descriptors in a message. unix(7) allows 253.
+/// Maximum number of file descriptors sent per message. The kernel's limit is 253 (see unix(7)).
 const DESCRIPTORS_PER_MESSAGE: usize = 64;
 
 /// Accepts a connection, and makes it non-blocking.
@@ -27,13 +27,13 @@ pub fn accept_nonblocking(listener: &TcpListener) -> io::Result<(TcpStream, Sock
     Ok((stream.into(), peer.try_into()?))
 }
 
-/// Whether the socket listens, and is neither connected nor only bound.
+/// Returns `true` if the socket is listening, as opposed to connected or merely bound.
 #[must_use]
 pub fn is_listening(socket: &TcpListener) -> bool {
     sockopt::socket_acceptconn(socket).unwrap_or(false)
 }
 
-/// Sends datagrams with as few system calls as possible. Returns how many were sent, at least one.
+/// Sends datagrams using as few system calls as possible. Returns the number sent, which is at least one.
 pub fn send_datagrams<'a>(
     socket: impl AsFd,
     datagrams: impl Iterator<Item = (&'a [u8], SocketAddr)> + Clone,
@@ -54,29 +54,32 @@ pub fn send_datagrams<'a>(
     )?)
 }
 
-/// Limits the data that the kernel accepts for a connection before it can be sent, if the system supports that.
+/// Limits how much unsent data the kernel buffers for a connection (`TCP_NOTSENT_LOWAT`). Does nothing on systems
+/// without this option.
 pub fn limit_unsent_bytes(socket: &impl AsFd, bytes_max: u32) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(bytes_max)
 }
 
-/// Closes the connection if sent data is not acknowledged in time, if the system supports that.
+/// Makes the kernel close the connection if sent data remains unacknowledged for `timeout` (`TCP_USER_TIMEOUT`). Does
+/// nothing on systems without this option.
 pub fn set_acknowledgement_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
-/// The destination that a connection had before packet filter rules saw it. `local` is the connection's local address.
+/// Returns the destination of a connection before it was redirected by the packet filter. `local` is the connection's
+/// local address.
 #[must_use]
 pub fn original_destination(socket: &impl AsFd, local: SocketAddr) -> Option<SocketAddr> {
     match local {
         SocketAddr::V4(_) => sockopt::ip_original_dst(socket).ok().map(SocketAddr::V4),
-        // Without the flow label, which would make equal addresses differ.
+        // Clear the flow label, which would make otherwise identical addresses compare unequal.
         SocketAddr::V6(_) => sockopt::ipv6_original_dst(socket)
             .ok()
             .map(|to| SocketAddrV6::new(*to.ip(), to.port(), 0, to.scope_id()).into()),
     }
 }
 
-/// Passes descriptors to the process at the other end, as the ancillary data of single bytes. Blocks.
+/// Sends file descriptors over a Unix socket, as ancillary data attached to one-byte messages. This call blocks.
 pub fn send_descriptors(to: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     for batch in descriptors.chunks(DESCRIPTORS_PER_MESSAGE) {
         let mut space =
@@ -92,7 +95,7 @@ pub fn send_descriptors(to: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::
     Ok(())
 }
 
-/// Receives `count` descriptors from [`send_descriptors`]. Blocks.
+/// Receives `count` file descriptors sent by [`send_descriptors`]. This call blocks.
 pub fn receive_descriptors(from: &UnixStream, count: usize) -> io::Result<Vec<OwnedFd>> {
     let mut descriptors = Vec::new();
     while descriptors.len() < count {

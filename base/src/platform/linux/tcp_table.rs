@@ -1,6 +1,6 @@
-//! The kernel's table of TCP sockets.
+//! Reads the kernel's TCP socket table.
 //!
-//! Source: Linux, Documentation/networking/proc_net_tcp.rst.
+//! See Documentation/networking/proc_net_tcp.rst in the Linux sources.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -10,7 +10,8 @@ use crate::platform::{Pid, TcpListenerInfo};
 
 const LISTEN_STATE: &str = "0A";
 
-/// The listening sockets of this network namespace. `None`: the table is not available, for example in a sandbox.
+/// Returns the listening TCP sockets in this network namespace, or `None` if the table is unavailable, for example in a
+/// sandbox.
 #[must_use]
 pub fn tcp_listeners() -> Option<Vec<TcpListenerInfo>> {
     let tables = [
@@ -24,7 +25,8 @@ pub fn tcp_listeners() -> Option<Vec<TcpListenerInfo>> {
     Some(rows.filter_map(|row| parse_row(&row)).collect())
 }
 
-/// The inodes of the sockets that a process has open. Empty if its files are hidden from this user.
+/// Returns the inodes of a process's open sockets. Returns an empty list if the current user cannot inspect the
+/// process.
 #[must_use]
 pub fn open_sockets(pid: Pid) -> Vec<u64> {
     let files = fs::read_dir(format!("/proc/{pid}/fd"))
@@ -53,7 +55,7 @@ fn parse_row(row: &str) -> Option<TcpListenerInfo> {
     })
 }
 
-/// The kernel prints an address as 32-bit numbers in the byte order of the machine.
+/// Parses an IP address, which the kernel prints as hexadecimal 32-bit words in native byte order.
 fn parse_ip(text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
     for start in (0..text.len()).step_by(8) {
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listening_addresses_of_both_families_are_read() {
+    fn parses_ipv4_and_ipv6_listener_rows() {
         for (local, state, expected) in [
             ("0100007F", "0A", Some("127.0.0.1:80")),
             ("0100007F", "01", None),
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn own_listener_is_listed_among_the_sockets_of_this_process() {
+    fn listener_appears_in_open_sockets_of_current_process() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let all = tcp_listeners().unwrap();

@@ -1,4 +1,4 @@
-//! The machine's network interfaces, from getifaddrs(3).
+//! Lists the machine's network interfaces using getifaddrs(3).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -15,7 +15,8 @@ const FLAGS: [(InterfaceFlags, u32); 5] = [
     (InterfaceFlags::IFF_POINTOPOINT, link_flags::POINT_TO_POINT),
     (InterfaceFlags::IFF_MULTICAST, link_flags::MULTICAST),
 ];
-/// Addresses that are reserved for documentation, so that normally only a default route covers them.
+/// Addresses used to probe for the default route. They are reserved for documentation, so normally no other route
+/// matches them.
 const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
 
@@ -47,14 +48,15 @@ fn convert(entry: nix::ifaddrs::InterfaceAddress) -> Option<InterfaceAddress> {
     })
 }
 
-/// The address from which the machine would send to `remote`. Connecting a UDP socket selects a route, and sends nothing.
+/// Returns the source address that the kernel would use to reach `remote`. Connecting a UDP socket selects a route
+/// without sending any packets.
 fn source_address(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((unspecified, 0)).ok()?;
     socket.connect((remote, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Marks the addresses of the interface that has `source`, within the family of `source`.
+/// Sets `has_default_route` on every address that shares an interface and an address family with `source`.
 fn mark_default_route(addresses: &mut [InterfaceAddress], source: IpAddr) {
     let Some(interface) = addresses.iter().find(|entry| entry.address == source) else {
         return;
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_route_covers_one_family_of_one_interface() {
+    fn default_route_is_marked_only_for_matching_interface_and_family() {
         let mut addresses = [
             ("en0", "10.0.0.1"),
             ("en0", "10.0.0.2"),

@@ -1,4 +1,4 @@
-//! This process and others, without `/proc`.
+//! Process information for systems without `/proc`.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,7 +11,8 @@ use crate::platform::{
 };
 
 pub const CAN_ADOPT_ORPHANS: bool = false;
-/// Columns that the `ps` of macOS and of Linux both have. The column `comm` would name a script instead of its shell on Linux.
+/// `ps` columns supported on both macOS and Linux. `args` is used instead of `comm`, because on Linux `comm` shows a
+/// script's name rather than its interpreter.
 const PS_COLUMNS: [&str; 6] = ["pid=", "ppid=", "pgid=", "tpgid=", "stat=", "args="];
 
 pub fn adopt_orphans() -> io::Result<()> {
@@ -42,7 +43,8 @@ fn run_ps() -> io::Result<Vec<ProcessInfo>> {
     for column in PS_COLUMNS {
         command.args(["-o", column]);
     }
-    // Variables such as COLUMNS change the output, and Ctrl-C must not interrupt the program.
+    // Clear the environment, because variables such as COLUMNS affect the output. Use a new process group so that
+    // Ctrl-C does not interrupt `ps`.
     let child = in_new_process_group(&mut command)
         .env_clear()
         .stdin(Stdio::null())
@@ -58,7 +60,7 @@ fn run_ps() -> io::Result<Vec<ProcessInfo>> {
         .collect())
 }
 
-/// Returns `None` for a process that has exited.
+/// Parses a row of `ps` output. Returns `None` for a zombie process or a malformed row.
 fn parse_row(row: &str) -> Option<ProcessInfo> {
     let mut rest = row;
     let mut next_column = || {
@@ -128,7 +130,7 @@ pub fn memory_usage() -> MemoryUsage {
 #[must_use]
 pub fn open_file_count() -> Option<u64> {
     let files = std::fs::read_dir("/dev/fd").ok()?;
-    // Reading the directory opens a descriptor too.
+    // Subtract the descriptor that was opened to read the directory.
     Some((files.count() as u64).saturating_sub(1))
 }
 
@@ -141,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_of_macos_and_linux_are_parsed() {
+    fn parses_ps_rows_from_macos_and_linux() {
         for (row, name, has_terminal, is_in_foreground) in [
             (
                 "  501     1   501     0 Ss   /usr/sbin/httpd -f /etc/a b",

@@ -1,4 +1,4 @@
-//! Sockets without Linux's calls and options.
+//! Portable socket functions that avoid Linux-specific calls and options.
 
 use std::future::pending;
 use std::io;
@@ -13,7 +13,7 @@ use crate::platform::{
     Pid, PlatformFeature, TcpListenerInfo, UnsupportedFeature, register_readable,
 };
 
-/// macOS gives all connections of a shared port to a single socket.
+/// False because macOS delivers all connections on a shared port to a single socket.
 pub const BALANCES_SHARED_PORTS: bool = false;
 
 pub fn accept_nonblocking(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
@@ -24,7 +24,8 @@ pub fn accept_nonblocking(listener: &TcpListener) -> io::Result<(TcpStream, Sock
 
 #[must_use]
 pub fn is_listening(socket: &TcpListener) -> bool {
-    // macOS does not implement `SO_ACCEPTCONN`, so a socket that is only bound cannot be detected.
+    // macOS does not implement `SO_ACCEPTCONN`, so a socket that is bound but not listening is also reported as
+    // listening.
     SockRef::from(socket).peer_addr().is_err()
 }
 
@@ -70,7 +71,8 @@ pub fn open_sockets(_pid: Pid) -> Vec<u64> {
     Vec::new()
 }
 
-/// Notices that the clients of unread connections have left. Uses the runtime's poller, which also reports all data.
+/// Detects client disconnects on connections that are not currently being read. Uses the runtime's poller, which also
+/// wakes for incoming data.
 #[derive(Debug)]
 pub struct DisconnectWatch(());
 
@@ -84,7 +86,7 @@ impl DisconnectWatch {
     }
 
     pub async fn client_left(&self, stream: &TcpStream) {
-        // After an error, the reader of the connection notices its end later.
+        // If registration fails, the disconnect is detected later, when the connection is read.
         let Ok(socket) = register_readable(stream.as_fd()) else {
             return pending().await;
         };

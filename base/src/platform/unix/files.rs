@@ -1,4 +1,4 @@
-//! Permissions, identity and positional I/O of files, and the space of file systems.
+//! File permissions, file identity, positional I/O and file system usage.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
@@ -17,13 +17,13 @@ use rustix::io::Errno;
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux and macOS).
 const SLICES_MAX: usize = 1_024;
 
-/// Options that create a file which only its owner can use.
+/// Returns options for creating a file that only its owner can access.
 #[must_use]
 pub fn private_file() -> OpenOptions {
     file_with_mode(0o600)
 }
 
-/// Options that create a file with this mode, restricted by the umask.
+/// Returns options for creating a file with `mode`, subject to the umask.
 #[must_use]
 pub fn file_with_mode(mode: u32) -> OpenOptions {
     let mut options = OpenOptions::new();
@@ -31,20 +31,20 @@ pub fn file_with_mode(mode: u32) -> OpenOptions {
     options
 }
 
-/// Opens `path` without waiting for the other end if it is a named pipe.
+/// Opens `path` with `O_NONBLOCK`, so that opening a named pipe does not wait for the other end.
 pub fn open_without_blocking(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options
         .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
         .open(path)
 }
 
-/// A builder of directories that only their owner can use.
+/// Returns a builder for directories that only their owner can access.
 #[must_use]
 pub fn private_dir() -> DirBuilder {
     dir_with_mode(0o700)
 }
 
-/// A builder of directories with this mode, restricted by the umask.
+/// Returns a builder for directories with `mode`, subject to the umask.
 #[must_use]
 pub fn dir_with_mode(mode: u32) -> DirBuilder {
     let mut builder = DirBuilder::new();
@@ -52,29 +52,29 @@ pub fn dir_with_mode(mode: u32) -> DirBuilder {
     builder
 }
 
-/// Sets exactly this mode.
+/// Sets the permissions of `path` to `mode`, regardless of the umask.
 pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Sets exactly this mode on an open file.
+/// Sets the permissions of an open file to `mode`, regardless of the umask.
 pub fn set_file_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
 }
 
-/// The permission bits of owner, group and others.
+/// Returns the owner, group and other permission bits.
 #[must_use]
 pub fn file_mode(metadata: &Metadata) -> u32 {
     metadata.mode() & 0o777
 }
 
-/// Id of the user who owns the file.
+/// Returns the user id of the file's owner.
 #[must_use]
 pub fn file_owner(metadata: &Metadata) -> u32 {
     metadata.uid()
 }
 
-/// Changes the owner without following a symbolic link. `None` keeps the user or group.
+/// Changes a file's owner without following symbolic links. Passing `None` leaves the user or group unchanged.
 pub fn set_owner(path: &Path, user: Option<u32>, group: Option<u32>) -> io::Result<()> {
     std::os::unix::fs::lchown(path, user, group)
 }
@@ -84,7 +84,7 @@ pub fn is_socket(metadata: &Metadata) -> bool {
     metadata.file_type().is_socket()
 }
 
-/// Identifies a file, whatever its path is.
+/// Identifies a file by device and inode, independently of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileIdentity {
     pub device: u64,
@@ -101,7 +101,7 @@ impl FileIdentity {
     }
 }
 
-/// Changes whenever a file is written or replaced, even if a tool preserves its modification time.
+/// A value that changes whenever a file is written or replaced, even if its modification time is preserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileRevision {
     inode: u64,
@@ -120,13 +120,13 @@ impl FileRevision {
     }
 }
 
-/// The modification time as seconds since the Unix epoch, and nanoseconds.
+/// Returns the modification time as `(seconds, nanoseconds)` since the Unix epoch.
 #[must_use]
 pub fn modification_time(metadata: &Metadata) -> (i64, i64) {
     (metadata.mtime(), metadata.mtime_nsec())
 }
 
-/// Whether the open file is a regular file that no directory lists any more.
+/// Returns `true` if `file` is a regular file that has been unlinked.
 #[must_use]
 pub fn is_removed_file(file: impl AsFd) -> bool {
     rustix::fs::fstat(file).is_ok_and(|status| {
@@ -144,7 +144,7 @@ pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     file.write_all_at(bytes, offset)
 }
 
-/// Writes all slices consecutively from `offset` on, without moving the file's position.
+/// Writes all slices consecutively, starting at `offset`, without moving the file's position.
 pub fn write_all_vectored_at(
     file: &File,
     mut slices: &mut [IoSlice<'_>],
@@ -172,7 +172,8 @@ pub fn write_all_vectored_at(
 /// Extends an empty file to `length_bytes`, and reserves its blocks so that later writes cannot run out of space.
 pub fn reserve_space(file: &File, length_bytes: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length_bytes) {
-        // Some file systems cannot reserve blocks. The first two errors are the same on Linux, but not on macOS.
+        // Fall back to setting the length on file systems that cannot preallocate. `EOPNOTSUPP` and `ENOTSUP` are
+        // identical on Linux but differ on macOS.
         Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS].contains(&error) => {
             file.set_len(length_bytes)
         }
@@ -180,12 +181,13 @@ pub fn reserve_space(file: &File, length_bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Writes with one system call, bypassing any buffer that the standard library has for `output`.
+/// Writes with a single system call, bypassing the standard library's buffering of `output`.
 pub fn write_unbuffered(output: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     Ok(rustix::io::write(output, bytes)?)
 }
 
-/// Waits until a write would not block. Returns `false` after the timeout; other errors are left to the write.
+/// Waits until `output` is writable. Returns `false` only on timeout. Other errors are ignored here and surface on the
+/// next write.
 #[must_use]
 pub fn wait_until_writable(output: impl AsFd, timeout: Duration) -> bool {
     let timeout = Timespec::try_from(timeout).ok();
@@ -193,7 +195,7 @@ pub fn wait_until_writable(output: impl AsFd, timeout: Duration) -> bool {
     rustix::event::poll(&mut outputs, timeout.as_ref()) != Ok(0)
 }
 
-/// The error of a failing disk, for fault injection.
+/// Returns the I/O error that a failing disk produces. Used for fault injection.
 #[must_use]
 pub fn disk_failure() -> io::Error {
     Errno::IO.into()
@@ -203,14 +205,14 @@ pub fn disk_failure() -> io::Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemSpace {
     pub total_bytes: u64,
-    /// Excludes the space that is reserved for root.
+    /// Free space, excluding the blocks reserved for root.
     pub available_bytes: u64,
     pub used_bytes: u64,
     pub inodes: u64,
     pub free_inodes: u64,
 }
 
-/// Measures the file system that contains `path`.
+/// Returns the size and usage of the file system that contains `path`.
 pub fn file_system_space(path: &Path) -> io::Result<FileSystemSpace> {
     let found = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
@@ -223,7 +225,7 @@ pub fn file_system_space(path: &Path) -> io::Result<FileSystemSpace> {
     })
 }
 
-/// Creates a private file in `dir` and removes its name at once.
+/// Creates a private file in `dir` and immediately unlinks it.
 pub(in crate::platform) fn create_and_unlink(dir: &Path) -> io::Result<File> {
     use rand::TryRng as _;
     let number = rand::rngs::SysRng
@@ -239,13 +241,13 @@ pub(in crate::platform) fn create_and_unlink(dir: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// The path at which a program can open a file that it has inherited.
+/// Returns the path through which a child process can open the inherited `file`.
 #[must_use]
 pub fn path_of_inherited_file(file: &File) -> PathBuf {
     format!("/dev/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Lets the programs that this process starts inherit `file`.
+/// Clears the close-on-exec flag, so that child processes inherit `file`.
 pub fn make_inheritable(file: &File) -> io::Result<()> {
     Ok(rustix::io::fcntl_setfd(file, rustix::io::FdFlags::empty())?)
 }

@@ -1,9 +1,9 @@
-//! Finds the local address to which a datagram was sent, and sends the response from that address.
+//! Determines the local address that a datagram was sent to, so that the response can be sent from the same address.
 //!
-//! By default, a socket that is bound to all addresses sends from the address that the route to the client suggests. If
-//! the query was sent to another address, a resolver takes the response for a forgery and drops it.
+//! By default, a socket bound to the wildcard address picks its source address from the route to the client. If that
+//! differs from the address that was queried, a DNS resolver drops the response as spoofed.
 //!
-//! Source: ip(7) `IP_PKTINFO`; RFC 3542 §6 `IPV6_PKTINFO`.
+//! See `IP_PKTINFO` in ip(7) and `IPV6_PKTINFO` in RFC 3542 §6.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,7 +16,8 @@ use nix::sys::socket::{
 };
 use tokio::net::UdpSocket;
 
-/// Room for the requested control message, and for others if another program has opened the socket with more options.
+/// Buffer for control messages. Has room for more than the packet info, because a socket opened by another program may
+/// have additional options enabled.
 #[repr(align(8))]
 struct ControlBuffer([u8; 256]);
 
@@ -24,7 +25,8 @@ struct ControlBuffer([u8; 256]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PacketDestination {
     ip: IpAddr,
-    /// Interface index of a link-local address; 0 for other addresses, where routing selects the interface.
+    /// Interface index for a link-local address. For other addresses this is 0, which lets routing select the
+    /// interface.
     interface: u32,
 }
 
@@ -37,7 +39,8 @@ pub fn enable_packet_destinations(socket: &UdpSocket) -> io::Result<()> {
     Ok(())
 }
 
-/// Receives a datagram. Returns its length, its sender, and its destination unless that is a multicast address.
+/// Receives a datagram and returns its length, sender and destination. The destination is `None` for multicast
+/// datagrams.
 pub fn receive_with_destination(
     socket: &UdpSocket,
     packet: &mut [u8],
@@ -108,8 +111,8 @@ impl PacketDestination {
     fn from_message(message: ControlMessageOwned) -> Option<Self> {
         match message {
             ControlMessageOwned::Ipv4PacketInfo(info) => {
-                // The destination in the packet may be a broadcast address, so the local address is preferred. macOS
-                // leaves that field empty.
+                // Prefer the local address (`ipi_spec_dst`), because the header's destination may be a broadcast
+                // address. macOS leaves that field zero, so fall back to the header.
                 let bits = match info.ipi_spec_dst.s_addr {
                     0 => info.ipi_addr.s_addr,
                     local => local,
@@ -124,7 +127,7 @@ impl PacketDestination {
         }
     }
 
-    /// Returns `None` for a multicast address, from which nothing can be sent.
+    /// Returns `None` for a multicast address, which cannot be used as a source address.
     fn new(ip: IpAddr, interface: u32) -> Option<Self> {
         let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         (!ip.is_multicast()).then_some(Self {
@@ -141,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_link_local_destinations_keep_their_interface() {
+    fn interface_index_is_kept_only_for_link_local_destinations() {
         let interface =
             |ip: &str| PacketDestination::new(ip.parse().unwrap(), 3).map(|found| found.interface);
         assert_eq!(interface("fe80::5"), Some(3));
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_header_is_used_if_the_local_address_is_missing() {
+    fn header_destination_is_used_when_local_address_is_missing() {
         let address = |ip: [u8; 4]| in_addr {
             s_addr: u32::from_ne_bytes(ip),
         };
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn response_comes_from_the_destination_despite_other_control_messages() {
+    async fn response_uses_queried_address_despite_extra_control_messages() {
         let server = UdpSocket::bind("0.0.0.0:0").await.unwrap();
         setsockopt(&server, sockopt::ReceiveTimestamp, &true).unwrap();
         enable_packet_destinations(&server).unwrap();

@@ -1,4 +1,4 @@
-//! Starting and signaling processes, and the limits of this process.
+//! Spawning and signaling processes, and managing resource limits.
 
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -11,7 +11,8 @@ use rustix::process::{Resource, Rlimit, WaitOptions, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::SignalKind;
 
-/// macOS reports an unlimited hard limit of open files, but may refuse a soft limit above its `OPEN_MAX`.
+/// Soft limit on open files to fall back to. macOS reports an unlimited hard limit, but may reject a soft limit above
+/// `OPEN_MAX`.
 const OPEN_FILES_FALLBACK: u64 = 10_240;
 
 #[must_use]
@@ -19,13 +20,13 @@ pub fn own_pid() -> Pid {
     rustix::process::getpid()
 }
 
-/// Converts the id of a process, as the standard library reports it.
+/// Converts a process id from the standard library into a `Pid`.
 #[must_use]
 pub fn pid_of(id: u32) -> Option<Pid> {
     Pid::from_raw(id.try_into().ok()?)
 }
 
-/// The effective user id of this process.
+/// Returns the effective user id of this process.
 #[must_use]
 pub fn effective_user() -> u32 {
     rustix::process::geteuid().as_raw()
@@ -39,7 +40,7 @@ pub fn signal_process_group(leader: Pid, signal: Signal) -> io::Result<()> {
     Ok(rustix::process::kill_process_group(leader, signal)?)
 }
 
-/// Makes the command the leader of a new process group, which the signals of this process's terminal do not reach.
+/// Makes the command run in a new process group, so that it does not receive signals from this process's terminal.
 pub fn in_new_process_group(command: &mut Command) -> &mut Command {
     command.process_group(0)
 }
@@ -48,30 +49,30 @@ pub fn run_as(command: &mut Command, user: u32, group: u32) -> &mut Command {
     command.uid(user).gid(group)
 }
 
-/// Replaces this process by the command. Returns only after an error.
+/// Replaces the current process with `command`. Returns only on error.
 pub fn replace_process(command: &mut Command) -> io::Error {
     command.exec()
 }
 
-/// Number of the signal that has terminated the process, if any.
+/// Returns the number of the signal that terminated the process, if any.
 #[must_use]
 pub fn terminating_signal(status: ExitStatus) -> Option<i32> {
     status.signal()
 }
 
-/// Collects any child that has exited, without waiting.
+/// Reaps one exited child process, if any, without blocking.
 #[must_use]
 pub fn reap_child() -> Option<(Pid, ExitStatus)> {
     let (pid, status) = rustix::process::wait(WaitOptions::NOHANG).ok()??;
     Some((pid, ExitStatus::from_raw(status.as_raw())))
 }
 
-/// Receives a signal. Once a listener was created, the signal no longer has its default effect.
+/// Listens for a signal. Once a listener has been created, the signal's default action no longer applies.
 #[derive(Debug)]
 pub struct SignalListener(tokio::signal::unix::Signal);
 
 impl SignalListener {
-    /// Must be called within a tokio runtime.
+    /// Starts listening for `signal`. Must be called within a Tokio runtime.
     pub fn new(signal: Signal) -> io::Result<Self> {
         tokio::signal::unix::signal(SignalKind::from_raw(signal.as_raw())).map(Self)
     }
@@ -86,7 +87,7 @@ impl SignalListener {
     }
 }
 
-/// User and system CPU time of this process.
+/// Returns the total user and system CPU time consumed by this process.
 #[must_use]
 pub fn cpu_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime)
@@ -94,19 +95,19 @@ pub fn cpu_time() -> Duration {
         .unwrap_or_default()
 }
 
-/// The soft limit of open files; `None`: unlimited.
+/// Returns the soft limit on open files, or `None` if it is unlimited.
 #[must_use]
 pub fn open_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Raises the soft limit of open files as far as the system allows. Each connection is an open file, and the usual soft
-/// limit is 1,024 on Linux and 256 on macOS.
+/// Raises the soft limit on open files as far as the system allows. Each connection uses a file descriptor, and the
+/// default soft limit is typically 1,024 on Linux and 256 on macOS.
 pub fn raise_open_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
     if set(maximum).is_err() && current.is_some_and(|current| current < OPEN_FILES_FALLBACK) {
-        // `weft check` reports a limit that stays low.
+        // Ignore errors, because `weft check` warns if the limit remains low.
         let _ = set(Some(OPEN_FILES_FALLBACK));
     }
 }
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn soft_file_limit_is_raised_to_the_hard_limit() {
+    fn soft_file_limit_is_raised_to_hard_limit() {
         let mut files = getrlimit(Resource::Nofile);
         files.current = Some(512);
         setrlimit(Resource::Nofile, files).unwrap();

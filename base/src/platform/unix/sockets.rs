@@ -23,12 +23,13 @@ pub fn register_readable<T: AsFd + AsRawFd>(descriptor: T) -> io::Result<AsyncFd
     AsyncFd::with_interest(descriptor, Interest::READABLE)
 }
 
-/// Changes the length of the queue of connections that wait to be accepted.
+/// Sets the length of the listener's accept queue.
 pub fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
     SockRef::from(listener).listen(backlog)
 }
 
-/// Whether binding has failed because the machine lacks the address or its whole family, such as IPv6.
+/// Returns `true` if a bind failed because the address, or its whole address family (such as IPv6), is unavailable on
+/// this machine.
 #[must_use]
 pub fn lacks_address(error: &io::Error) -> bool {
     matches!(
@@ -37,7 +38,7 @@ pub fn lacks_address(error: &io::Error) -> bool {
     )
 }
 
-/// Removes a Unix socket from the file system, but no other kind of file.
+/// Removes a Unix socket from the file system. Fails if `path` is any other kind of file.
 pub fn remove_socket(path: &Path) -> io::Result<()> {
     if !is_socket(&std::fs::symlink_metadata(path)?) {
         return Err(io::Error::new(
