@@ -1,4 +1,4 @@
-//! The side of agents and proxies: requests to the helper.
+//! Client that agents and proxies use to send requests to the privileged capture helper.
 
 use std::io::{self, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -19,15 +19,16 @@ const SOCKETS_TIMEOUT: Duration = Duration::from_secs(2);
 const RULES_TIMEOUT: Duration = Duration::from_secs(20);
 #[cfg(target_os = "linux")]
 const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;
-/// No helper runs on other systems, so no descriptor is ever received there.
+/// The capture helper runs only on Linux, so other systems never receive descriptors and need no flags.
 #[cfg(not(target_os = "linux"))]
 const RECEIVE_FLAGS: RecvFlags = RecvFlags::empty();
 
-/// The helper at a socket.
+/// Client for the capture helper listening at the given Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaptureClient(pub PathBuf);
 
-/// Identifies one run of the helper. The next one may write other rules, or find none.
+/// Identifies one run of the capture helper. After the helper restarts, the rules may be missing or may need to be
+/// rewritten.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HelperGeneration {
     inode: u64,
@@ -35,7 +36,7 @@ pub struct HelperGeneration {
 }
 
 impl CaptureClient {
-    /// `None`: there is no socket.
+    /// Returns the generation of the running helper, or `None` if its socket does not exist.
     #[must_use]
     pub fn generation(&self) -> Option<HelperGeneration> {
         let socket = std::fs::metadata(&self.0).ok()?;
@@ -45,10 +46,12 @@ impl CaptureClient {
         })
     }
 
-    /// Captures a container. `false`: no proxy listens in it yet, and nothing was changed.
+    /// Redirects a container's traffic to its proxy. Returns `false`, without changing anything, if no proxy is
+    /// listening in the container yet.
     ///
     /// # Errors
-    /// For all requests: [`io::ErrorKind::NotConnected`] without a helper, else its reason.
+    /// Like all requests, fails with [`io::ErrorKind::NotConnected`] if the helper is unreachable, or with the error
+    /// reported by the helper.
     pub async fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<bool> {
         let request = HelperRequest::Capture {
             namespace: namespace.to_owned(),
@@ -57,7 +60,7 @@ impl CaptureClient {
         Ok(self.send(request).await?.0 == HelperResponse::Done)
     }
 
-    /// Cuts a container off from new connections.
+    /// Blocks all new connections to and from a container.
     pub async fn close(&self, namespace: &Path) -> io::Result<()> {
         self.send(HelperRequest::Close {
             namespace: namespace.to_owned(),
@@ -66,7 +69,8 @@ impl CaptureClient {
         .map(drop)
     }
 
-    /// Captures a pod in which no proxy listens: its calls and its callers are refused, and its probes pass.
+    /// Installs the capture rules in a pod that has no proxy listening. Inbound and outbound connections are then
+    /// refused, but kubelet probes still succeed.
     pub async fn capture_without_proxy(
         &self,
         namespace: &Path,
@@ -80,7 +84,7 @@ impl CaptureClient {
         .map(drop)
     }
 
-    /// Removes the rules of a container, if it has any.
+    /// Removes a container's capture rules, if any.
     pub async fn release(&self, namespace: &Path) -> io::Result<()> {
         self.send(HelperRequest::Release {
             namespace: namespace.to_owned(),
@@ -89,11 +93,11 @@ impl CaptureClient {
         .map(drop)
     }
 
-    /// The namespaces that the helper may enter.
+    /// Lists the network namespaces that the helper is allowed to enter, with their addresses.
     pub async fn namespaces(&self) -> io::Result<NamespaceAddresses> {
         let (response, _) = match self.send(HelperRequest::DualStackNamespaces).await {
             Ok(answered) => answered,
-            // An earlier helper.
+            // Fall back to the IPv4-only request, which older helpers support.
             Err(_) => self.send(HelperRequest::Namespaces).await?,
         };
         match response {
@@ -104,10 +108,11 @@ impl CaptureClient {
         }
     }
 
-    /// Replaces the ports at which pods are probed.
+    /// Sets the pod addresses and ports that are targets of kubelet probes.
     pub async fn set_probes(&self, mut targets: Vec<SocketAddr>) -> io::Result<()> {
         let result = self.send(HelperRequest::Probes(targets.clone())).await;
-        // An earlier helper, or a kernel without NAT for IPv6, still lets the other probes pass.
+        // Retry with only the IPv4 targets, so that those probes still work with an older helper or a kernel without
+        // IPv6 NAT.
         if result.is_err() && targets.iter().any(SocketAddr::is_ipv6) {
             targets.retain(SocketAddr::is_ipv4);
             self.send(HelperRequest::Probes(targets)).await?;
@@ -115,7 +120,7 @@ impl CaptureClient {
         result.map(drop)
     }
 
-    /// Replaces the addresses from which a container accepts datagrams.
+    /// Sets the source addresses from which a container accepts datagrams.
     pub async fn set_senders(&self, namespace: &Path, addresses: &[IpAddr]) -> io::Result<()> {
         self.send(HelperRequest::Senders {
             namespace: namespace.to_owned(),
@@ -125,7 +130,7 @@ impl CaptureClient {
         .map(drop)
     }
 
-    /// Replaces the host's gate.
+    /// Replaces the host's gate rules, which block connections of containers that have not been admitted yet.
     pub async fn admit(&self, gate: &HostGate) -> io::Result<()> {
         self.send(HelperRequest::Admit(gate.clone()))
             .await
@@ -193,7 +198,7 @@ impl CaptureClient {
             request,
             HelperRequest::Namespaces | HelperRequest::DualStackNamespaces
         ) {
-            // The only response that can be longer.
+            // Only the namespace list can exceed the receive buffer, so read the rest of it.
             helper.read_to_end(&mut response)?;
         }
         Ok((serde_json::from_slice(&response)?, sockets))

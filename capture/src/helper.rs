@@ -1,7 +1,10 @@
-//! The helper: opens sockets in the network namespaces of containers, and writes packet filter rules.
+//! The privileged capture helper, which opens sockets in container network namespaces and installs packet filter rules.
 //!
-//! Owns: what each request does, and the host's gate and probe rules. Never: accepts a connection from a network, or takes rules as text. It can be
-//! restarted at any time: rules and sockets outlive it.
+//! It also maintains two rule sets on the host: the gate, which blocks containers until they are admitted, and the
+//! rules for kubelet probes.
+//!
+//! The helper never accepts network connections or raw rule text. It can be restarted at any time, because rules and
+//! sockets outlive it.
 
 mod kernel;
 #[cfg(test)]
@@ -32,42 +35,44 @@ use crate::protocol::{
 };
 use crate::rules::{self, CallHold};
 
-/// Requests that are served at once, so that one for sockets does not wait for `nft`.
+/// Number of worker threads. Several are needed so that a socket request does not queue behind a slow `nft` run.
 const THREADS: usize = 4;
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const ERROR_CHARACTERS_MAX: usize = 500;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Name of the file with the held networks, in the data directory.
+/// Name of the file in the data directory that persists the networks covered by the gate.
 const HELD_NETWORKS: &str = "held-networks.json";
-/// Two of these fit into the gate's lease.
+/// Interval between renewals of the gate's lease. The lease lasts longer than two intervals.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the helper checks that the probe rules exist. A kubelet restarts a container after a few failed probes.
 const PROBE_RULES_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of packets that wait at the gate; the oldest are dropped.
+/// Maximum number of packets buffered for containers that have not been admitted yet. The oldest packets are dropped
+/// first.
 const HELD_PACKETS_MAX: usize = 1_024;
 
 struct CaptureHelper<K> {
     kernel: K,
-    /// Keeps the held networks.
+    /// File in which the networks covered by the gate are persisted.
     file: Option<PathBuf>,
     gate: Mutex<GateState>,
     held_packets: Mutex<VecDeque<LoggedPacket>>,
-    /// The probe rules that were last written, as commands for `nft`; `None`: the node needs none, or no agent has set them.
+    /// The most recently installed probe rules, as `nft` commands. `None` if the node needs no probe rules or no agent
+    /// has set them.
     probe_rules: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
 struct GateState {
     networks: Vec<HeldNetwork>,
-    /// Interface indexes; `None`: an earlier helper has set the gate.
+    /// Interface indexes of the admitted containers. `None` if the gate was installed by a previous helper process.
     admitted: Option<Vec<u32>>,
-    /// The host's interfaces when the gate was last set.
+    /// Names of the host's interfaces at the time the gate was last updated.
     interfaces: BTreeSet<String>,
-    /// Whether the agent has set it since the last renewal.
+    /// True if the agent has updated the gate since the last lease renewal.
     is_fresh: bool,
 }
 
-/// Whether this process has the capabilities of a helper.
+/// Returns `true` if this process has the capabilities that the helper requires.
 #[must_use]
 pub fn is_privileged() -> bool {
     capabilities(None).is_ok_and(|sets| {
@@ -76,10 +81,11 @@ pub fn is_privileged() -> bool {
     })
 }
 
-/// Serves requests on other threads, and returns once it listens. `log` gets a line for each repair.
+/// Starts serving requests on background threads, and returns once the socket is listening. `log` is called whenever
+/// missing rules are restored, or restoring them starts to fail.
 ///
 /// # Errors
-/// A capability or `nft` is missing, or the socket cannot be opened.
+/// Fails if a required capability or `nft` is missing, or if the socket cannot be opened.
 pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
     if !is_privileged() {
         return Err(io::Error::new(
@@ -94,7 +100,8 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
         let helper = helper.clone();
         std::thread::Builder::new().spawn(move || {
             loop {
-                // The gate may have been removed. An agent sets it again, and reports errors.
+                // Ignore errors, which occur if the gate's table was deleted. The agent reinstalls the gate and reports
+                // any failure.
                 let _ = helper.renew_gate();
                 std::thread::sleep(RENEWAL_INTERVAL);
             }
@@ -117,7 +124,7 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
         let listener = listener.try_clone()?;
         std::thread::Builder::new().spawn(move || {
             for client in listener.incoming() {
-                // The client notices that it has no response.
+                // The error needs no reporting here, because the client detects the missing response.
                 if client.and_then(|client| helper.answer(&client)).is_err() {
                     std::thread::sleep(Duration::from_millis(10));
                 }
@@ -127,12 +134,13 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the rules of all containers and pods, and those of the host. A helper that still runs ends.
+/// Removes the capture rules from all containers and pods, and from the host. This also causes a running helper to
+/// exit.
 ///
 /// # Errors
-/// Some rules are still there.
+/// Fails if any rules could not be removed.
 pub fn release_all(config: HelperConfig) -> io::Result<()> {
-    // An agent that still runs notices this, and stops showing its containers as captured.
+    // A running agent detects that the socket is missing, and stops reporting its containers as captured.
     remove_socket(&config.socket)?;
     CaptureHelper::new(
         LinuxKernel::new(config.namespace_dirs, false)?,
@@ -141,7 +149,7 @@ pub fn release_all(config: HelperConfig) -> io::Result<()> {
     .release_all()
 }
 
-/// Listens at `path` without a moment in which nothing does.
+/// Binds a new socket and atomically renames it to `path`, so that there is always a listener at that path.
 fn replace_socket(path: &Path) -> io::Result<UnixListener> {
     let next = path.with_extension("next");
     let listener = listen_privately(&next)?;
@@ -238,7 +246,8 @@ impl<K: HelperKernel> CaptureHelper<K> {
         Ok(HelperResponse::Done)
     }
 
-    /// Agents repeat this request, to learn whether the rules are in place.
+    /// Installs the probe rules unless they are already in place. Agents repeat this request to check that the rules
+    /// are still installed.
     fn set_probe_rules(&self, commands: String, has_targets: bool) -> io::Result<()> {
         let mut written = self.probe_rules.lock();
         if written.as_ref() != Some(&commands) || !self.kernel.has_probe_rules()? {
@@ -248,7 +257,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
         Ok(())
     }
 
-    /// Restores the probe rules whenever they are missing, for as long as this helper has its socket.
+    /// Reinstalls the probe rules whenever they are missing, until this helper's socket is removed or replaced.
     fn keep_probe_rules(&self, has_socket: impl Fn() -> bool, log: fn(&str)) {
         let mut has_failed = false;
         while has_socket() {
@@ -267,13 +276,15 @@ impl<K: HelperKernel> CaptureHelper<K> {
         }
     }
 
-    /// Returns whether the rules had to be written again, as after the reload of a firewall.
+    /// Reinstalls the probe rules if they are missing, for example after a firewall reload. Returns `true` if they were
+    /// reinstalled.
     fn restore_probe_rules(&self, has_socket: impl Fn() -> bool) -> io::Result<bool> {
         let written = self.probe_rules.lock();
         let Some(commands) = written.as_ref() else {
             return Ok(false);
         };
-        // In this order: `release_all` and the next helper take the socket before they delete rules.
+        // Check the rules before the socket. `release_all` and a replacement helper remove the socket before deleting
+        // rules, so this order avoids restoring rules that were deleted on purpose.
         if self.kernel.has_probe_rules()? || !has_socket() {
             return Ok(false);
         }
@@ -281,7 +292,8 @@ impl<K: HelperKernel> CaptureHelper<K> {
     }
 
     fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<HelperResponse> {
-        // Redirected calls and queries would fail at once, where they can wait.
+        // Do not redirect until a proxy is listening. Redirected connections and DNS queries would fail immediately,
+        // whereas they currently just wait.
         let Some(hold) = self.kernel.proxy_in(namespace)? else {
             return Ok(HelperResponse::NoProxy);
         };
@@ -307,7 +319,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
         write(hold)
             .or_else(|_| write(CallHold::Never))
             .or_else(|error| {
-                // The kernel may lack `nft_socket`.
+                // Retry without refusing closed ports, because the kernel may lack `nft_socket`.
                 let mut simpler = rules.clone();
                 simpler
                     .pod
@@ -325,7 +337,8 @@ impl<K: HelperKernel> CaptureHelper<K> {
             .iter()
             .map(|namespace| self.kernel.veth_peer_indexes(namespace))
             .collect();
-        // Some may have ended meanwhile. If none can be entered, the cause is here, and would cut off all containers.
+        // Tolerate individual failures, because containers may have exited. If all fail, the problem is in the helper,
+        // and updating the gate would block every container.
         if ports.len() > 1 && ports.iter().all(Result::is_err) {
             return ports.into_iter().try_for_each(|port| port.map(drop));
         }
@@ -344,7 +357,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
         Ok(())
     }
 
-    /// Takes the packets that the gate has held at these ports.
+    /// Removes and returns the buffered packets that arrived on these bridge ports and match `is_wanted`.
     fn take_held(&self, ports: &[u32], is_wanted: impl Fn(&HeldPacket) -> bool) -> Vec<HeldPacket> {
         let mut held = self.held_packets.lock();
         held.extend(std::iter::from_fn(|| self.kernel.next_held_packet()).take(HELD_PACKETS_MAX));
@@ -357,7 +370,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
         taken.into_iter().map(|logged| logged.packet).collect()
     }
 
-    /// Holds the saved networks after a reboot.
+    /// Reinstalls the gate for the persisted networks if it is missing, as it is after a reboot.
     fn restore_gate(&self) -> io::Result<()> {
         if self.has_gate() {
             return Ok(());
@@ -367,7 +380,8 @@ impl<K: HelperKernel> CaptureHelper<K> {
         self.set_gate(&mut gate, networks, Vec::new())
     }
 
-    /// Keeps the networks of the mesh held while the agent is down, until they are removed: the next network may get the same subnet.
+    /// Renews the gate's lease for mesh networks while the agent is down. Networks are dropped from the gate once their
+    /// bridge is deleted, because a new network may reuse the subnet.
     fn renew_gate(&self) -> io::Result<()> {
         let mut gate = self.gate.lock();
         let mut networks = gate.networks.clone();
@@ -416,7 +430,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
             .is_ok()
     }
 
-    /// Removes as much as it can, and returns the first error.
+    /// Removes as many rules as possible, and returns the first error.
     fn release_all(&self) -> io::Result<()> {
         let mut results = vec![self.kernel.nft(None, &rules::probes(&[]))];
         if self.has_gate() {

@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
-/// Settings of the helper.
+/// Settings for the capture helper.
 #[derive(Debug)]
 pub struct HelperConfig {
-    /// Where it listens. Only its own user and root can connect.
+    /// Path of the helper's Unix socket. Only the helper's user and root can connect.
     pub socket: PathBuf,
-    /// Directories with the namespaces that it may enter.
+    /// Directories containing the network namespaces that the helper may enter.
     pub namespace_dirs: Vec<PathBuf>,
-    /// Where it saves the held networks, to hold them again after a reboot.
+    /// Directory in which the networks covered by the gate are persisted, so that the gate can be restored after a
+    /// reboot.
     pub data_dir: Option<PathBuf>,
-    /// On a Kubernetes node it sets no gate, and takes the socket from the helper that it replaces.
+    /// True on a Kubernetes node, where the helper installs no gate and takes over the socket from its predecessor.
     pub is_for_pods: bool,
 }

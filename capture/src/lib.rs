@@ -1,8 +1,9 @@
-//! Access to the network namespaces of containers, through a small helper that alone has the capabilities for it (ADR 55).
+//! Access to container network namespaces through a small privileged helper process, so that other processes need no
+//! extra capabilities (ADR 55).
 //!
-//! Owns: the helper ([`helper::serve`]), its requests, and the packet filter rules that lead a container's connections to the
-//! proxy.
-//! Never: knows a service, a certificate or a container engine, or carries traffic.
+//! This crate contains the helper ([`helper::serve`]), its request protocol, and the packet filter rules that redirect
+//! a container's connections to the proxy. It is independent of services, certificates and container engines, and does
+//! not proxy traffic.
 #![forbid(unsafe_code)]
 #![cfg_attr(
     not(target_os = "linux"),

@@ -1,6 +1,6 @@
-//! Interfaces and routes of this thread's network namespace.
+//! Queries interfaces and manages routes in the current thread's network namespace.
 //!
-//! Source: rtnetlink(7).
+//! See rtnetlink(7).
 
 use std::io::{self, Read as _};
 
@@ -16,13 +16,13 @@ const RTM_DELROUTE: u16 = 25;
 const NLM_F_DUMP: u16 = 0x300;
 const NLM_F_CREATE: u16 = 0x400;
 const IFLA_LINK: u16 = 5;
-/// Present if the peer is in another namespace.
+/// Attribute that is present if the link's peer is in another namespace.
 const IFLA_LINK_NETNSID: u16 = 37;
 const RTA_DST: u16 = 1;
 const RTA_OIF: u16 = 4;
 const LOOPBACK_INDEX: u32 = 1;
 
-/// The indexes that the peers of this namespace's interfaces have on the host.
+/// Returns the host-side interface indexes of this namespace's veth pairs.
 pub(crate) fn veth_peer_indexes() -> io::Result<Vec<u32>> {
     let mut socket = netlink::open(NETLINK_ROUTE)?;
     socket.send(&netlink::request(
@@ -52,10 +52,11 @@ fn peer_index(attributes: &[u8]) -> Option<u32> {
     index.try_into().ok().map(u32::from_ne_bytes)
 }
 
-/// Adds or removes a route for virtual addresses. Without any, as in an internal network, `connect` fails before a rule can redirect it.
+/// Adds or removes the route for virtual addresses. On a network with no matching route, such as an internal network,
+/// `connect` would fail before a rule could redirect it.
 pub(crate) fn set_virtual_route(is_wanted: bool) -> io::Result<()> {
-    // `struct rtmsg`: a static unicast route with a prefix of 4 bits and the scope of a link. Its table, `default`, is the last that the
-    // kernel tries, so any other route comes first.
+    // This `struct rtmsg` describes a static, link-scoped unicast route with a /4 prefix. It is placed in the `default`
+    // table, which the kernel consults last, so all other routes take precedence.
     let route = [AF_INET, 4, 0, 0, 253, 4, 253, 1, 0, 0, 0, 0];
     let body = [
         &route[..],
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_in_the_same_namespace_is_not_the_hosts() {
+    fn veth_peer_in_same_namespace_is_ignored() {
         let inside = [
             attribute(3, b"eth0\0"),
             attribute(IFLA_LINK, &7_u32.to_ne_bytes()),

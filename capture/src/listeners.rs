@@ -1,6 +1,6 @@
-//! Finds out whether a TCP port has a listener, without a connection that the application would see.
+//! Checks whether a TCP port has a listener, without opening a connection that the application would see.
 //!
-//! Source: sock_diag(7).
+//! See sock_diag(7).
 
 use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +12,8 @@ use crate::netlink::{self, AF_INET, AF_INET6, NETLINK_SOCK_DIAG};
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const IPPROTO_TCP: u8 = 6;
 
-/// Whether a socket of this process's network is known to listen at `address`.
+/// Returns `true` if a socket in this process's network namespace is listening at `address`. Returns `false` if the
+/// lookup fails.
 #[must_use]
 pub fn has_listener(address: SocketAddr) -> bool {
     netlink::open(NETLINK_SOCK_DIAG)
@@ -20,20 +21,21 @@ pub fn has_listener(address: SocketAddr) -> bool {
         .unwrap_or(false)
 }
 
-/// The kernel searches as for an arriving SYN, so it also finds wildcard and dual-stack listeners.
+/// Looks up a listener at `address`. The kernel uses the same lookup as for an incoming SYN, so wildcard and dual-stack
+/// listeners also match.
 pub(crate) fn look_up(socket: &Socket, address: SocketAddr) -> io::Result<bool> {
     Ok(describe_socket(socket, address, None)?.is_some())
 }
 
-/// The `struct inet_diag_msg` of the TCP socket at `local` that is connected to `peer`, or else listens there. The kernel
-/// answers before `send` returns.
+/// Returns the `struct inet_diag_msg` for the TCP socket at `local` that is connected to `peer`, falling back to a
+/// listener at `local`. Does not block, because the kernel responds before `send` returns.
 pub(crate) fn describe_socket(
     mut socket: &Socket,
     local: SocketAddr,
     peer: Option<SocketAddr>,
 ) -> io::Result<Option<Vec<u8>>> {
     let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
-    // `struct inet_diag_req_v2`: all states, no interface, and no cookie.
+    // Build a `struct inet_diag_req_v2` that matches all states, with no interface or cookie.
     let body = [
         &[family, IPPROTO_TCP, 0, 0][..],
         &[0xff; 4],
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_found_at_its_address_and_gets_no_connection() {
+    fn listener_is_detected_without_opening_connection() {
         let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None).unwrap();
         socket
             .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())

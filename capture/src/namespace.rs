@@ -1,4 +1,4 @@
-//! Sockets inside the network of a container, for the proxy and for health checks.
+//! Opens sockets inside a container's network namespace, for use by the proxy and by health checks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,17 +16,19 @@ use crate::packet::HeldPacket;
 use crate::protocol::{HelperRequest, SOCKETS_MAX, SocketKind};
 use crate::{listeners, packet_log};
 
-/// Calls are held only while [`NetworkNamespace::heartbeat`] is called at this interval.
+/// Interval at which [`NetworkNamespace::heartbeat`] must be called. If heartbeats stop, the rules stop holding new
+/// connections for the proxy.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
-/// A connection waits for a helper that restarts: this often, with this pause.
+/// Number of retries and the delay between them, used while waiting for the helper to restart.
 const RESTART_PAUSES: (u32, Duration) = (80, Duration::from_millis(50));
 
-/// The network of a container. Its sockets are not redirected to the proxy.
+/// Handle to a container's network namespace. Sockets opened through it are not redirected to the proxy.
 #[derive(Debug)]
 pub struct NetworkNamespace {
     helper: CaptureClient,
     path: PathBuf,
-    /// Unused TCP and UDP sockets by [`SocketKind`]: one request to the helper serves several connections.
+    /// Pool of unused TCP and UDP sockets, indexed by [`SocketKind`]. Sockets are requested in batches, so that not
+    /// every connection needs a round trip to the helper.
     spare: [Mutex<Vec<OwnedFd>>; SocketKind::SwappedTcp6 as usize + 1],
     raw4: OnceCell<Socket>,
     raw6: OnceCell<Socket>,
@@ -51,30 +53,32 @@ impl NetworkNamespace {
         &self.path
     }
 
-    /// A new non-blocking socket. It blocks until the helper has answered.
+    /// Opens a non-blocking socket in the namespace. This call blocks until the helper responds.
     ///
     /// # Errors
-    /// The helper does not answer, or the container has ended.
+    /// Fails if the helper does not respond or the container has exited.
     pub fn socket_now(&self, kind: SocketKind) -> io::Result<Socket> {
         let (_, mut sockets) = self.helper.send_now(&self.request(kind, 1))?;
         sockets.pop().map(Into::into).ok_or_else(no_descriptor)
     }
 
-    /// Connects from inside the container.
+    /// Opens a TCP connection from inside the container.
     ///
     /// # Errors
-    /// As [`Self::socket_now`], or those of the connection.
+    /// Fails for the same reasons as [`Self::socket_now`], or if the connection cannot be established.
     pub async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
         TcpSocket::from_std_stream(self.socket(SocketKind::tcp(to)).await?.into())
             .connect(to)
             .await
     }
 
-    /// Connects to the container's own address `to` so that the application sees `caller`, a neighbour in the same subnet. With an
-    /// earlier helper or its rules, it sees its own address.
+    /// Connects to the container's own address `to`, with `caller` as the source address seen by the application.
+    /// `caller` must be in the same subnet.
+    ///
+    /// With an older helper or older rules, the application sees the container's own address instead.
     ///
     /// # Errors
-    /// As [`Self::connect`].
+    /// Returns the same errors as [`Self::connect`].
     pub async fn connect_as(&self, caller: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
         if !self.heartbeat().await {
             return self.connect(to).await;
@@ -89,7 +93,8 @@ impl NetworkNamespace {
             SocketKind::SwappedTcp6
         };
         let socket = match self.socket(kind).await {
-            // After a rollback, an earlier helper runs before it has replaced the rules. Its refusal is only a text.
+            // After a rollback, an older helper that lacks swapped sockets may be running while the newer rules are
+            // still installed. It reports errors only as strings, so match on the message.
             Err(error) if error.to_string().contains("unknown variant") => {
                 return self.connect(to).await;
             }
@@ -100,7 +105,7 @@ impl NetworkNamespace {
             .await
     }
 
-    /// Whether a socket of the container is known to listen at `address`.
+    /// Returns `true` if a socket in the container is listening at `address`. Returns `false` if the lookup fails.
     pub async fn has_listener(&self, address: SocketAddr) -> bool {
         let opening = || async {
             self.single_socket(SocketKind::Diagnostics)
@@ -113,39 +118,42 @@ impl NetworkNamespace {
         }
     }
 
-    /// Begins to receive the container's calls. It blocks until the helper has answered.
+    /// Starts receiving the SYN packets of the container's outbound connections. This call blocks until the helper
+    /// responds.
     ///
     /// # Errors
-    /// As [`Self::socket_now`]; another process receives them; or helper or kernel cannot hold calls.
+    /// Fails for the same reasons as [`Self::socket_now`]. Also fails if another process is already receiving the
+    /// packets, or if the helper or kernel does not support holding connections.
     pub fn hold_calls(&self) -> io::Result<HeldCalls> {
-        // No call may be held that cannot be released.
+        // Open the raw socket first, so that a connection is never held without a way to release it.
         if !self.raw4.initialized() {
             let _ = self.raw4.set(self.socket_now(SocketKind::Raw4)?);
         }
-        // Tokio only waits for it, which works with any datagram socket.
+        // Wrap the netlink socket in a `UdpSocket`. Tokio only polls it for readiness, which works for any datagram
+        // socket.
         UdpSocket::from_std(self.socket_now(SocketKind::PacketLog)?.into()).map(HeldCalls)
     }
 
-    /// Lets a held call go on to the proxy's listener.
+    /// Resends a held SYN, so that the connection proceeds to the proxy's listener.
     ///
     /// # Errors
-    /// The packet was not sent.
+    /// Fails if the packet could not be sent.
     pub async fn release(&self, call: &HeldPacket) -> io::Result<()> {
         self.send(call, call.from.ip()).await
     }
 
-    /// Makes the `connect` of a held call fail.
+    /// Responds to a held SYN with a TCP reset, so that the application's `connect` is refused.
     ///
     /// # Errors
-    /// The packet was not sent.
+    /// Fails if the packet could not be sent.
     pub async fn refuse(&self, call: &HeldPacket) -> io::Result<()> {
         self.send(&call.refusal(), call.from.ip()).await
     }
 
-    /// Makes the `connect` of a held call fail with "no route to host".
+    /// Responds to a held SYN with an ICMP error, so that the application's `connect` fails with "no route to host".
     ///
     /// # Errors
-    /// The packet was not sent.
+    /// Fails if the packet could not be sent.
     pub async fn report_unreachable(&self, call: &HeldPacket) -> io::Result<()> {
         let own = SocketAddr::new(call.from.ip(), 0);
         self.raw_socket(own.ip())
@@ -154,11 +162,12 @@ impl NetworkNamespace {
             .map(drop)
     }
 
-    /// Keeps the rules holding calls. Returns whether the container is captured with such rules.
+    /// Sends a heartbeat packet, so that the rules continue to hold new connections for the proxy. Returns `true` if
+    /// the container has capture rules that support holding.
     pub async fn heartbeat(&self) -> bool {
         let packet = HeldPacket::heartbeat();
         let sent = self.send(&packet, packet.to.ip()).await;
-        // The sender of a packet that a rule drops gets this error.
+        // If the capture rules are installed, they drop the packet, which the sender sees as a permission error.
         sent.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     }
 
@@ -180,10 +189,10 @@ impl NetworkNamespace {
         sockets.pop().map(Into::into).ok_or_else(no_descriptor)
     }
 
-    /// An IPv4 datagram socket inside the container.
+    /// Opens an IPv4 UDP socket inside the container.
     ///
     /// # Errors
-    /// As [`Self::socket_now`].
+    /// Returns the same errors as [`Self::socket_now`].
     pub async fn datagram_socket(&self) -> io::Result<UdpSocket> {
         UdpSocket::from_std(self.socket(SocketKind::Udp4).await?.into())
     }
@@ -220,15 +229,17 @@ fn no_descriptor() -> io::Error {
     io::Error::other("no socket was received from weft capture: raise the limit of open files")
 }
 
-/// The calls of a container, before their handshake. Each waits for [`NetworkNamespace::release`] or [`NetworkNamespace::refuse`].
+/// A stream of a container's outbound connection attempts, intercepted at the SYN. Each attempt is held until
+/// [`NetworkNamespace::release`] or [`NetworkNamespace::refuse`] is called.
 #[derive(Debug)]
 pub struct HeldCalls(UdpSocket);
 
 impl HeldCalls {
-    /// The next SYN. The caller's kernel repeats it while it has no answer.
+    /// Receives the next held SYN. The same connection can appear again, because the client's kernel retransmits an
+    /// unanswered SYN.
     ///
     /// # Errors
-    /// The socket has failed.
+    /// Fails on a socket error.
     pub async fn next(&self) -> io::Result<HeldPacket> {
         Ok(self
             .0
@@ -268,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_application_is_reached_if_the_helper_has_no_swapped_sockets() {
+    async fn connect_falls_back_to_plain_socket_with_older_helper() {
         let application = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = application.local_addr().unwrap();
 
@@ -277,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_refusals_of_the_helper_do_not_hide_the_caller() {
+    async fn connect_does_not_fall_back_on_other_helper_errors() {
         let application = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = application.local_addr().unwrap();
 

@@ -1,6 +1,6 @@
-//! The framing of netlink messages and their attributes.
+//! Encodes and decodes netlink messages and attributes.
 //!
-//! Source: netlink(7).
+//! See netlink(7).
 
 use std::io::{self, Read as _};
 
@@ -18,9 +18,9 @@ const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const HEADER_BYTES: usize = 16;
 
-/// A socket in this thread's network namespace.
+/// Opens a netlink socket in the current thread's network namespace.
 pub(crate) fn open(protocol: i32) -> io::Result<Socket> {
-    // Other systems use this number for another address family.
+    // On other systems, the value of `AF_NETLINK` denotes a different address family.
     if weft_base::platform::IS_PORTABLE {
         return Err(io::ErrorKind::Unsupported.into());
     }
@@ -44,7 +44,7 @@ pub(crate) fn request(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Sends a request, and returns the error in its acknowledgement.
+/// Sends a request and waits for its acknowledgement. Returns any error reported by the kernel.
 pub(crate) fn execute(mut socket: &Socket, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
     socket.send(&request(kind, flags | NLM_F_ACK, body))?;
     let mut received = [0; 1_024];
@@ -59,7 +59,7 @@ pub(crate) fn execute(mut socket: &Socket, kind: u16, flags: u16, body: &[u8]) -
     }
 }
 
-/// The type and the body of each message in a datagram.
+/// Iterates over the messages in a datagram, yielding the type and body of each.
 pub(crate) fn messages(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let [a, b, c, d, e, f] = *rest.first_chunk()?;
@@ -70,7 +70,7 @@ pub(crate) fn messages(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     })
 }
 
-/// An attribute with a short value.
+/// Encodes a netlink attribute. `value` must fit the attribute's 16-bit length field.
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = [
         &(4 + value.len() as u16).to_ne_bytes(),
@@ -82,7 +82,7 @@ pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The value of the first attribute of this type.
+/// Returns the value of the first attribute of type `kind`.
 pub(crate) fn find_attribute(mut rest: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let [a, b, c, d] = *rest.first_chunk()?;

@@ -1,4 +1,4 @@
-//! A packet that a rule has dropped, and that can be sent again or answered.
+//! Packets intercepted by a packet filter rule, which can later be resent or rejected.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,13 +17,13 @@ const IPPROTO_RAW: i32 = 255;
 pub struct HeldPacket {
     pub from: SocketAddr,
     pub to: SocketAddr,
-    /// `None`: UDP.
+    /// The TCP header, or `None` for a UDP datagram.
     tcp: Option<TcpHeader>,
     payload: Vec<u8>,
 }
 
 impl HeldPacket {
-    /// `None`: it is truncated, a fragment, or of another protocol.
+    /// Parses an IP packet. Returns `None` if it is truncated, fragmented, or neither TCP nor UDP.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let packet = SlicedPacket::from_ip(bytes).ok()?;
         let (from, to): (IpAddr, IpAddr) = match packet.net? {
@@ -54,20 +54,22 @@ impl HeldPacket {
         }
     }
 
-    /// A segment to port 0 of the loopback address. The rules of a captured container drop it; otherwise the kernel ignores it.
+    /// Builds the heartbeat packet, a TCP segment to port 0 on the loopback address. Capture rules drop this packet,
+    /// and without them the kernel ignores it.
     pub(crate) fn heartbeat() -> Self {
         let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
         Self::reset(address, address, 0)
     }
 
-    /// The answer of a closed port to this SYN (RFC 9293 §3.10.7.1).
+    /// Builds the TCP reset that a closed port would send in response to this SYN (RFC 9293 §3.10.7.1).
     #[must_use]
     pub(crate) fn refusal(&self) -> Self {
         let sequence = self.tcp.as_ref().map_or(0, |tcp| tcp.sequence_number);
         Self::reset(self.to, self.from, sequence.wrapping_add(1))
     }
 
-    /// The ICMP error that the caller's own kernel sends when the called host does not answer.
+    /// Builds the ICMP "host unreachable" error that the client's kernel would generate if the destination host did not
+    /// respond.
     pub(crate) fn host_unreachable(&self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let original = self.to_bytes()?;
@@ -105,14 +107,15 @@ impl HeldPacket {
         self.tcp.is_some()
     }
 
-    /// Sends it through a [`raw_socket`], on the route to `via`.
+    /// Sends the packet through a [`raw_socket`], using the route to `via`.
     pub(crate) fn send(&self, socket: &Socket, via: IpAddr) -> io::Result<()> {
         socket
             .send_to(&self.to_bytes()?, &SocketAddr::new(via, 0).into())
             .map(drop)
     }
 
-    /// The logged bytes cannot be sent as they are: the kernel leaves the checksum to the network device.
+    /// Re-encodes the packet with valid checksums. The captured bytes cannot be resent unchanged, because the kernel
+    /// offloads checksums to the network device.
     fn to_bytes(&self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let ip = self.ip_header().ok_or(io::ErrorKind::InvalidInput)?;
@@ -138,7 +141,7 @@ impl HeldPacket {
     }
 }
 
-/// A socket that sends whole IP packets, and receives nothing.
+/// Opens a send-only raw socket for complete IP packets.
 pub(crate) fn raw_socket(domain: Domain) -> io::Result<Socket> {
     Socket::new(domain, Type::RAW, Some(Protocol::from(IPPROTO_RAW)))
 }
@@ -170,7 +173,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_refusal_comes_from_the_called_port_and_acknowledges_the_syn() {
+    fn reset_swaps_addresses_and_acknowledges_syn() {
         for (from, to) in [
             ("172.18.0.2:40000", "172.18.0.3:80"),
             ("[fd00::2]:40000", "[fd00::3]:80"),
@@ -187,7 +190,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_a_whole_datagram_is_sent_again() {
+    fn truncated_datagram_fails_to_parse() {
         let packet = datagram("172.18.0.2:40000", "172.18.0.3:8125");
         let bytes = packet.to_bytes().unwrap();
         assert_eq!(HeldPacket::parse(&bytes), Some(packet));

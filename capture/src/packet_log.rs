@@ -1,7 +1,9 @@
-//! Receives the packets of rules with `log group`.
+//! Receives the packets logged by nftables `log group` rules.
 //!
-//! A rule that logs and drops, and a raw socket that sends the packet again, stand in for `queue`, which some kernels lack.
-//! Source: the kernel's `nfnetlink_log.h`.
+//! Logging and dropping a packet, then resending it through a raw socket, emulates the `queue` statement, which some
+//! kernels lack.
+//!
+//! See `nfnetlink_log.h` in the kernel sources.
 
 use std::io::{self, Read as _};
 
@@ -11,9 +13,9 @@ use socket2::Socket;
 use crate::netlink::{self, NETLINK_NETFILTER, attribute, find_attribute};
 use crate::packet::HeldPacket;
 
-/// One socket in each network namespace can have it.
+/// The NFLOG group used by weft's rules. Only one socket per network namespace can bind to it.
 pub(crate) const LOG_GROUP: u16 = 30_565;
-/// `NFNL_SUBSYS_ULOG << 8 | NFULNL_MSG_CONFIG`.
+/// Netlink message type for configuring NFLOG: `NFNL_SUBSYS_ULOG << 8 | NFULNL_MSG_CONFIG`.
 const CONFIGURE: u16 = 0x401;
 const NFULA_CFG_CMD: u16 = 1;
 const NFULNL_CFG_CMD_BIND: u8 = 1;
@@ -25,19 +27,19 @@ const NFULA_PAYLOAD: u16 = 9;
 /// Size of `struct nfgenmsg`.
 const FAMILY_HEADER_BYTES: usize = 4;
 const PACKET_BYTES_MAX: u32 = 2_048;
-/// Room for a burst of some thousand connections.
+/// Socket receive buffer size, large enough for a burst of a few thousand connections.
 const BUFFER_BYTES: usize = 2 << 20;
 
 pub(crate) struct LoggedPacket {
-    /// Interface index of the bridge's port at which it has arrived.
+    /// Interface index of the bridge port on which the packet arrived.
     pub(crate) bridge_port: Option<u32>,
     pub(crate) packet: HeldPacket,
 }
 
-/// A non-blocking socket for the packets of this thread's namespace.
+/// Opens a non-blocking socket that receives the packets logged in the current thread's network namespace.
 pub(crate) fn open() -> io::Result<Socket> {
     let socket = netlink::open(NETLINK_NETFILTER)?;
-    // In a user namespace the default size has to do.
+    // Forcing the buffer size fails inside a user namespace, in which case the default size is used.
     #[cfg(target_os = "linux")]
     let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES);
     let mode = [
@@ -50,7 +52,7 @@ pub(crate) fn open() -> io::Result<Socket> {
         &LOG_GROUP.to_be_bytes(),
         &attribute(NFULA_CFG_CMD, &[NFULNL_CFG_CMD_BIND]),
         &attribute(NFULA_CFG_MODE, &mode),
-        // By default the kernel collects packets for a second.
+        // Deliver each packet immediately. By default, the kernel batches packets for up to a second.
         &attribute(NFULA_CFG_QTHRESH, &1_u32.to_be_bytes()),
     ];
     netlink::execute(&socket, CONFIGURE, 0, &body.concat())?;
@@ -58,7 +60,7 @@ pub(crate) fn open() -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Whether a socket receives the packets of this thread's namespace.
+/// Returns `true` if a socket is bound to the log group in the current thread's network namespace.
 pub(crate) fn has_receiver() -> bool {
     let groups = std::fs::read_to_string("/proc/thread-self/net/netfilter/nfnetlink_log");
     groups.is_ok_and(|groups| {
@@ -68,12 +70,12 @@ pub(crate) fn has_receiver() -> bool {
     })
 }
 
-/// The next packet that can be sent again.
+/// Receives the next logged packet, skipping any that cannot be parsed and resent.
 pub(crate) fn receive(mut socket: &Socket) -> io::Result<LoggedPacket> {
     let mut received = [0; 2 * PACKET_BYTES_MAX as usize];
     loop {
         let length = match socket.read(&mut received) {
-            // Packets were lost, as on any network.
+            // The receive buffer overflowed. Treat this as ordinary packet loss and continue.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
             length => length?,
         };

@@ -1,4 +1,4 @@
-//! The control sockets of the helper and of the proxy process.
+//! Creates the Unix control sockets of the capture helper and the proxy process.
 
 use std::io;
 use std::path::Path;
@@ -6,10 +6,10 @@ use std::path::Path;
 use socket2::{Domain, Socket, Type};
 use weft_base::platform::{self, UnixListener, UnixStream};
 
-/// Listens at a Unix socket that only this user and root can connect to. Replaces a stale socket.
+/// Listens on a Unix socket that only the current user and root can connect to. A stale socket at `path` is replaced.
 ///
 /// # Errors
-/// Another process listens there, or the path cannot be used.
+/// Fails if another process is listening at `path`, or if the path is unusable.
 pub fn listen_privately(path: &Path) -> io::Result<UnixListener> {
     if UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(
@@ -21,7 +21,7 @@ pub fn listen_privately(path: &Path) -> io::Result<UnixListener> {
     path.parent().map(std::fs::create_dir_all).transpose()?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&socket2::SockAddr::unix(path)?)?;
-    // Before it listens, so that no other user gets in.
+    // Restrict the permissions before listening, so that other users never have a chance to connect.
     platform::set_mode(path, 0o600)?;
     socket.listen(1_024)?;
     Ok(socket.into())

@@ -1,4 +1,6 @@
-//! Requests to the helper, and its responses: one JSON text each way on a Unix socket. Sockets come as ancillary data.
+//! The capture helper's request protocol.
+//!
+//! Each Unix socket connection carries one JSON request and one JSON response. Sockets are passed as ancillary data.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -6,17 +8,17 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Port on a container's loopback addresses to which its TCP connections are redirected.
+/// Loopback port in a container to which its outbound TCP connections are redirected.
 pub const CALLS_PORT: u16 = 15_001;
-/// Port in a pod to which the connections of its callers are redirected.
+/// Port in a pod to which inbound connections are redirected.
 pub const CALLERS_PORT: u16 = weft_pod_records::CALLERS_PORT;
-/// Port on a container's loopback address to which its DNS queries are redirected.
+/// Loopback port in a container to which its DNS queries are redirected.
 pub const DNS_PORT: u16 = 15_053;
-/// Mark of the sockets that the helper opens. The rules do not redirect them.
+/// Firewall mark on sockets opened by the helper, which exempts them from redirection.
 pub(crate) const PROXY_MARK: u32 = 0x7765_6674;
-/// Mark of the packets with which the proxy lets a held call go on, or refuses it.
+/// Firewall mark on the packets that the proxy sends to release or refuse a held connection.
 pub(crate) const RELEASED_MARK: u32 = PROXY_MARK + 1;
-/// Mark of the sockets for which the rules swap source and destination address.
+/// Firewall mark on sockets for which the rules swap the source and destination addresses.
 pub(crate) const SWAPPED_MARK: u32 = PROXY_MARK + 2;
 /// Maximum number of sockets in a response.
 pub(crate) const SOCKETS_MAX: usize = 8;
@@ -36,7 +38,7 @@ pub(crate) enum HelperRequest {
         namespace: PathBuf,
     },
     Admit(HostGate),
-    /// Writes the rules of [`Self::Capture`] although no proxy listens.
+    /// Like [`Self::Capture`], but installs the rules even if no proxy is listening.
     CaptureWithoutProxy {
         namespace: PathBuf,
         rules: CaptureRules,
@@ -44,12 +46,12 @@ pub(crate) enum HelperRequest {
     Release {
         namespace: PathBuf,
     },
-    /// With only the IPv4 addresses, for earlier agents.
+    /// Lists the namespaces with only their IPv4 addresses, for compatibility with older agents.
     Namespaces,
     DualStackNamespaces,
-    /// The addresses and ports of all probes on this node.
+    /// Sets the addresses and ports of all kubelet probe targets on this node.
     Probes(Vec<SocketAddr>),
-    /// Replaces the addresses from which a captured container accepts datagrams.
+    /// Sets the source addresses from which a captured container accepts datagrams.
     Senders {
         namespace: PathBuf,
         addresses: Vec<IpAddr>,
@@ -59,13 +61,13 @@ pub(crate) enum HelperRequest {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HelperResponse {
     Done,
-    /// No proxy listens in the namespace, and nothing was changed.
+    /// No proxy is listening in the namespace, so nothing was changed.
     NoProxy,
     Namespaces(NamespaceAddresses),
     Failed(String),
 }
 
-/// Network namespaces with their own addresses.
+/// Network namespace paths, each with the namespace's local addresses.
 pub type NamespaceAddresses = Vec<(PathBuf, Vec<IpAddr>)>;
 
 /// Protocol and IP version of a socket.
@@ -74,15 +76,16 @@ pub enum SocketKind {
     Tcp4,
     Tcp6,
     Udp4,
-    /// Connects to the container itself, from the address that it is connected to.
+    /// A TCP socket for which the rules swap source and destination. Connecting to an address reaches the container
+    /// itself, and appears to come from that address.
     SwappedTcp4,
     SwappedTcp6,
-    /// Sends the packets that release or refuse held calls.
+    /// A raw socket for sending the packets that release or refuse held connections.
     Raw4,
     Raw6,
-    /// Looks up listeners.
+    /// A sock_diag socket for looking up listeners.
     Diagnostics,
-    /// Receives the first packets of held calls.
+    /// An NFLOG socket that receives the SYN packets of held connections.
     PacketLog,
 }
 
@@ -97,26 +100,27 @@ impl SocketKind {
     }
 }
 
-/// Exceptions from the capture of a container.
+/// Settings that control which of a container's traffic is captured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaptureRules {
-    /// Its DNS server, whose queries the proxy gets first.
+    /// The container's DNS server. Queries to it are redirected to the proxy first.
     pub resolver: Option<Ipv4Addr>,
-    /// Its ports that accept callers without a certificate.
+    /// Ports of the container that accept inbound connections without a client certificate.
     pub public_ports: Vec<u16>,
-    /// Calls to these ports and networks do not go through the proxy.
+    /// Outbound connections to these ports and networks bypass the proxy.
     pub excluded_ports: Vec<u16>,
     pub excluded_networks: Vec<IpNet>,
     #[serde(default)]
     pub pod: Option<PodRules>,
-    /// Calls to these addresses go through the proxy in spite of the exclusions: they would be refused otherwise.
+    /// Outbound connections to these addresses use the proxy even if an exclusion matches, because a direct connection
+    /// would be refused.
     #[serde(default)]
     pub mesh_addresses: Vec<IpAddr>,
     #[serde(default)]
     pub host_ports: HostPorts,
 }
 
-/// Ports of a container that are open to its host alone.
+/// Ports of a container that are open only to its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPorts {
     /// The host's addresses in the container's networks.
@@ -125,43 +129,46 @@ pub struct HostPorts {
     pub udp: Vec<u16>,
 }
 
-/// A pod accepts its callers at its own ports (ADR 56).
+/// Additional capture settings for a pod, which accepts inbound connections on its application ports (ADR 56).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodRules {
-    /// Its ports that the node's kubelet reaches without the proxy.
+    /// Ports that the node's kubelet can probe directly, bypassing the proxy.
     pub probe_ports: Vec<u16>,
-    /// The calls of these users do not go through the proxy.
+    /// User ids for which outbound connections bypass the proxy.
     pub excluded_users: Vec<u32>,
-    /// Whether a port without a listener refuses callers before the proxy accepts them. Callers outside the mesh cannot ask the proxy.
+    /// If true, connections to a port with no listener are refused instead of being accepted by the proxy. Clients
+    /// outside the mesh have no other way to learn that the port is closed.
     #[serde(default)]
     pub refuses_closed_ports: bool,
 }
 
-/// The containers of a host that may have connections. All others wait, because they may still have to be captured.
+/// The host's gate, which lists the containers that are allowed to make and accept connections. Connections of all
+/// other containers are delayed, because those containers may still need to be captured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostGate {
     pub networks: Vec<HeldNetwork>,
-    /// Namespaces of the containers that are captured, or that do not ask for it.
+    /// Namespaces of the containers that are already captured or have not requested capture.
     pub admitted: Vec<PathBuf>,
 }
 
-/// A network on a bridge of the host.
+/// A bridge network on the host that is covered by the gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldNetwork {
     pub subnet: IpNet,
     pub hold: NetworkHold,
-    /// Name of the bridge's interface; empty: not known.
+    /// Name of the bridge interface. Empty if unknown.
     #[serde(default)]
     pub bridge: String,
 }
 
-/// Which connections of a container wait until it is admitted.
+/// Selects which of a container's connections are delayed until the container is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkHold {
-    /// Those to it, and only while the gate is renewed: the network has no container of the mesh yet.
+    /// Delays inbound connections, but only while the agent keeps renewing the gate. Used for networks that have no
+    /// mesh containers yet.
     CallersWhileRenewed,
-    /// Those to it, and its own to this network and to virtual addresses. For a network that image builds use too, which are never
-    /// admitted.
+    /// Delays inbound connections, and outbound connections to this network or to virtual addresses. Used for networks
+    /// shared with image builds, because build containers are never admitted.
     MeshCalls,
     All,
 }

@@ -1,6 +1,6 @@
-//! The packet filter rules, as input for `nft`. Each text replaces a whole table atomically.
+//! Generates packet filter rules as `nft` scripts. Each script atomically replaces a whole table.
 //!
-//! Source: nft(8).
+//! See nft(8).
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -18,27 +18,29 @@ const SENDERS_TABLE: &str = "inet weft_senders";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
 pub(crate) const PROBES_TABLE: &str = "ip weft_probes";
 const PROBES_TABLE_IPV6: &str = "ip6 weft_probes";
-/// Source address of probes: the IPv4 dummy address (RFC 7600). The node's own would not do, because callers at a node port have it too.
+/// Source address assigned to kubelet probes, which is the IPv4 dummy address (RFC 7600). The node's address cannot
+/// identify probes, because NodePort traffic has the same source.
 const PROBE_SOURCE: &str = "192.0.0.8";
-/// A unique local address (RFC 4193).
+/// Source address assigned to IPv6 kubelet probes, which is a unique local address (RFC 4193).
 const PROBE_SOURCE_IPV6: &str = "fd77:6566:7400::8";
-/// How long the gate holds networks after the last renewal.
+/// How long the gate remains in effect after its last renewal.
 const LEASE: &str = "30s";
-/// How long calls are held after the proxy's last heartbeat. A proxy of an earlier version sends none, and would release no call.
+/// How long the rules keep holding new connections after the proxy's last heartbeat. Older proxies send no heartbeats
+/// and would never release a held connection.
 const HEARTBEAT_TIMEOUT: &str = "10s";
-/// The first packet of a connection. Open connections are left alone.
+/// Matches the initial SYN of a TCP connection, so that established connections are unaffected.
 const OPENS: &str = "tcp flags & (syn | ack) == syn";
 
-/// Whether the first packet of a call waits for the proxy's decision.
+/// Controls when the rules start holding the SYN of each outbound connection until the proxy releases or refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallHold {
     Now,
     AfterHeartbeat,
-    /// For a kernel that cannot log packets.
+    /// Never holds connections. Used on kernels that cannot log packets.
     Never,
 }
 
-/// Leads the calls of a container to the proxy, and closes its ports.
+/// Builds the rules that redirect a container's outbound connections to the proxy and block direct access to its ports.
 pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
     let redirect = format!("redirect to :{CALLS_PORT}");
     let mut calls = vec![
@@ -56,7 +58,8 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
         format!("meta mark {SWAPPED_MARK} meta nfproto ipv4 snat ip to ct original ip daddr"),
         format!("meta mark {SWAPPED_MARK} meta nfproto ipv6 snat ip6 to ct original ip6 daddr"),
     ];
-    // Otherwise a query of the container from a port that the proxy has used lately would follow that one to the resolver.
+    // Track the proxy's DNS queries in a separate conntrack zone. Otherwise, a container query that reuses a recent
+    // source port of the proxy would match that entry and skip the redirect.
     let own_queries = [format!(
         "meta mark {PROXY_MARK} udp dport 53 ct original zone set 1"
     )];
@@ -67,10 +70,10 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
             "filter hook output priority -300",
             &own_queries,
         ),
-        // Before the rules of Docker's resolver.
+        // This priority runs the chain before the NAT rules of Docker's embedded DNS resolver.
         chain("calls", "nat hook output priority -110", &calls),
         chain("swapped", "nat hook postrouting priority 90", &swapped),
-        // A call that was tracked before the capture is not redirected.
+        // Connections tracked before the capture bypass the NAT redirect, so drop their SYNs.
         chain(
             "missed",
             "filter hook output priority 0",
@@ -84,7 +87,7 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
     table(CONTAINER_TABLE, &chains.concat())
 }
 
-/// Passes the first packet of each call to the proxy, before the kernel tracks the connection.
+/// Builds the chain that passes the SYN of each outbound connection to the proxy, before connection tracking sees it.
 fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
     let elements = match hold {
         CallHold::Now => format!("    elements = {{ tcp timeout {HEARTBEAT_TIMEOUT} }}\n"),
@@ -98,7 +101,8 @@ fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
         ),
         "tcp flags & (syn | ack) != syn return".to_owned(),
         format!("meta mark {{ {RELEASED_MARK}, {SWAPPED_MARK} }} return"),
-        // The packet does not name the interface that such an address needs.
+        // Do not hold connections to link-local addresses. Resending them requires an interface, which the packet does
+        // not specify.
         "ip6 daddr fe80::/10 return".to_owned(),
     ];
     held.extend(captured_calls(
@@ -110,12 +114,12 @@ fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
     ) + &chain("held_calls", "filter hook output priority -300", &held)
 }
 
-/// Rules that apply `action` to the first packet of each call that belongs to the proxy.
+/// Builds rules that apply `action` to the SYN of each outbound connection that should go through the proxy.
 fn captured_calls(rules: &CaptureRules, action: &str) -> Vec<String> {
     let mut lines = vec![
         format!("meta mark {PROXY_MARK} return"),
         "meta l4proto tcp fib daddr type local return".to_owned(),
-        // A virtual address leads nowhere else, so no exclusion applies to it.
+        // Exclusions do not apply to virtual addresses, which are reachable only through the proxy.
         format!("ip daddr 240.0.0.0/4 {OPENS} {action}"),
     ];
     let in_mesh = rules
@@ -141,7 +145,8 @@ fn captured_calls(rules: &CaptureRules, action: &str) -> Vec<String> {
     lines
 }
 
-/// Lets a container open no connection and accept none. Its calls wait, and go on if it is captured in time.
+/// Builds the rules that block all new connections to and from a container. Outbound SYNs are dropped, so those
+/// connections can still succeed if the container is captured before they time out.
 pub(crate) fn closed() -> String {
     let calls = ["oif lo return".to_owned(), format!("{OPENS} drop")];
     table(
@@ -154,12 +159,12 @@ pub(crate) fn closed() -> String {
     )
 }
 
-/// Refuses all callers but those that the `open` rules let pass.
+/// Builds the input chain that rejects all inbound traffic not allowed by the `open` rules.
 fn callers(open: Vec<String>) -> String {
     let mut rules = vec!["iif lo return".to_owned()];
     rules.extend(open);
     rules.push(format!("{OPENS} reject with tcp reset"));
-    // Not only new flows: a sender that is denied later must not go on.
+    // Match established flows as well as new flows, so that a sender is blocked as soon as it is denied.
     rules.push(
         "meta l4proto != { tcp, icmp, igmp, ipv6-icmp } ct direction original drop".to_owned(),
     );
@@ -186,7 +191,8 @@ fn open_ports(rules: &CaptureRules) -> Vec<String> {
     open
 }
 
-/// Marks the datagrams that a captured container accepts. The table is separate because it changes with the container's neighbours.
+/// Builds the rules that mark the datagrams that a captured container should accept. They use a separate table because
+/// they change whenever the allowed senders change.
 pub(crate) fn senders(addresses: &[IpAddr]) -> String {
     let mut rules = vec!["meta l4proto tcp return".to_owned()];
     let sources = addresses
@@ -199,7 +205,7 @@ pub(crate) fn senders(addresses: &[IpAddr]) -> String {
     )
 }
 
-/// Leads the connections of a pod's callers to the proxy.
+/// Builds the chains that redirect a pod's inbound connections to the proxy.
 fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
     let public = public_ports
         .iter()
@@ -215,7 +221,8 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
         .chain(public)
         .chain(probes)
         .collect();
-    // It matches any socket. Without one, the next chain refuses the call.
+    // This expression matches if the port has any socket. If it has no socket, the connection is not redirected and the
+    // next chain rejects it.
     let listens = if pod.refuses_closed_ports {
         " socket transparent { 0, 1 }"
     } else {
@@ -226,7 +233,7 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
         vec![format!("{OPENS}{listens} redirect to :{CALLERS_PORT}")],
     ]
     .concat();
-    // A connection that was tracked before the capture is not redirected.
+    // Reject connections that were not redirected, such as those tracked before the capture.
     let missed = [
         exceptions,
         vec![format!(
@@ -238,12 +245,13 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
         + &chain("missed_callers", "filter hook input priority 0", &missed)
 }
 
-/// Takes a container out of the mesh.
+/// Builds the commands that delete a container's capture rules.
 pub(crate) fn released() -> String {
     without_table(CONTAINER_TABLE) + &without_table(SENDERS_TABLE)
 }
 
-/// Marks the connections of the node's own root to these ports by their source address. The proxy runs with another group.
+/// Builds the rules that identify kubelet probes by rewriting the source address of connections from root on the node
+/// to `targets`. The proxy runs under a different group, so its connections do not match.
 pub(crate) fn probes(targets: &[SocketAddr]) -> String {
     let (ipv4, ipv6): (Vec<_>, Vec<_>) = targets.iter().partition(|to| to.is_ipv4());
     probes_table(PROBES_TABLE, "ip", PROBE_SOURCE, &ipv4)
@@ -262,22 +270,24 @@ fn probes_table(name: &str, family: &str, source: &str, targets: &[SocketAddr]) 
         "meta skuid 0 meta skgid 0 {family} daddr . tcp dport {{ {} }} snat to {source}",
         targets.join(", ")
     );
-    // Before the rules of kube-proxy.
+    // This priority runs the chain before kube-proxy's rules.
     table(
         name,
         &chain("probes", "nat hook postrouting priority 90", &[rule]),
     )
 }
 
-/// Holds the connections of all ports of bridges but the `admitted` ones, by interface index. An address would not do: a new container
-/// can get that of one that has just ended. `logs`: the helper gets the packets of held containers, to send them again.
+/// Builds the gate, which blocks new connections on all bridge ports except the `admitted` interface indexes.
+///
+/// Containers are matched by interface because a new container can reuse the address of one that just exited. If `logs`
+/// is true, blocked packets are also logged to the helper so that it can resend them later.
 pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> String {
     let held = if logs {
         format!("log group {LOG_GROUP} drop")
     } else {
         "drop".to_owned()
     };
-    // The table outlives weft, and must do no harm then.
+    // Disable the gate when the helper's lease expires, because the table remains installed after weft has stopped.
     let without_helper = "meta l4proto != @helper_lease return";
     let mut to = vec![
         "oifname != \"veth*\" return".to_owned(),
@@ -298,7 +308,8 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> St
             ""
         };
         to.push(format!("{lease}{destination} {OPENS} drop"));
-        // Higher ports receive the responses to its own datagrams, such as DNS queries.
+        // Leave ephemeral ports open, so that the container receives responses to its own datagrams, such as DNS
+        // queries.
         to.push(format!("{lease}{destination} udp dport < 32768 drop"));
         match hold {
             NetworkHold::CallersWhileRenewed => {}
@@ -311,7 +322,8 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> St
             }
             NetworkHold::All => {
                 from.push(format!("{source} {OPENS} {held}"));
-                // Its neighbours do not know yet whether to accept its datagrams.
+                // Also hold outbound UDP, because the receiving containers do not yet know whether to accept this
+                // sender.
                 from.push(format!(
                     "{source} meta pkttype other meta l4proto udp {held}"
                 ));
@@ -341,7 +353,8 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> St
     table(GATE_TABLE, &body)
 }
 
-/// Keeps the networks of the mesh held while the agent is down.
+/// Builds the commands that renew the helper's lease, which keeps the gate active for mesh networks while the agent is
+/// down.
 pub(crate) fn renewed_gate() -> String {
     format!(
         "flush set {GATE_TABLE} helper_lease\nadd element {GATE_TABLE} helper_lease {}\n",
@@ -349,8 +362,10 @@ pub(crate) fn renewed_gate() -> String {
     )
 }
 
-/// nft 1.0 crashes when it reads a set that nft 1.1.3 or later has written (kubernetes/kubernetes#136786). A final `list` makes it read only
-/// the host's table that these commands are for. That table then stays, empty, if they delete it.
+/// Works around a crash in nft 1.0 when it reads a set written by nft 1.1.3 or later (kubernetes/kubernetes#136786).
+///
+/// Appending a `list` command makes nft read only the table that `commands` modify. As a side effect, if `commands`
+/// delete that table, an empty table is left behind.
 pub(crate) fn with_own_table_only(commands: &str) -> String {
     let own = if commands.contains(GATE_TABLE) {
         GATE_TABLE
@@ -384,7 +399,8 @@ fn table(name: &str, body: &str) -> String {
     format!("{}table {name} {{\n{body}}}\n", without_table(name))
 }
 
-/// Only a table that exists can be deleted.
+/// Builds the commands that delete a table. The table is declared first, because deleting a nonexistent table is an
+/// error.
 pub(crate) fn without_table(name: &str) -> String {
     format!("table {name}\ndelete table {name}\n")
 }
@@ -394,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exceptions_come_before_the_rules_that_they_are_exceptions_from() {
+    fn exceptions_precede_general_rules() {
         let rules = captured(
             &CaptureRules {
                 public_ports: vec![80],
@@ -415,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_for_the_host_is_open_to_its_address_and_protocol_alone() {
+    fn host_port_is_open_only_to_host_address_and_given_protocol() {
         let host_ports = crate::HostPorts {
             host: vec![[172, 18, 0, 1].into()],
             tcp: vec![5432],
@@ -437,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_passes_only_at_its_ports() {
+    fn probe_bypasses_proxy_only_on_probe_ports() {
         let rules = captured(
             &CaptureRules {
                 pod: Some(PodRules {
@@ -458,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_of_each_ip_version_have_a_source_of_that_version() {
+    fn probe_source_address_matches_ip_version() {
         let rules = probes(&[
             "[fd00::7]:80".parse().unwrap(),
             "10.244.1.7:80".parse().unwrap(),
@@ -469,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_network_without_the_mesh_opens_when_the_gate_is_not_renewed() {
+    fn agent_lease_applies_only_to_networks_without_mesh_containers() {
         let network = |subnet: &str, hold| HeldNetwork {
             subnet: subnet.parse().unwrap(),
             hold,

@@ -1,6 +1,6 @@
-//! Finds out how much of what was written to a TCP connection its reader has not read yet.
+//! Measures how many bytes written to a TCP connection have not yet been read by the receiver.
 //!
-//! Source: sock_diag(7).
+//! See sock_diag(7).
 
 use std::net::SocketAddr;
 
@@ -15,8 +15,10 @@ const RECEIVE_QUEUE_OFFSET: usize = 56;
 const SEND_QUEUE_OFFSET: usize = 60;
 const TCP_LISTEN: u8 = 10;
 
-/// The number of bytes in the send queue of the socket at `local`, plus those in the receive queue of its `peer` if the peer
-/// is in this network namespace. `None`: the socket is in another network namespace, or this process may not use netlink.
+/// Returns the number of bytes in the send queue of the socket at `local`. If `peer` is in the same network namespace,
+/// the bytes in its receive queue are added.
+///
+/// Returns `None` if the local socket is in another network namespace or this process cannot use netlink.
 #[must_use]
 pub fn unread_bytes(local: SocketAddr, peer: SocketAddr) -> Option<u64> {
     let netlink = netlink::open(NETLINK_SOCK_DIAG).ok()?;
@@ -32,7 +34,7 @@ fn queue_bytes(
     offset: usize,
 ) -> Option<u64> {
     let message = describe_socket(netlink, local, Some(peer)).ok()??;
-    // If the connection does not exist, the kernel describes the listener at its port.
+    // If the connection does not exist, the kernel returns the listening socket on that port instead.
     if *message.get(STATE_OFFSET)? == TCP_LISTEN {
         return None;
     }
@@ -47,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn written_bytes_count_until_the_peer_reads_them() {
+    fn unread_bytes_counts_data_not_yet_read_by_peer() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = listener.local_addr().unwrap();
         let mut writer = TcpStream::connect(peer).unwrap();
@@ -55,7 +57,7 @@ mod tests {
         let (mut reader, _) = listener.accept().unwrap();
         writer.write_all(&[0; 1_000]).unwrap();
         reader.read_exact(&mut [0; 300]).unwrap();
-        // The reply acknowledges the bytes, which empties the send queue.
+        // The reply carries an ACK for the written bytes, which empties the send queue.
         reader.write_all(b"x").unwrap();
         writer.read_exact(&mut [0]).unwrap();
 

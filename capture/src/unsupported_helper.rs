@@ -1,4 +1,4 @@
-//! Replaces the helper on systems without network namespaces.
+//! Stub implementation of the capture helper for systems without network namespaces.
 
 use std::io;
 

@@ -1,7 +1,9 @@
-//! Lets the calls that have waited at the gate be redirected.
+//! Deletes the conntrack entries of connections delayed by the gate, so that they can be redirected to the proxy.
 //!
-//! The kernel decides that at a connection's first packet, and remembers it. Once that entry is deleted, the next attempt is a first packet.
-//! Source: proc_net(5); the kernel's `nfnetlink_conntrack.h`.
+//! The kernel makes the NAT decision on a connection's first packet and caches it in the conntrack entry. Once that
+//! entry is deleted, the next retransmitted SYN is evaluated against the new rules.
+//!
+//! See proc_net(5) and `nfnetlink_conntrack.h` in the kernel sources.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,16 +11,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::netlink::{self, AF_INET, AF_INET6, NETLINK_NETFILTER, attribute};
 
-/// `NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE`.
+/// Netlink message type for deleting a conntrack entry: `NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE`.
 const DELETE: u16 = 0x102;
 const NLA_F_NESTED: u16 = 0x8000;
 const SYN_SENT: &str = "02";
 
-/// Deletes the entries of all connections in this thread's namespace that have no answer yet.
+/// Deletes the conntrack entries of all `SYN_SENT` connections in the current thread's network namespace.
 pub(crate) fn forget() -> io::Result<()> {
     let mut calls = unanswered();
     if !calls.is_empty() {
-        // A call that was redirected just now has its answer by then, and needs its entry.
+        // Wait briefly and check again. A connection that was just redirected completes its handshake in this time, and
+        // must keep its entry.
         std::thread::sleep(std::time::Duration::from_millis(10));
         calls = &calls & &unanswered();
     }
@@ -28,9 +31,9 @@ pub(crate) fn forget() -> io::Result<()> {
     Ok(())
 }
 
-/// Source and destination of the connections in this thread's namespace that wait for an answer to their SYN.
+/// Returns the source and destination of each `SYN_SENT` connection in the current thread's network namespace.
 pub(crate) fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
-    // A kernel without IPv6 lacks the second file.
+    // The `tcp6` file does not exist on kernels without IPv6.
     let tables = ["tcp", "tcp6"].map(|name| {
         std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
     });
@@ -49,7 +52,7 @@ fn waiting_call(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     (state == SYN_SENT).then(|| address(from).zip(address(to)))?
 }
 
-/// The address is written as 32-bit numbers in the machine's byte order.
+/// Parses an `address:port` column. The kernel prints the address as hexadecimal 32-bit words in native byte order.
 fn address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::new();
@@ -75,7 +78,8 @@ fn deletion(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    // The address family, and `CTA_IP_V4_SRC` or `CTA_IP_V6_SRC`; the destination has the next number.
+    // Select the address family and the source attribute, `CTA_IP_V4_SRC` or `CTA_IP_V6_SRC`. The destination attribute
+    // has the next higher number.
     let (family, source) = if to.is_ipv4() {
         (AF_INET, 1)
     } else {
@@ -86,14 +90,14 @@ fn deletion(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         attribute(source + 1, &octets(to)),
     ]
     .concat();
-    // `CTA_PROTO_NUM` with TCP, `CTA_PROTO_SRC_PORT` and `CTA_PROTO_DST_PORT`.
+    // The attributes are `CTA_PROTO_NUM` (set to TCP), `CTA_PROTO_SRC_PORT` and `CTA_PROTO_DST_PORT`.
     let ports = [
         attribute(1, &[6]),
         attribute(2, &from.port().to_be_bytes()),
         attribute(3, &to.port().to_be_bytes()),
     ]
     .concat();
-    // `CTA_TUPLE_ORIG` of `CTA_TUPLE_IP` and `CTA_TUPLE_PROTO`.
+    // Nest `CTA_TUPLE_IP` and `CTA_TUPLE_PROTO` inside `CTA_TUPLE_ORIG`.
     let tuple = attribute(
         NLA_F_NESTED | 1,
         &[
@@ -111,7 +115,7 @@ mod tests {
 
     #[test]
     #[cfg(target_endian = "little")]
-    fn a_call_by_ipv4_is_tracked_as_that_whatever_its_socket() {
+    fn ipv4_mapped_addresses_are_parsed_as_ipv4() {
         let call = Some((
             "172.30.0.3:40000".parse().unwrap(),
             "172.30.0.2:6379".parse().unwrap(),

@@ -1,6 +1,6 @@
-//! What the helper does in the kernel, in the host's network namespace and in those of containers.
+//! The capture helper's privileged kernel operations, in both the host's and containers' network namespaces.
 //!
-//! Owns: which namespaces may be entered.
+//! Also restricts which namespaces the helper may enter.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -22,33 +22,37 @@ use crate::protocol::{
 use crate::rules::{self, CallHold};
 use crate::{links, netlink, waiting_calls};
 
-/// Daemons often lack these directories in their `PATH`.
+/// `PATH` used to find `nft`. Set explicitly because a daemon's `PATH` often lacks these directories.
 const PROGRAM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-// From linux/netfilter/nf_tables.h and netlink(7). The high byte of a message type is the subsystem.
+// Constants from linux/netfilter/nf_tables.h and netlink(7). The high byte of a message type identifies the netfilter
+// subsystem.
 const NFT_MSG_NEWRULE: u16 = 0x0a06;
 const NFT_MSG_GETRULE: u16 = 0x0a07;
 const NFTA_RULE_TABLE: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
 
-/// The operations that need capabilities. Tests have their own.
+/// Operations that require kernel capabilities. Tests substitute a fake implementation.
 pub(super) trait HelperKernel {
-    /// Runs `nft` in a container's namespace, or in the host's.
+    /// Runs `nft` in the given network namespace, or in the host's namespace if `None`.
     fn nft(&self, namespace: Option<&Path>, commands: &str) -> io::Result<()>;
-    /// Whether the host's table for probes has a rule. It starts no program, because it runs every second.
+    /// Returns `true` if the host's probe table contains any rules. This is called every second, so it does not spawn
+    /// `nft`.
     fn has_probe_rules(&self) -> io::Result<bool>;
     fn sockets(&self, namespace: &Path, kind: SocketKind, count: usize)
     -> io::Result<Vec<OwnedFd>>;
-    /// From when the proxy in a container decides about calls; `None`: no proxy listens.
+    /// Checks for a proxy in the container, and returns when the rules should start holding new connections for it.
+    /// Returns `None` if no proxy is listening.
     fn proxy_in(&self, namespace: &Path) -> io::Result<Option<CallHold>>;
-    /// Applies new rules to the calls that began before them. `held`: their packets at the gate.
+    /// Applies newly installed rules to connection attempts that started earlier. `held` contains their SYN packets,
+    /// buffered by the gate.
     fn redirect_waiting_calls(&self, namespace: &Path, held: &[HeldPacket]) -> io::Result<()>;
-    /// Sends packets that the gate has held, past the proxy. Any of them may be lost.
+    /// Resends packets buffered by the gate, bypassing the proxy. Delivery is best effort.
     fn send_again(&self, namespace: &Path, packets: &[HeldPacket]);
     fn next_held_packet(&self) -> Option<LoggedPacket>;
-    /// Removes all that the helper has added to a namespace.
+    /// Removes all rules and routes that the helper added to a namespace.
     fn release(&self, namespace: &Path) -> io::Result<()>;
     fn veth_peer_indexes(&self, namespace: &Path) -> io::Result<Vec<u32>>;
-    /// The names of the host's interfaces.
+    /// Returns the names of the host's network interfaces.
     fn interfaces(&self) -> io::Result<BTreeSet<String>>;
     fn namespaces(&self) -> io::Result<NamespaceAddresses>;
 }
@@ -57,7 +61,8 @@ pub(super) struct LinuxKernel {
     namespace_dirs: Vec<PathBuf>,
     /// Device and inode of the host's network namespace.
     own_namespace: (u64, u64),
-    /// `None`: a call that the gate has held waits for its next SYN.
+    /// Socket that receives the packets dropped by the gate. If `None`, a blocked connection proceeds only when its SYN
+    /// is retransmitted.
     gate_log: Option<Socket>,
 }
 
@@ -76,7 +81,7 @@ impl HelperKernel for LinuxKernel {
 
     fn has_probe_rules(&self) -> io::Result<bool> {
         let name = rules::PROBES_TABLE.rsplit(' ').next().unwrap_or_default();
-        // A header of zeros selects all address families.
+        // An all-zero header selects all address families.
         let mut body = vec![0; 4];
         body.extend(netlink::attribute(
             NFTA_RULE_TABLE,
@@ -119,10 +124,10 @@ impl HelperKernel for LinuxKernel {
 
     fn redirect_waiting_calls(&self, namespace: &Path, held: &[HeldPacket]) -> io::Result<()> {
         self.inside(namespace, || {
-            // It exists already after an earlier capture.
+            // Ignore errors, because the route already exists if the container was captured before.
             let _ = links::set_virtual_route(true);
             waiting_calls::forget()?;
-            // The caller repeats its SYN in any case.
+            // Ignore errors, because the client retransmits its SYN anyway.
             let _ = send_packets(held, 0);
             Ok(())
         })
@@ -138,7 +143,7 @@ impl HelperKernel for LinuxKernel {
 
     fn release(&self, namespace: &Path) -> io::Result<()> {
         self.inside(namespace, || {
-            // A namespace that was never captured does not have it.
+            // Ignore errors, because the route does not exist in a namespace that was never captured.
             let _ = links::set_virtual_route(false);
             nft(&rules::released())
         })
@@ -156,7 +161,8 @@ impl HelperKernel for LinuxKernel {
             .collect())
     }
 
-    /// Leaves out what cannot be entered: namespaces come and go meanwhile.
+    /// Lists the namespaces and their addresses. Namespaces that cannot be entered are skipped, because they may be
+    /// created or deleted concurrently.
     fn namespaces(&self) -> io::Result<NamespaceAddresses> {
         let mut found = Vec::new();
         for dir in self.namespace_dirs.iter().filter(|dir| dir.exists()) {
@@ -164,7 +170,7 @@ impl HelperKernel for LinuxKernel {
                 let path = entry?.path();
                 let addresses = self.inside(&path, || {
                     let routes = std::fs::read_to_string("/proc/thread-self/net/fib_trie")?;
-                    // A kernel without IPv6 has no such file.
+                    // This file does not exist on kernels without IPv6.
                     let of_ipv6 = std::fs::read_to_string("/proc/thread-self/net/if_inet6")
                         .unwrap_or_default();
                     Ok(own_addresses(&routes)
@@ -239,7 +245,8 @@ impl LinuxKernel {
     }
 }
 
-/// In `fib_trie`, the line after an address of this host is `/32 host LOCAL`.
+/// Extracts the local non-loopback IPv4 addresses from `fib_trie`, where each local address is followed by a `/32 host
+/// LOCAL` line.
 fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
     let pairs = routes.lines().zip(routes.lines().skip(1));
     let own = pairs
@@ -251,7 +258,7 @@ fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
         .collect()
 }
 
-/// Each line of `if_inet6` begins with an address in hexadecimal.
+/// Extracts the routable IPv6 addresses from `if_inet6`, where each line starts with an address in hexadecimal.
 fn ipv6_addresses(table: &str) -> impl Iterator<Item = IpAddr> {
     let numbers = table
         .lines()
@@ -280,7 +287,7 @@ fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
     Ok(socket.into())
 }
 
-/// Sends the datagrams, and one SYN with `tcp_mark` for each call that still waits.
+/// Resends the UDP datagrams, plus one SYN marked with `tcp_mark` for each TCP connection that is still pending.
 fn send_packets(packets: &[HeldPacket], tcp_mark: u32) -> io::Result<()> {
     let mut waiting = waiting_calls::unanswered();
     for packet in packets
@@ -289,13 +296,14 @@ fn send_packets(packets: &[HeldPacket], tcp_mark: u32) -> io::Result<()> {
     {
         let socket = raw_socket(Domain::for_address(packet.to))?;
         socket.set_mark(if packet.is_tcp() { tcp_mark } else { 0 })?;
-        // It is an error when a rule holds the packet for the proxy.
+        // Ignore errors, because the send fails when a rule intercepts the packet for the proxy.
         let _ = packet.send(&socket, packet.to.ip());
     }
     Ok(())
 }
 
-/// Whether the proxy has its ports in this thread's namespace. A connection to find that out would be a refused call.
+/// Returns `true` if the proxy's ports are bound in this thread's network namespace. Reads the socket tables, because
+/// the proxy would treat a test connection as a real one and refuse it.
 fn has_proxy() -> io::Result<bool> {
     let has_port = |table: &str, port: u16| {
         let sockets = std::fs::read_to_string(format!("/proc/thread-self/net/{table}"))?;
@@ -304,7 +312,7 @@ fn has_proxy() -> io::Result<bool> {
     Ok(has_port("udp", DNS_PORT)? && has_port("tcp", crate::CALLS_PORT)?)
 }
 
-/// Runs `nft` in this thread's namespace. `Interrupted`: it has crashed.
+/// Runs `nft` in this thread's network namespace. Returns an `Interrupted` error if `nft` crashes.
 fn nft(commands: &str) -> io::Result<()> {
     let mut command = Command::new("nft");
     command
@@ -343,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_addresses_of_a_namespace_are_read_from_its_routes() {
+    fn local_ipv4_addresses_are_parsed_from_fib_trie() {
         let table = "  +-- 10.244.1.0/24 2 0 2\n     |-- 10.244.1.0\n        /24 link UNICAST\n     |-- 10.244.1.7\n        /32 host LOCAL\n     |-- 127.0.0.1\n        /32 host LOCAL\n";
         assert_eq!(
             own_addresses(&format!("Main:\n{table}Local:\n{table}")),
@@ -352,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_routed_ipv6_addresses_of_a_namespace_are_listed() {
+    fn loopback_and_link_local_ipv6_addresses_are_skipped() {
         let table = "00000000000000000000000000000001 01 80 10 80 lo\nfd000002000000000000000000000007 02 40 00 80 eth0\nfe800000000000000000000000000007 02 40 20 80 eth0\n";
         assert!(
             ipv6_addresses(table)
@@ -362,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_of_the_named_directories_are_opened_and_never_the_hosts_network() {
+    fn open_rejects_host_namespace_and_paths_outside_allowed_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let allowed = dir.path().join("netns");
         let outside = dir.path().join("other");

@@ -4,7 +4,8 @@ use super::*;
 use crate::packet::tests::{datagram, syn};
 use crate::protocol::{NamespaceAddresses, SocketKind};
 
-/// The path of a namespace is the index of its interface. Other paths cannot be entered.
+/// A fake kernel in which a namespace's path is its interface index. Entering a namespace with a non-numeric path
+/// fails.
 #[derive(Default)]
 struct FakeKernel(Mutex<FakeHost>);
 
@@ -135,7 +136,7 @@ fn gate_has(helper: &CaptureHelper<FakeKernel>, text: &str) -> bool {
 }
 
 #[test]
-fn calls_are_redirected_only_to_a_proxy_and_held_only_for_one_that_releases_them() {
+fn capture_rules_depend_on_proxy_presence_and_hold_support() {
     for (proxy, response, is_held) in [
         (None, HelperResponse::NoProxy, None),
         (
@@ -154,7 +155,7 @@ fn calls_are_redirected_only_to_a_proxy_and_held_only_for_one_that_releases_them
 }
 
 #[test]
-fn a_kernel_that_cannot_log_packets_still_protects_containers() {
+fn rules_are_installed_on_kernel_without_packet_logging() {
     let helper = helper(None);
     helper.kernel.0.lock().lacks_log = true;
     assert_eq!(capture(&helper), HelperResponse::Done);
@@ -163,7 +164,7 @@ fn a_kernel_that_cannot_log_packets_still_protects_containers() {
 }
 
 #[test]
-fn a_call_from_before_the_capture_is_never_sent_past_the_proxy() {
+fn syn_buffered_before_capture_does_not_bypass_proxy() {
     let helper = helper(None);
     let call = syn("172.18.0.2:1", "172.18.0.3:80");
     let metric = datagram("172.18.0.2:2", "172.18.0.3:8125");
@@ -184,7 +185,7 @@ fn a_call_from_before_the_capture_is_never_sent_past_the_proxy() {
 }
 
 #[test]
-fn the_gate_skips_a_container_that_has_ended_but_never_all() {
+fn admit_skips_exited_container_but_fails_if_all_are_inaccessible() {
     let helper = helper(None);
     helper.admit(gate(&["7", "ended"])).unwrap();
     assert!(helper.admit(gate(&["hidden", "hidden too"])).is_err());
@@ -192,7 +193,7 @@ fn the_gate_skips_a_container_that_has_ended_but_never_all() {
 }
 
 #[test]
-fn without_an_agent_a_network_is_held_until_it_is_removed() {
+fn gate_is_renewed_without_agent_until_bridge_is_deleted() {
     let helper = helper(None);
     helper.admit(gate(&["7"])).unwrap();
     for _ in 0..3 {
@@ -206,7 +207,7 @@ fn without_an_agent_a_network_is_held_until_it_is_removed() {
 }
 
 #[test]
-fn networks_are_held_again_after_a_reboot_unless_weft_was_removed() {
+fn gate_is_restored_after_reboot_unless_released() {
     let dir = tempfile::tempdir().unwrap();
     helper(Some(dir.path())).admit(gate(&["7"])).unwrap();
     let rebooted = helper(Some(dir.path()));
@@ -221,7 +222,7 @@ fn networks_are_held_again_after_a_reboot_unless_weft_was_removed() {
 }
 
 #[test]
-fn a_restarted_helper_keeps_the_admitted_containers() {
+fn helper_restart_preserves_admitted_containers() {
     let first = helper(None);
     first.admit(gate(&["7"])).unwrap();
     let second = CaptureHelper::new(first.kernel, None);
@@ -230,7 +231,7 @@ fn a_restarted_helper_keeps_the_admitted_containers() {
 }
 
 #[test]
-fn requests_of_earlier_agents_are_served_and_others_get_an_error() {
+fn helper_accepts_legacy_requests_and_rejects_malformed_input() {
     for (request, response) in [
         (
             r#"{"Admit":{"networks":[{"subnet":"10.0.0.0/8","hold":"All"}],"admitted":[]}}"#,
@@ -262,7 +263,7 @@ fn set_probes(helper: &CaptureHelper<FakeKernel>, targets: &[&str]) -> io::Resul
 }
 
 #[test]
-fn probe_rules_are_written_again_only_when_they_are_missing() {
+fn probe_rules_are_reinstalled_only_when_missing() {
     let helper = helper(None);
     for _ in 0..2 {
         assert!(!helper.restore_probe_rules(|| true).unwrap());
@@ -281,7 +282,7 @@ fn probe_rules_are_written_again_only_when_they_are_missing() {
 }
 
 #[test]
-fn the_agent_learns_that_probe_rules_cannot_be_restored() {
+fn probe_request_fails_when_rules_cannot_be_restored() {
     let helper = helper(None);
     set_probes(&helper, &["10.244.1.7:80"]).unwrap();
     helper.kernel.0.lock().has_probe_rules = false;
