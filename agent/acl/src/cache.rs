@@ -15,7 +15,7 @@ use weft_catalog::acl::TokenAuthorizer;
 /// Maximum number of cache entries, including negative entries for unknown tokens.
 const CACHED_TOKENS_MAX: usize = 4_096;
 /// Number of entries evicted per batch. Eviction is batched because it scans the whole cache.
-const EVICTED_TOGETHER: usize = CACHED_TOKENS_MAX / 8;
+const EVICTION_BATCH_SIZE: usize = CACHED_TOKENS_MAX / 8;
 /// Minimum interval between refreshes of a cache entry.
 const REFRESH_INTERVAL_MILLIS: u64 = 5_000;
 
@@ -121,7 +121,7 @@ impl AuthorizerCache {
 
 fn evict_least_recently_used(tokens: &mut HashMap<TokenKey, Arc<CachedToken>>) {
     let mut uses: Vec<u64> = tokens.values().map(|token| token.last_used()).collect();
-    let (_, newest_evicted, _) = uses.select_nth_unstable(EVICTED_TOGETHER - 1);
+    let (_, newest_evicted, _) = uses.select_nth_unstable(EVICTION_BATCH_SIZE - 1);
     let newest_evicted = *newest_evicted;
     tokens.retain(|_, token| token.last_used() > newest_evicted);
 }
@@ -166,8 +166,8 @@ mod tests {
         add(&cache, CACHED_TOKENS_MAX + 1, true);
         let is_cached = |number| cache.tokens.read().contains_key(&key(number));
         assert!(is_cached(1) && is_cached(CACHED_TOKENS_MAX + 1));
-        assert!(!is_cached(2) && !is_cached(EVICTED_TOGETHER + 1));
-        assert!(is_cached(EVICTED_TOGETHER + 2));
+        assert!(!is_cached(2) && !is_cached(EVICTION_BATCH_SIZE + 1));
+        assert!(is_cached(EVICTION_BATCH_SIZE + 2));
     }
 
     #[test]

@@ -19,7 +19,7 @@ const NAMES_PER_CALLER_MAX: usize = 20;
 /// Maximum length of a resource name. Longer names are truncated.
 const NAME_BYTES_MAX: usize = 256;
 /// Wildcard used as the name, resource and access level of aggregated entries.
-const SEVERAL: &str = "*";
+const AGGREGATE_WILDCARD: &str = "*";
 
 /// A report entry that counts similar requests that `default_policy = "deny"` would deny.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,11 +108,16 @@ impl DefaultPolicyReport {
             let several = CallerPermission {
                 accessor_id: String::new(),
                 source: None,
-                resource: SEVERAL,
-                access: SEVERAL,
+                resource: AGGREGATE_WILDCARD,
+                access: AGGREGATE_WILDCARD,
             };
             let description = "requests beyond the limit of this report";
-            entries.push(entry(&several, description, SEVERAL, table.beyond_limit));
+            entries.push(entry(
+                &several,
+                description,
+                AGGREGATE_WILDCARD,
+                table.beyond_limit,
+            ));
         }
         drop(table);
         entries.sort_by(|a, b| {
@@ -162,7 +167,7 @@ impl ReportTable {
             if has_room && requests.names.len() < NAMES_PER_CALLER_MAX {
                 self.names += 1;
             } else {
-                name = Cow::Borrowed(SEVERAL);
+                name = Cow::Borrowed(AGGREGATE_WILDCARD);
             }
         }
         requests.names.entry(name.into_owned()).or_default()

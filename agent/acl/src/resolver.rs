@@ -33,7 +33,7 @@ use super::token_error::TokenError;
 const UNKNOWN_TOKEN_TTL: Duration = Duration::from_secs(1);
 /// How long to wait for a server before using a stale cached token, if `acl.down_policy` allows that. DNS clients time
 /// out after two seconds.
-const EXTEND_AFTER: Duration = Duration::from_secs(1);
+const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of tokens being resolved concurrently. Requests that would exceed this limit are rejected.
 const FETCHES_MAX: usize = 1_024;
@@ -109,8 +109,11 @@ impl TokenResolver {
         key: TokenKey,
     ) -> Result<Arc<dyn Authorizer>, TokenError> {
         let unavailable = || TokenError::Unavailable("no server has responded".to_owned());
-        let fetched =
-            tokio::time::timeout(EXTEND_AFTER, self.fetch(key).ok_or_else(unavailable)?).await;
+        let fetched = tokio::time::timeout(
+            STALE_FALLBACK_TIMEOUT,
+            self.fetch(key).ok_or_else(unavailable)?,
+        )
+        .await;
         let Ok(Ok(Ok(token))) = fetched else {
             return Err(unavailable());
         };
@@ -150,7 +153,7 @@ impl TokenResolver {
             .ok_or_else(|| unavailable("too many tokens are being resolved; retry later"))?;
         let result = match cached.as_deref().filter(|token| self.may_extend(token)) {
             None => fetch.await,
-            Some(token) => match tokio::time::timeout(EXTEND_AFTER, fetch).await {
+            Some(token) => match tokio::time::timeout(STALE_FALLBACK_TIMEOUT, fetch).await {
                 Ok(result) => result,
                 Err(_) => {
                     // Record the timeout as a failure. The fetch continues in the background and clears the failure if
