@@ -110,7 +110,7 @@ impl RotatingAuditFile {
         let position = if self.current.length > 0 {
             self.position_after(&end, now)?
         } else {
-            self.position_of_finished_files()?
+            self.position_from_rotated_files()?
         };
         let is_new = position == ChainPosition::START && incomplete_bytes == 0;
         Ok((!is_new).then_some(AuditResumePoint {
@@ -134,8 +134,8 @@ impl RotatingAuditFile {
         Ok(ChainPosition::START)
     }
 
-    fn position_of_finished_files(&self) -> io::Result<ChainPosition> {
-        let Some((_, newest)) = self.finished_files()?.pop() else {
+    fn position_from_rotated_files(&self) -> io::Result<ChainPosition> {
+        let Some((_, newest)) = self.rotated_files()?.pop() else {
             return Ok(ChainPosition::START);
         };
         let end = AuditFileEnd::read(&File::open(newest)?)?;
@@ -153,7 +153,7 @@ impl RotatingAuditFile {
     /// Renames the current file to its rotated name and opens a new file.
     fn rotate(&mut self, now: UnixMillis) -> io::Result<()> {
         self.current.file.sync_data()?;
-        let name = self.finished_name(now);
+        let name = self.next_rotated_path(now);
         if let Err(error) = name.and_then(|name| fs::rename(&self.path, name)) {
             self.report_rotation(
                 &error,
@@ -182,9 +182,9 @@ impl RotatingAuditFile {
 
     /// Returns the path for the next rotated file. The number in the name is the current time in nanoseconds, increased
     /// if necessary so that names sort chronologically even after the clock is set back.
-    fn finished_name(&self, now: UnixMillis) -> io::Result<PathBuf> {
+    fn next_rotated_path(&self, now: UnixMillis) -> io::Result<PathBuf> {
         let (stem, extension) = name_parts(&self.path);
-        let newest = self.finished_files()?.pop();
+        let newest = self.rotated_files()?.pop();
         let next = newest.map_or(0, |(stamp, _)| stamp.saturating_add(1));
         let stamp = now.get().saturating_mul(1_000_000).max(next);
         let name = format!("{stem}-{stamp}{extension}");
@@ -196,14 +196,14 @@ impl RotatingAuditFile {
         if self.sink.rotate_max_files == usize::MAX {
             return Ok(());
         }
-        let finished = self.finished_files()?;
+        let finished = self.rotated_files()?;
         let excess = finished.len().saturating_sub(self.sink.rotate_max_files);
         let mut oldest = finished[..excess].iter();
         oldest.try_for_each(|(_, path)| fs::remove_file(path))
     }
 
     /// Returns the rotated files and the timestamps in their names, oldest first.
-    fn finished_files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+    fn rotated_files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let (stem, extension) = name_parts(&self.path);
         let stamp_of = |name: &OsStr| {
             let rest = name.to_str()?.strip_prefix(stem.as_str())?;

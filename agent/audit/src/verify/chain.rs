@@ -39,7 +39,7 @@ enum ChainBreak {
     /// The line does not match its own hash.
     Changed,
     /// The first file does not start with an `opened` line.
-    NoBeginning,
+    MissingOpenedLine,
     /// The line starts a new log, although lines from a different log precede it.
     OtherLog,
     /// The sequence number is higher than expected, so preceding lines are missing.
@@ -59,7 +59,7 @@ impl ChainBreak {
         match self {
             Self::CutOff => AuditFaultKind::CutOff,
             Self::Changed | Self::PreviousReplaced => AuditFaultKind::Edited,
-            Self::NoBeginning | Self::OtherLog | Self::Gap { .. } => AuditFaultKind::Missing,
+            Self::MissingOpenedLine | Self::OtherLog | Self::Gap { .. } => AuditFaultKind::Missing,
             Self::Inserted | Self::Repeated { .. } | Self::PreviousInserted => {
                 AuditFaultKind::Inserted
             }
@@ -80,7 +80,7 @@ impl ChainBreak {
             Self::Changed => {
                 "the line does not match its hash: it was edited, or is not from an audit log"
             }
-            Self::NoBeginning => {
+            Self::MissingOpenedLine => {
                 "lines before it were removed: a file begins with a line of the type \"opened\""
             }
             Self::OtherLog => {
@@ -128,7 +128,7 @@ impl ChainVerifier {
                 None => ChainBreak::Changed,
             };
             let number = lines.number;
-            let found = if self.continues_in(&mut lines)? {
+            let found = if self.chain_resumes_later(&mut lines)? {
                 ChainBreak::Inserted
             } else {
                 found
@@ -158,7 +158,7 @@ impl ChainVerifier {
     /// Checks that `line` continues the chain from the previous line.
     fn check(&self, line: &VerifiedAuditLine<'_>) -> Option<ChainBreak> {
         let Some(last) = &self.last else {
-            return (!line.begins_file()).then_some(ChainBreak::NoBeginning);
+            return (!line.begins_file()).then_some(ChainBreak::MissingOpenedLine);
         };
         let found = line.position.sequence;
         let expected = last.next_sequence();
@@ -206,7 +206,7 @@ impl ChainVerifier {
 
     /// Returns `true` if an upcoming line continues the chain from the last verified line, which means that the lines
     /// in between were inserted.
-    fn continues_in(&self, lines: &mut AuditLineReader<impl BufRead>) -> io::Result<bool> {
+    fn chain_resumes_later(&self, lines: &mut AuditLineReader<impl BufRead>) -> io::Result<bool> {
         let Some(last) = &self.last else {
             return Ok(false);
         };

@@ -97,7 +97,7 @@ pub fn verify(
     progress: &mut dyn FnMut(u64),
 ) -> Result<AuditReport, AuditReadError> {
     let mut chain = ChainVerifier::default();
-    for path in in_order(paths)? {
+    for path in sort_by_sequence(paths)? {
         let read = File::open(path).and_then(|file| {
             let file = GrowingFileReader::new(file, progress);
             chain.read_file(path, BufReader::with_capacity(READ_BYTES, file))
@@ -118,10 +118,10 @@ fn unreadable(path: &Path, cause: io::Error) -> AuditReadError {
 }
 
 /// Sorts the files by the sequence number of their first line, and removes duplicate paths.
-fn in_order(paths: &[PathBuf]) -> Result<Vec<&Path>, AuditReadError> {
+fn sort_by_sequence(paths: &[PathBuf]) -> Result<Vec<&Path>, AuditReadError> {
     let mut files = Vec::with_capacity(paths.len());
     for path in paths {
-        let begin = beginning(path).map_err(|cause| unreadable(path, cause))?;
+        let begin = first_intact_line(path).map_err(|cause| unreadable(path, cause))?;
         files.push((begin, path.as_path()));
     }
     files.sort();
@@ -130,7 +130,7 @@ fn in_order(paths: &[PathBuf]) -> Result<Vec<&Path>, AuditReadError> {
 }
 
 /// Returns the sequence number and timestamp of the file's first intact line.
-fn beginning(path: &Path) -> io::Result<(u64, String)> {
+fn first_intact_line(path: &Path) -> io::Result<(u64, String)> {
     let mut lines = AuditLineReader::new(BufReader::new(File::open(path)?));
     for _ in 0..LOOKAHEAD_LINES {
         if !lines.advance()? {
