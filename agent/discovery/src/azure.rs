@@ -192,7 +192,7 @@ impl AzureCaller<'_> {
                 }
             }
         }
-        Err(DiscoveryError::endless(right))
+        Err(DiscoveryError::too_many_pages(right))
     }
 
     /// Returns the lowercase ids of the running machines, or `None` if the credentials lack permission to read them.
@@ -255,10 +255,10 @@ async fn access_token(
     );
     match (tenant, client, secret) {
         (Some(tenant), Some(client), Some(secret)) => {
-            of_application(context, &tenant, &client, &secret).await
+            client_credentials_token(context, &tenant, &client, &secret).await
         }
         (_, client, _) => {
-            let found = of_machine(context, client.as_deref()).await;
+            let found = managed_identity_token(context, client.as_deref()).await;
             found.map_err(|error| DiscoveryError::NoCredentials {
                 provider: "azure",
                 remedy: format!(
@@ -271,7 +271,7 @@ async fn access_token(
     }
 }
 
-async fn of_application(
+async fn client_credentials_token(
     context: &DiscoveryContext,
     tenant: &str,
     client: &str,
@@ -300,7 +300,7 @@ async fn of_application(
 
 /// Obtains an access token for the machine's managed identity. `client` selects the identity if the machine has
 /// several.
-async fn of_machine(
+async fn managed_identity_token(
     context: &DiscoveryContext,
     client: Option<&str>,
 ) -> Result<Secret<String>, DiscoveryError> {

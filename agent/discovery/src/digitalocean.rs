@@ -95,7 +95,7 @@ pub(crate) async fn addresses(
             return Ok(found);
         }
     }
-    Err(DiscoveryError::endless(OPERATION))
+    Err(DiscoveryError::too_many_pages(OPERATION))
 }
 
 fn remedy(status: StatusCode) -> String {

@@ -57,7 +57,7 @@ impl DiscoveryError {
     }
 
     /// Returns the error for a paginated list that exceeds the page limit.
-    pub(crate) fn endless(operation: &'static str) -> Self {
+    pub(crate) fn too_many_pages(operation: &'static str) -> Self {
         Self::unusable(operation, "the list has too many pages")
     }
 }

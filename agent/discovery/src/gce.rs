@@ -114,7 +114,7 @@ pub(crate) async fn addresses(
             _ => return Ok(found),
         }
     }
-    Err(DiscoveryError::endless(OPERATION))
+    Err(DiscoveryError::too_many_pages(OPERATION))
 }
 
 /// Compiles `zone_pattern`, anchored so that it must match the entire zone name.

@@ -59,7 +59,7 @@ pub(crate) async fn access_token(
     query: &CloudJoinQuery,
 ) -> Result<Secret<String>, DiscoveryError> {
     let Some(path) = credentials_file(context, query) else {
-        return of_instance(context).await;
+        return instance_token(context).await;
     };
     let file = serde_json::from_str(&read_file(&path)?);
     let file = file.map_err(|error| DiscoveryError::file(&path, error))?;
@@ -149,7 +149,7 @@ fn signed_token(claims: &str, private_key: &str) -> Option<String> {
     Some(format!("{signed}.{}", encode(&signature)))
 }
 
-async fn of_instance(context: &DiscoveryContext) -> Result<Secret<String>, DiscoveryError> {
+async fn instance_token(context: &DiscoveryContext) -> Result<Secret<String>, DiscoveryError> {
     let found = metadata(context, "instance/service-accounts/default/token").await;
     let found = found.map_err(|error| DiscoveryError::NoCredentials {
         provider: "gce",

@@ -231,7 +231,7 @@ impl CloudResponse {
             .iter()
             .filter_map(|place| body.pointer(place)?.as_str());
         let text = texts.next().map_or_else(|| self.text(), str::to_owned);
-        shortened(&text)
+        truncate_message(&text)
     }
 
     fn is_throttled(&self) -> bool {
@@ -250,7 +250,7 @@ impl CloudResponse {
 }
 
 /// Returns the first line of a provider's message, truncated to the length limit.
-pub(crate) fn shortened(text: &str) -> String {
+pub(crate) fn truncate_message(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars().take(SHOWN_CHARS_MAX).collect()
 }

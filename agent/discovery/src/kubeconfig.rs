@@ -35,21 +35,21 @@ impl KubernetesAccess {
         query: &CloudJoinQuery,
     ) -> Result<Self, DiscoveryError> {
         if let Some(path) = query.get("kubeconfig") {
-            return Self::of_file(context, Path::new(path));
+            return Self::from_kubeconfig(context, Path::new(path));
         }
         // As with kubectl, `KUBECONFIG` may list several files. weft uses only the first.
         let listed = context.variable(&["KUBECONFIG"]);
         let listed = listed.and_then(|paths| paths.split(':').find(|path| !path.is_empty()));
         if let Some(path) = listed {
-            return Self::of_file(context, Path::new(path));
+            return Self::from_kubeconfig(context, Path::new(path));
         }
         match context.in_home(".kube/config").filter(|path| path.exists()) {
-            Some(path) => Self::of_file(context, &path),
-            None => Self::of_pod(context),
+            Some(path) => Self::from_kubeconfig(context, &path),
+            None => Self::from_service_account(context),
         }
     }
 
-    fn of_pod(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
+    fn from_service_account(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
         let host = context.variable(&["KUBERNETES_SERVICE_HOST"]);
         let port = context.variable(&["KUBERNETES_SERVICE_PORT"]);
         let Some((host, port)) = host.zip(port) else {
@@ -74,7 +74,10 @@ impl KubernetesAccess {
     }
 
     /// Loads the current context from a kubeconfig file.
-    fn of_file(surroundings: &DiscoveryContext, path: &Path) -> Result<Self, DiscoveryError> {
+    fn from_kubeconfig(
+        discovery_context: &DiscoveryContext,
+        path: &Path,
+    ) -> Result<Self, DiscoveryError> {
         let documents = YamlLoader::load_from_str(&read_file(path)?);
         let documents = documents.map_err(|error| DiscoveryError::file(path, error))?;
         let config = documents.first().unwrap_or(&Yaml::BadValue);
@@ -103,7 +106,7 @@ impl KubernetesAccess {
         }
         let mut client = match file.data(cluster, "certificate-authority")? {
             Some(ca) => CloudHttpClient::with_tls(roots(path, &ca)?, identity)?,
-            None if identity.is_none() => CloudHttpClient::for_api(surroundings)?,
+            None if identity.is_none() => CloudHttpClient::for_api(discovery_context)?,
             None => {
                 let cause = "a client certificate needs the cluster's certificate-authority";
                 return Err(DiscoveryError::file(path, cause));

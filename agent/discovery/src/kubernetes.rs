@@ -119,7 +119,7 @@ pub(crate) async fn addresses(
         }
         next = page.metadata.next;
     }
-    Err(DiscoveryError::endless(OPERATION))
+    Err(DiscoveryError::too_many_pages(OPERATION))
 }
 
 impl KubernetesPod {

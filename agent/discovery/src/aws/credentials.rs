@@ -11,7 +11,7 @@ use weft_identity::Secret;
 
 use super::metadata::InstanceMetadata;
 use super::profile;
-use super::roles::{self, RoleProof};
+use super::roles::{self, AssumeRoleSource};
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
@@ -74,7 +74,7 @@ pub(super) async fn find(
         query.get("secret_access_key"),
         query.get("session_token"),
     );
-    if let Some(found) = parameters.or_else(|| of_environment(context)) {
+    if let Some(found) = parameters.or_else(|| from_environment(context)) {
         return Ok(found);
     }
     if let Some((role, file)) = context
@@ -85,22 +85,22 @@ pub(super) async fn find(
             context,
             region,
             role,
-            RoleProof::WebIdentity(Path::new(file)),
+            AssumeRoleSource::WebIdentity(Path::new(file)),
         )
         .await;
     }
     let named = context.variable(&["AWS_PROFILE"]);
     match (
-        of_profile(context, metadata, region, named.unwrap_or("default"), 0).await?,
+        from_profile(context, metadata, region, named.unwrap_or("default"), 0).await?,
         named,
     ) {
         (Some(found), _) => Ok(found),
         (None, Some(name)) => Err(no_profile(name)),
-        (None, None) => of_machine(context, metadata).await,
+        (None, None) => from_container_or_instance(context, metadata).await,
     }
 }
 
-fn of_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
+fn from_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
     AwsCredentials::new(
         context.variable(&["AWS_ACCESS_KEY_ID"]),
         context.variable(&["AWS_SECRET_ACCESS_KEY"]),
@@ -109,7 +109,7 @@ fn of_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
 }
 
 /// Fetches the container's credentials if a container endpoint is configured, and the instance's credentials otherwise.
-async fn of_machine(
+async fn from_container_or_instance(
     context: &DiscoveryContext,
     metadata: &InstanceMetadata<'_>,
 ) -> Result<AwsCredentials, DiscoveryError> {
@@ -120,9 +120,9 @@ async fn of_machine(
         .as_deref()
         .or(context.variable(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"]))
     {
-        return of_container(context, url).await;
+        return from_container(context, url).await;
     }
-    of_instance(metadata)
+    from_instance(metadata)
         .await
         .map_err(|error| DiscoveryError::NoCredentials {
             provider: "aws",
@@ -135,7 +135,7 @@ async fn of_machine(
 }
 
 /// Resolves the credentials of a profile. `depth` is the number of `source_profile` references followed so far.
-async fn of_profile(
+async fn from_profile(
     context: &DiscoveryContext,
     metadata: &InstanceMetadata<'_>,
     region: &str,
@@ -162,19 +162,19 @@ async fn of_profile(
                 context,
                 region,
                 role,
-                RoleProof::WebIdentity(Path::new(file)),
+                AssumeRoleSource::WebIdentity(Path::new(file)),
             )
             .await
             .map(Some);
         }
         (_, Some(other), _) if other != name && depth < PROFILE_CHAIN_MAX => {
-            Box::pin(of_profile(context, metadata, region, other, depth + 1)).await?
+            Box::pin(from_profile(context, metadata, region, other, depth + 1)).await?
         }
-        (_, _, Some("Environment")) => of_environment(context),
-        (_, _, Some(_)) => Some(of_machine(context, metadata).await?),
+        (_, _, Some("Environment")) => from_environment(context),
+        (_, _, Some(_)) => Some(from_container_or_instance(context, metadata).await?),
         _ => keys,
     };
-    let proof = RoleProof::Credentials(
+    let proof = AssumeRoleSource::Credentials(
         source.ok_or_else(|| no_profile(name))?,
         value("external_id"),
     );
@@ -187,7 +187,7 @@ fn no_profile(name: &str) -> DiscoveryError {
     ))
 }
 
-async fn of_container(
+async fn from_container(
     context: &DiscoveryContext,
     url: &str,
 ) -> Result<AwsCredentials, DiscoveryError> {
@@ -214,7 +214,7 @@ async fn of_container(
     Ok(found.into())
 }
 
-async fn of_instance(metadata: &InstanceMetadata<'_>) -> Result<AwsCredentials, DiscoveryError> {
+async fn from_instance(metadata: &InstanceMetadata<'_>) -> Result<AwsCredentials, DiscoveryError> {
     let roles = metadata.get(ROLES).await?;
     let role = roles.lines().next().unwrap_or_default();
     let found = metadata.get(&format!("{ROLES}{role}")).await?;

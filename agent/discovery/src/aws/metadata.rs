@@ -7,7 +7,7 @@ use weft_base::{BOOLEAN_VALUES, excerpt, parse_bool};
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{CloudHttpClient, shortened};
+use crate::http_client::{CloudHttpClient, truncate_message};
 
 /// TTL of an IMDSv2 session token, in seconds. A new token is requested for each value.
 const SESSION_SECONDS: &str = "60";
@@ -64,7 +64,7 @@ impl<'a> InstanceMetadata<'a> {
         };
         if response.status != StatusCode::OK {
             let remedy = format!("The instance may have no {path}, or no metadata service");
-            return Err(response.refused(OPERATION, shortened(&response.text()), remedy));
+            return Err(response.refused(OPERATION, truncate_message(&response.text()), remedy));
         }
         Ok(response.text())
     }

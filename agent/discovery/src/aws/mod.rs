@@ -16,7 +16,7 @@ use weft_outbound::form_encoded;
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{CloudHttpClient, CloudResponse, shortened};
+use crate::http_client::{CloudHttpClient, CloudResponse, truncate_message};
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 use credentials::AwsCredentials;
 use metadata::InstanceMetadata;
@@ -73,7 +73,7 @@ pub(crate) async fn addresses(
             _ => return Ok(found),
         }
     }
-    Err(DiscoveryError::endless(OPERATION))
+    Err(DiscoveryError::too_many_pages(OPERATION))
 }
 
 async fn region(
@@ -192,7 +192,7 @@ fn refusal(operation: &'static str, response: &CloudResponse) -> DiscoveryError 
         Some(message) => format!("{code}: {message}"),
         None => text.clone(),
     };
-    response.refused(operation, shortened(&answer), remedy.to_owned())
+    response.refused(operation, truncate_message(&answer), remedy.to_owned())
 }
 
 struct Ec2Page {

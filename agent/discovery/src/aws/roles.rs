@@ -17,7 +17,7 @@ use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
 
 /// The credentials used to assume a role.
-pub(super) enum RoleProof<'a> {
+pub(super) enum AssumeRoleSource<'a> {
     /// Path to the pod's service account token.
     WebIdentity(&'a Path),
     /// Source credentials, plus the external id if the role requires one.
@@ -28,7 +28,7 @@ pub(super) async fn assume(
     context: &DiscoveryContext,
     region: &str,
     role: &str,
-    proof: RoleProof<'_>,
+    proof: AssumeRoleSource<'_>,
 ) -> Result<AwsCredentials, DiscoveryError> {
     const OPERATION: &str = "sts:AssumeRole";
     let client = CloudHttpClient::for_api(context)?;
@@ -42,7 +42,7 @@ pub(super) async fn assume(
         ("RoleSessionName", session),
     ];
     let response = match proof {
-        RoleProof::WebIdentity(file) => {
+        AssumeRoleSource::WebIdentity(file) => {
             let token = read_file(file)?;
             fields.extend([
                 ("Action", "AssumeRoleWithWebIdentity"),
@@ -55,7 +55,7 @@ pub(super) async fn assume(
                 )
                 .await?
         }
-        RoleProof::Credentials(credentials, external_id) => {
+        AssumeRoleSource::Credentials(credentials, external_id) => {
             fields.push(("Action", "AssumeRole"));
             fields.extend(external_id.map(|id| ("ExternalId", id)));
             let caller = AwsCaller {
