@@ -48,7 +48,7 @@ impl ClaimRules {
 
     /// Validates the claims of a token from an OpenID Connect provider. The token must have an `exp` claim, and its
     /// issuer must equal `issuer`.
-    pub(crate) fn check_of_provider(
+    pub(crate) fn check_oidc_token(
         &self,
         claims: &Value,
         issuer: &str,

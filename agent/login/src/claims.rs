@@ -58,7 +58,7 @@ pub(crate) enum IdentityKind {
 }
 
 impl LoginClaims {
-    pub(crate) fn of_token(
+    pub(crate) fn from_token_claims(
         claims: &Value,
         mappings: &ClaimMappings,
         meta: BTreeMap<String, String>,
@@ -76,7 +76,7 @@ impl LoginClaims {
         })
     }
 
-    pub(crate) fn of_service_account(account: ServiceAccount) -> Self {
+    pub(crate) fn from_service_account(account: ServiceAccount) -> Self {
         let variables = ServiceAccount::FIELDS.map(|field| {
             let value = account.field(field).unwrap_or_default().to_owned();
             (format!("serviceaccount.{field}"), value)
@@ -309,7 +309,7 @@ mod tests {
         ]);
         let lists = map(&[("groups", "groups"), ("/org/roles", "roles")]);
         let mappings = ClaimMappings::new(values, lists).unwrap();
-        LoginClaims::of_token(claims, &mappings, BTreeMap::new())
+        LoginClaims::from_token_claims(claims, &mappings, BTreeMap::new())
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(crate) async fn review(
     if let Some(name) = details.pointer(SERVICE_NAME).and_then(Value::as_str) {
         account.name = name.to_owned();
     }
-    Ok(LoginClaims::of_service_account(account))
+    Ok(LoginClaims::from_service_account(account))
 }
 
 async fn call(

@@ -128,11 +128,11 @@ impl LoginVerifier {
     ) -> Result<LoginClaims, LoginError> {
         let settings = oidc_settings(method)?;
         if code.is_empty() {
-            return Err(begin_again("the provider has sent no code"));
+            return Err(restart_login_error("the provider has sent no code"));
         }
         let key = BrowserLoginKey::new(&method.name, client_nonce, self.state_secret.reveal());
         let (login, sealed) = key.open(state).ok_or_else(|| {
-            begin_again(
+            restart_login_error(
                 "it was started with another ClientNonce, or at a server that has restarted",
             )
         })?;
@@ -155,7 +155,7 @@ impl LoginVerifier {
         if settings.logs_claims {
             tracing::debug!(auth_method = %method.name, %claims, "login with an OpenID Connect provider");
         }
-        LoginClaims::of_token(&claims, &settings.token.mappings, login.meta)
+        LoginClaims::from_token_claims(&claims, &settings.token.mappings, login.meta)
     }
 
     async fn exchange_code(
@@ -212,10 +212,10 @@ impl LoginVerifier {
         let key_set = settings.discovery.endpoint(&metadata.jwks_uri)?;
         let claims = self.providers.verify_signature(&token, &key_set).await?;
         let rules = &settings.token.rules;
-        rules.check_of_provider(&claims, &metadata.issuer, self.clock.wall())?;
+        rules.check_oidc_token(&claims, &metadata.issuer, self.clock.wall())?;
         check_audience(&claims, std::slice::from_ref(&settings.client_id))?;
         if claims.get("nonce").and_then(Value::as_str) != Some(nonce) {
-            return Err(begin_again("the ID token belongs to another login"));
+            return Err(restart_login_error("the ID token belongs to another login"));
         }
         Ok(claims)
     }
@@ -288,7 +288,7 @@ fn check_age(login: &BrowserLogin, now: UnixMillis) -> Result<(), LoginError> {
     let began = Duration::from_millis(login.began_millis);
     let now = Duration::from_millis(now.get());
     if began > now + CLOCK_DIFFERENCE_MAX || now.saturating_sub(began) > LOGIN_TIMEOUT {
-        return Err(begin_again("it took more than 10 minutes"));
+        return Err(restart_login_error("it took more than 10 minutes"));
     }
     Ok(())
 }
@@ -308,7 +308,7 @@ fn read_tokens(
     let description: String = description.chars().take(ERROR_CHARS_MAX).collect();
     match error {
         None => endpoint.read_json(response),
-        Some("invalid_grant") => Err(begin_again(&format!(
+        Some("invalid_grant") => Err(restart_login_error(&format!(
             "the provider does not accept the code: {description:?}"
         ))),
         Some(error) => {
@@ -336,7 +336,7 @@ fn add_missing(claims: &mut Value, info: Value) {
     }
 }
 
-fn begin_again(why: &str) -> LoginError {
+fn restart_login_error(why: &str) -> LoginError {
     let message = format!("Provider login failed: {why}. Start the login again");
     LoginError::denied("login.oidc", message)
 }

@@ -243,7 +243,7 @@ fn address(
     let certificates = reader.text(ca_certificates)?;
     if !address.is_empty() {
         let parsed = match url {
-            "JWKSURL" => ProviderAddress::of_key_set(&address, &certificates),
+            "JWKSURL" => ProviderAddress::for_key_set(&address, &certificates),
             _ => ProviderAddress::new(&address, &certificates),
         };
         return parsed

@@ -69,7 +69,7 @@ mod tests {
         let names = [("team".to_owned(), "team".to_owned())];
         let mappings = ClaimMappings::new(names.into(), BTreeMap::new()).unwrap();
         let claims = json!({"team": "Pay\n"});
-        let claims = LoginClaims::of_token(&claims, &mappings, BTreeMap::new()).unwrap();
+        let claims = LoginClaims::from_token_claims(&claims, &mappings, BTreeMap::new()).unwrap();
         let name = |format: &str| {
             let method = v1::AclAuthMethod {
                 name: "ci".into(),

@@ -153,11 +153,11 @@ impl LoginVerifier {
                 let metadata = self.providers.metadata(url).await?;
                 let key_set = url.endpoint(&metadata.jwks_uri)?;
                 let claims = self.providers.verify_signature(&token, &key_set).await?;
-                rules.check_of_provider(&claims, &metadata.issuer, self.clock.wall())?;
+                rules.check_oidc_token(&claims, &metadata.issuer, self.clock.wall())?;
                 claims
             }
         };
-        LoginClaims::of_token(&claims, &settings.token.mappings, Default::default())
+        LoginClaims::from_token_claims(&claims, &settings.token.mappings, Default::default())
     }
 }
 

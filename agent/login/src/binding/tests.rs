@@ -31,7 +31,7 @@ fn login() -> LoginClaims {
     let names = ["team", "service", "node"].map(|name| (name.to_owned(), name.to_owned()));
     let mappings = ClaimMappings::new(names.into(), BTreeMap::new()).unwrap();
     let claims = json!({"team": "pay", "service": "Web-1"});
-    LoginClaims::of_token(&claims, &mappings, BTreeMap::new()).unwrap()
+    LoginClaims::from_token_claims(&claims, &mappings, BTreeMap::new()).unwrap()
 }
 
 fn grants(rules: Vec<v1::AclBindingRule>) -> Result<LoginGrants, LoginError> {

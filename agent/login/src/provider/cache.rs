@@ -17,17 +17,17 @@ use super::{ProviderAddress, ProviderConnector};
 use crate::error::LoginError;
 
 /// Cache TTL used if the provider's response has no `max-age`.
-const FRESH_DEFAULT: Duration = Duration::from_secs(10 * 60);
+const TTL_DEFAULT: Duration = Duration::from_secs(10 * 60);
 /// Minimum cache TTL, regardless of the provider's response headers.
-const FRESH_MIN: Duration = Duration::from_secs(60);
+const TTL_MIN: Duration = Duration::from_secs(60);
 /// Maximum cache TTL. This bounds how long a key is still accepted after a reachable provider has removed it.
-const FRESH_MAX: Duration = Duration::from_secs(60 * 60);
+const TTL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How long an expired document may still be used while the provider is unavailable.
 const STALE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Backoff after a failed fetch. During this time, logins use the cached document without contacting the provider.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Burst size of the per-document fetch rate limit. Allowing a burst lets newly rotated keys work immediately.
-const FETCHES_AT_ONCE: u32 = 4;
+const FETCH_BURST: u32 = 4;
 /// Minimum interval between fetches once the burst is used up. This prevents invalid tokens from flooding the provider
 /// with requests.
 const FETCH_INTERVAL: Duration = Duration::from_secs(15);
@@ -220,18 +220,18 @@ fn fresh_for(headers: &HeaderMap) -> Duration {
         .collect();
     let has = |name: &str| directives.iter().any(|directive| directive == name);
     if has("no-store") || has("no-cache") {
-        return FRESH_MIN;
+        return TTL_MIN;
     }
     let max_age = directives
         .iter()
         .find_map(|directive| directive.strip_prefix("max-age="))
         .and_then(|seconds| seconds.trim_matches('"').parse().ok());
-    max_age.map_or(FRESH_DEFAULT, |seconds| {
-        Duration::from_secs(seconds).clamp(FRESH_MIN, FRESH_MAX)
+    max_age.map_or(TTL_DEFAULT, |seconds| {
+        Duration::from_secs(seconds).clamp(TTL_MIN, TTL_MAX)
     })
 }
 
-/// Rate limiter that allows a burst of [`FETCHES_AT_ONCE`] fetches, then one fetch per [`FETCH_INTERVAL`].
+/// Rate limiter that allows a burst of [`FETCH_BURST`] fetches, then one fetch per [`FETCH_INTERVAL`].
 #[derive(Default)]
 struct FetchLimit {
     /// Time at which the full burst is available again.
@@ -241,7 +241,7 @@ struct FetchLimit {
 impl FetchLimit {
     fn take(&mut self, now: Duration) -> bool {
         let from = self.full_at.max(now);
-        if from - now > FETCH_INTERVAL * (FETCHES_AT_ONCE - 1) {
+        if from - now > FETCH_INTERVAL * (FETCH_BURST - 1) {
             return false;
         }
         self.full_at = from + FETCH_INTERVAL;

@@ -36,7 +36,7 @@ impl ProviderAddress {
     /// Creates an address. Fails if the URL or the certificates are invalid, or if the URL uses plain HTTP for a
     /// non-loopback host.
     pub(crate) fn new(url: &str, ca_certificates: &str) -> Result<Self, String> {
-        let address = Self::of_key_set(url, ca_certificates)?;
+        let address = Self::for_key_set(url, ca_certificates)?;
         if address.is_protected() {
             Ok(address)
         } else {
@@ -52,7 +52,7 @@ impl ProviderAddress {
 
     /// Like [`Self::new`], but also accepts plain HTTP. Public keys are not secret, and the agent's settings determine
     /// whether plain HTTP is allowed.
-    pub(crate) fn of_key_set(url: &str, ca_certificates: &str) -> Result<Self, String> {
+    pub(crate) fn for_key_set(url: &str, ca_certificates: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| format!("{url:?} is not a URL"))?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         if authority.contains('@') {

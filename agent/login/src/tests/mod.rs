@@ -32,7 +32,7 @@ const KEYS_URL: &str = "https://login.example/keys";
 enum Availability {
     #[default]
     Up,
-    Away,
+    Down,
     Slow,
 }
 
@@ -52,7 +52,7 @@ impl ProviderClient for TestProvider {
         let availability = *self.availability.lock();
         match availability {
             Availability::Up => {}
-            Availability::Away => return Err("connection refused".into()),
+            Availability::Down => return Err("connection refused".into()),
             Availability::Slow => std::future::pending().await,
         }
         let found = self.responses.lock().get(&url).cloned();

@@ -1,7 +1,7 @@
 use super::*;
 
 /// How long fetched keys are cached, in seconds.
-const FRESH: u64 = 600;
+const CACHE_TTL_SECONDS: u64 = 600;
 const DAY: u64 = 86_400;
 
 fn valid_at(login: &TestLogin, key: &SigningKey) -> String {
@@ -37,7 +37,7 @@ async fn keys_are_fetched_once_per_cache_ttl() {
         assert_eq!(login.refusal(&key_set_config(), &token).await, "");
     }
     assert_eq!(login.provider.requests_to(KEYS_URL), 1);
-    login.advance(FRESH);
+    login.advance(CACHE_TTL_SECONDS);
     let token = valid_at(&login, &key);
     assert_eq!(login.refusal(&key_set_config(), &token).await, "");
     assert_eq!(login.provider.requests_to(KEYS_URL), 2);
@@ -78,7 +78,7 @@ async fn cached_keys_are_used_for_one_day_while_provider_is_down() {
     let config = key_set_config();
     login.provider.publish(&[&key]);
     assert_eq!(login.refusal(&config, &valid_at(&login, &key)).await, "");
-    login.provider.set(Availability::Away);
+    login.provider.set(Availability::Down);
     for _ in 0..23 {
         login.advance(3_600);
         assert_eq!(login.refusal(&config, &valid_at(&login, &key)).await, "");
@@ -99,7 +99,7 @@ async fn cached_keys_are_used_for_one_day_while_provider_is_down() {
 async fn error_for_unreachable_provider_includes_url_and_cause() {
     let key = SigningKey::new("1");
     let login = TestLogin::new();
-    login.provider.set(Availability::Away);
+    login.provider.set(Availability::Down);
     for _ in 0..10 {
         let error = login
             .log_in(&key_set_config(), &valid_at(&login, &key))
