@@ -178,8 +178,8 @@ fn routes_of(v4: &str, v6: &str) -> Vec<(String, bool)> {
             && words.get(1) == Some(&"00");
         // Skip the catch-all reject route that the kernel keeps at the end of the table.
         let flags = words.get(8).map(|hex| u32::from_str_radix(hex, 16));
-        let leads_on = matches!(flags, Some(Ok(flags)) if flags & RTF_REJECT == 0);
-        if let (true, Some(name)) = (everywhere && leads_on, words.last()) {
+        let is_usable_route = matches!(flags, Some(Ok(flags)) if flags & RTF_REJECT == 0);
+        if let (true, Some(name)) = (everywhere && is_usable_route, words.last()) {
             out.push(((*name).to_owned(), true));
         }
     }
