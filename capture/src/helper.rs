@@ -351,7 +351,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
         for (namespace, ports) in gate.admitted.iter().zip(ports) {
             let packets = self.take_held(&ports.unwrap_or_default(), |_| true);
             if !packets.is_empty() {
-                self.kernel.send_again(namespace, &packets);
+                self.kernel.resend_packets(namespace, &packets);
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use crate::{listeners, packet_log};
 /// connections for the proxy.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
 /// Number of retries and the delay between them, used while waiting for the helper to restart.
-const RESTART_PAUSES: (u32, Duration) = (80, Duration::from_millis(50));
+const HELPER_RESTART_RETRIES: (u32, Duration) = (80, Duration::from_millis(50));
 
 /// Handle to a container's network namespace. Sockets opened through it are not redirected to the proxy.
 #[derive(Debug)]
@@ -199,7 +199,7 @@ impl NetworkNamespace {
 
     async fn socket(&self, kind: SocketKind) -> io::Result<OwnedFd> {
         let mut spare = self.spare[kind as usize].lock().await;
-        let (mut pauses, pause) = RESTART_PAUSES;
+        let (mut pauses, pause) = HELPER_RESTART_RETRIES;
         while spare.is_empty() {
             match self.helper.send(self.request(kind, SOCKETS_MAX)).await {
                 Ok((_, sockets)) => {

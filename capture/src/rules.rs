@@ -29,7 +29,7 @@ const LEASE: &str = "30s";
 /// and would never release a held connection.
 const HEARTBEAT_TIMEOUT: &str = "10s";
 /// Matches the initial SYN of a TCP connection, so that established connections are unaffected.
-const OPENS: &str = "tcp flags & (syn | ack) == syn";
+const MATCH_SYN: &str = "tcp flags & (syn | ack) == syn";
 
 /// Controls when the rules start holding the SYN of each outbound connection until the proxy releases or refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
     let mut calls = vec![
         format!("meta mark {SWAPPED_MARK} meta nfproto ipv4 dnat ip to ip saddr"),
         format!("meta mark {SWAPPED_MARK} meta nfproto ipv6 dnat ip6 to ip6 saddr"),
-        format!("meta mark {RELEASED_MARK} {OPENS} {redirect}"),
+        format!("meta mark {RELEASED_MARK} {MATCH_SYN} {redirect}"),
     ];
     calls.extend(captured_calls(rules, &redirect));
     calls.extend(
@@ -120,13 +120,13 @@ fn captured_calls(rules: &CaptureRules, action: &str) -> Vec<String> {
         format!("meta mark {PROXY_MARK} return"),
         "meta l4proto tcp fib daddr type local return".to_owned(),
         // Exclusions do not apply to virtual addresses, which are reachable only through the proxy.
-        format!("ip daddr 240.0.0.0/4 {OPENS} {action}"),
+        format!("ip daddr 240.0.0.0/4 {MATCH_SYN} {action}"),
     ];
     let in_mesh = rules
         .mesh_addresses
         .iter()
         .map(|address| address_match("daddr", &(*address).into()));
-    lines.extend(in_mesh.map(|destination| format!("{destination} {OPENS} {action}")));
+    lines.extend(in_mesh.map(|destination| format!("{destination} {MATCH_SYN} {action}")));
     lines.extend(
         rules
             .excluded_ports
@@ -141,14 +141,14 @@ fn captured_calls(rules: &CaptureRules, action: &str) -> Vec<String> {
     }));
     let users = rules.pod.iter().flat_map(|pod| &pod.excluded_users);
     lines.extend(users.map(|user| format!("meta skuid {user} return")));
-    lines.push(format!("{OPENS} {action}"));
+    lines.push(format!("{MATCH_SYN} {action}"));
     lines
 }
 
 /// Builds the rules that block all new connections to and from a container. Outbound SYNs are dropped, so those
 /// connections can still succeed if the container is captured before they time out.
 pub(crate) fn closed() -> String {
-    let calls = ["oif lo return".to_owned(), format!("{OPENS} drop")];
+    let calls = ["oif lo return".to_owned(), format!("{MATCH_SYN} drop")];
     table(
         CONTAINER_TABLE,
         &[
@@ -163,7 +163,7 @@ pub(crate) fn closed() -> String {
 fn callers(open: Vec<String>) -> String {
     let mut rules = vec!["iif lo return".to_owned()];
     rules.extend(open);
-    rules.push(format!("{OPENS} reject with tcp reset"));
+    rules.push(format!("{MATCH_SYN} reject with tcp reset"));
     // Match established flows as well as new flows, so that a sender is blocked as soon as it is denied.
     rules.push(
         "meta l4proto != { tcp, icmp, igmp, ipv6-icmp } ct direction original drop".to_owned(),
@@ -230,14 +230,14 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
     };
     let redirected = [
         exceptions.clone(),
-        vec![format!("{OPENS}{listens} redirect to :{CALLERS_PORT}")],
+        vec![format!("{MATCH_SYN}{listens} redirect to :{CALLERS_PORT}")],
     ]
     .concat();
     // Reject connections that were not redirected, such as those tracked before the capture.
     let missed = [
         exceptions,
         vec![format!(
-            "tcp dport != {CALLERS_PORT} {OPENS} reject with tcp reset"
+            "tcp dport != {CALLERS_PORT} {MATCH_SYN} reject with tcp reset"
         )],
     ]
     .concat();
@@ -307,21 +307,21 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> St
         } else {
             ""
         };
-        to.push(format!("{lease}{destination} {OPENS} drop"));
+        to.push(format!("{lease}{destination} {MATCH_SYN} drop"));
         // Leave ephemeral ports open, so that the container receives responses to its own datagrams, such as DNS
         // queries.
         to.push(format!("{lease}{destination} udp dport < 32768 drop"));
         match hold {
             NetworkHold::CallersWhileRenewed => {}
             NetworkHold::MeshCalls => {
-                from.push(format!("{destination} {OPENS} {held}"));
+                from.push(format!("{destination} {MATCH_SYN} {held}"));
                 from.extend(
                     matches!(subnet, IpNet::V4(_))
-                        .then(|| format!("{source} ip daddr 240.0.0.0/4 {OPENS} {held}")),
+                        .then(|| format!("{source} ip daddr 240.0.0.0/4 {MATCH_SYN} {held}")),
                 );
             }
             NetworkHold::All => {
-                from.push(format!("{source} {OPENS} {held}"));
+                from.push(format!("{source} {MATCH_SYN} {held}"));
                 // Also hold outbound UDP, because the receiving containers do not yet know whether to accept this
                 // sender.
                 from.push(format!(

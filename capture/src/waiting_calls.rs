@@ -17,13 +17,13 @@ const NLA_F_NESTED: u16 = 0x8000;
 const SYN_SENT: &str = "02";
 
 /// Deletes the conntrack entries of all `SYN_SENT` connections in the current thread's network namespace.
-pub(crate) fn forget() -> io::Result<()> {
-    let mut calls = unanswered();
+pub(crate) fn delete_conntrack_entries() -> io::Result<()> {
+    let mut calls = syn_sent_connections();
     if !calls.is_empty() {
         // Wait briefly and check again. A connection that was just redirected completes its handshake in this time, and
         // must keep its entry.
         std::thread::sleep(std::time::Duration::from_millis(10));
-        calls = &calls & &unanswered();
+        calls = &calls & &syn_sent_connections();
     }
     for (from, to) in calls {
         netlink::open(NETLINK_NETFILTER)?.send(&deletion(from, to))?;
@@ -32,7 +32,7 @@ pub(crate) fn forget() -> io::Result<()> {
 }
 
 /// Returns the source and destination of each `SYN_SENT` connection in the current thread's network namespace.
-pub(crate) fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
+pub(crate) fn syn_sent_connections() -> BTreeSet<(SocketAddr, SocketAddr)> {
     // The `tcp6` file does not exist on kernels without IPv6.
     let tables = ["tcp", "tcp6"].map(|name| {
         std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()

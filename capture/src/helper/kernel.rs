@@ -47,7 +47,7 @@ pub(super) trait HelperKernel {
     /// buffered by the gate.
     fn redirect_waiting_calls(&self, namespace: &Path, held: &[HeldPacket]) -> io::Result<()>;
     /// Resends packets buffered by the gate, bypassing the proxy. Delivery is best effort.
-    fn send_again(&self, namespace: &Path, packets: &[HeldPacket]);
+    fn resend_packets(&self, namespace: &Path, packets: &[HeldPacket]);
     fn next_held_packet(&self) -> Option<LoggedPacket>;
     /// Removes all rules and routes that the helper added to a namespace.
     fn release(&self, namespace: &Path) -> io::Result<()>;
@@ -126,14 +126,14 @@ impl HelperKernel for LinuxKernel {
         self.inside(namespace, || {
             // Ignore errors, because the route already exists if the container was captured before.
             let _ = links::set_virtual_route(true);
-            waiting_calls::forget()?;
+            waiting_calls::delete_conntrack_entries()?;
             // Ignore errors, because the client retransmits its SYN anyway.
             let _ = send_packets(held, 0);
             Ok(())
         })
     }
 
-    fn send_again(&self, namespace: &Path, packets: &[HeldPacket]) {
+    fn resend_packets(&self, namespace: &Path, packets: &[HeldPacket]) {
         let _ = self.inside(namespace, || send_packets(packets, PROXY_MARK));
     }
 
@@ -289,7 +289,7 @@ fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
 
 /// Resends the UDP datagrams, plus one SYN marked with `tcp_mark` for each TCP connection that is still pending.
 fn send_packets(packets: &[HeldPacket], tcp_mark: u32) -> io::Result<()> {
-    let mut waiting = waiting_calls::unanswered();
+    let mut waiting = waiting_calls::syn_sent_connections();
     for packet in packets
         .iter()
         .filter(|packet| !packet.is_tcp() || waiting.remove(&(packet.from, packet.to)))

@@ -66,7 +66,7 @@ impl HelperKernel for FakeKernel {
         Ok(())
     }
 
-    fn send_again(&self, _: &Path, packets: &[HeldPacket]) {
+    fn resend_packets(&self, _: &Path, packets: &[HeldPacket]) {
         self.0.lock().sent.extend_from_slice(packets);
     }
 
