@@ -166,11 +166,11 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
     // Everything is created before the first file is written, so that an invalid name leaves no files behind.
     let cli = certificate(request, CertKind::Cli, None, &plan, &ca, now)?;
     let mut servers = Vec::new();
-    for seat in &request.servers {
+    for member in &request.servers {
         servers.push(certificate(
             request,
             CertKind::Server,
-            Some(seat),
+            Some(member),
             &plan,
             &ca,
             now,
@@ -182,24 +182,24 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
     files::create_directory(&request.directory, PRIVATE_DIRECTORY)?;
     pki::write_pair(&plan.ca, &ca)?;
     pki::write_pair(&plan.cli, &cli)?;
-    for (seat, pems) in plan
+    for (member, pems) in plan
         .servers
         .iter()
         .zip(&servers)
         .chain(plan.in_place.iter().zip(&servers))
     {
-        files::create_directory(&seat.directory, PRIVATE_DIRECTORY)?;
-        files::write(&seat.ca, ca.certificate.as_bytes(), files::PUBLIC_FILE)?;
-        pki::write_pair(&seat.pair, pems)?;
-        pki::write_pair(&seat.signer, &signer)?;
-        pki::write_pair(&server_signer_files(&seat.ca), &server_signer)?;
-        let mut config = Secret::new(configuration(request, seat, &gossip_key));
+        files::create_directory(&member.directory, PRIVATE_DIRECTORY)?;
+        files::write(&member.ca, ca.certificate.as_bytes(), files::PUBLIC_FILE)?;
+        pki::write_pair(&member.pair, pems)?;
+        pki::write_pair(&member.signer, &signer)?;
+        pki::write_pair(&server_signer_files(&member.ca), &server_signer)?;
+        let mut config = Secret::new(configuration(request, member, &gossip_key));
         if let Some(tokens) = &tokens {
             config
                 .reveal_mut()
-                .push_str(&tokens.configuration(&seat.server.name));
+                .push_str(&tokens.configuration(&member.server.name));
         }
-        files::write(&seat.config, config.reveal().as_bytes(), PRIVATE_FILE)?;
+        files::write(&member.config, config.reveal().as_bytes(), PRIVATE_FILE)?;
     }
     Ok(plan.summary(request, tokens.map(|tokens| tokens.management)))
 }
@@ -212,22 +212,26 @@ fn check_servers(servers: &[PlannedServer]) -> Result<(), InitError> {
             servers.len()
         ));
     }
-    for (at, seat) in servers.iter().enumerate() {
-        let plain = seat
+    for (at, member) in servers.iter().enumerate() {
+        let plain = member
             .name
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        if seat.name.is_empty() || seat.name.len() > 63 || !plain || seat.name.starts_with('-') {
+        if member.name.is_empty()
+            || member.name.len() > 63
+            || !plain
+            || member.name.starts_with('-')
+        {
             return bad(format!(
                 "{:?} is not a node name (letters, digits, dashes, at most 63)",
-                seat.name
+                member.name
             ));
         }
         if servers[..at]
             .iter()
-            .any(|s| s.name.eq_ignore_ascii_case(&seat.name))
+            .any(|s| s.name.eq_ignore_ascii_case(&member.name))
         {
-            return bad(format!("{:?} is listed twice", seat.name));
+            return bad(format!("{:?} is listed twice", member.name));
         }
     }
     Ok(())
@@ -267,8 +271,8 @@ impl InitFiles {
                 directory.join(format!("{stem}-key.pem")),
             )
         };
-        let seat = |seat: &PlannedServer, directory: PathBuf| ServerFiles {
-            server: seat.clone(),
+        let member = |member: &PlannedServer, directory: PathBuf| ServerFiles {
+            server: member.clone(),
             ca: pki::ca_files(&directory, &request.domain).0,
             pair: pair(&directory, CertKind::Server),
             signer: enrolment::signer_files(&directory, &request.domain),
@@ -278,7 +282,7 @@ impl InitFiles {
         let in_place = request
             .servers
             .first()
-            .map(|first| seat(first, request.directory.clone()));
+            .map(|first| member(first, request.directory.clone()));
         let (servers, in_place) =
             if request.servers.len() == 1 && request.install_directory == request.directory {
                 (Vec::from_iter(in_place), None)
@@ -287,7 +291,7 @@ impl InitFiles {
                     request
                         .servers
                         .iter()
-                        .map(|one| seat(one, request.directory.join(&one.name)))
+                        .map(|one| member(one, request.directory.join(&one.name)))
                         .collect(),
                     in_place,
                 )
@@ -307,15 +311,15 @@ impl InitFiles {
             self.cli.0.clone(),
             self.cli.1.clone(),
         ];
-        for seat in self.servers.iter().chain(&self.in_place) {
-            paths.extend(<[_; 2]>::from(server_signer_files(&seat.ca)));
+        for member in self.servers.iter().chain(&self.in_place) {
+            paths.extend(<[_; 2]>::from(server_signer_files(&member.ca)));
             paths.extend([
-                seat.ca.clone(),
-                seat.pair.0.clone(),
-                seat.pair.1.clone(),
-                seat.signer.0.clone(),
-                seat.signer.1.clone(),
-                seat.config.clone(),
+                member.ca.clone(),
+                member.pair.0.clone(),
+                member.pair.1.clone(),
+                member.signer.0.clone(),
+                member.signer.1.clone(),
+                member.config.clone(),
             ]);
         }
         paths.dedup();
@@ -329,12 +333,12 @@ impl InitFiles {
         request: &InitRequest,
         management_token: Option<TokenWithSecret>,
     ) -> InitSummary {
-        let bundle = |seat: &ServerFiles| ServerBundle {
-            name: seat.server.name.clone(),
-            directory: seat.directory.clone(),
-            config: seat.config.clone(),
+        let bundle = |member: &ServerFiles| ServerBundle {
+            name: member.server.name.clone(),
+            directory: member.directory.clone(),
+            config: member.config.clone(),
         };
-        let lost = request
+        let unaddressed = request
             .servers
             .iter()
             .filter(|s| s.address.is_none() && request.servers.len() > 1);
@@ -345,7 +349,7 @@ impl InitFiles {
             servers: self.servers.iter().map(bundle).collect(),
             files: self.paths(),
             days: request.days,
-            without_address: lost.map(|s| s.name.clone()).collect(),
+            without_address: unaddressed.map(|s| s.name.clone()).collect(),
             management_token,
         }
     }
@@ -354,24 +358,24 @@ impl InitFiles {
 fn certificate(
     request: &InitRequest,
     kind: CertKind,
-    seat: Option<&PlannedServer>,
+    member: Option<&PlannedServer>,
     plan: &InitFiles,
     ca: &PemKeyPair,
     now: UnixMillis,
 ) -> Result<PemKeyPair, PkiError> {
     let mut wanted = CertRequest::new(kind, &request.datacenter, &request.domain);
     wanted.days = request.days;
-    if let Some(seat) = seat {
+    if let Some(member) = member {
         // Stagger expiry dates by a week, so that a missed renewal does not take down all servers at once.
         let earlier = request
             .servers
             .iter()
-            .take_while(|server| *server != seat)
+            .take_while(|server| *server != member)
             .count();
         wanted.days += 7 * u32::try_from(earlier).unwrap_or_default();
-        wanted.node = Some(seat.name.clone());
-        wanted.dns_names = vec![seat.name.clone()];
-        wanted.addresses = seat.address.into_iter().collect();
+        wanted.node = Some(member.name.clone());
+        wanted.dns_names = vec![member.name.clone()];
+        wanted.addresses = member.address.into_iter().collect();
     }
     pki::create_cert(&wanted, ca, (&plan.ca.0, &plan.ca.1), now)
 }
@@ -432,10 +436,10 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
         .filter(|s| s.name != plan.server.name);
     let (known, unknown): (Vec<&PlannedServer>, Vec<&PlannedServer>) =
         others.partition(|s| s.address.is_some());
-    for seat in unknown {
+    for member in unknown {
         line(
             0,
-            &format!("# Add the address of {} to retry_join.", seat.name),
+            &format!("# Add the address of {} to retry_join.", member.name),
         );
     }
     let known: Vec<String> = known
@@ -500,12 +504,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use weft_proto::clock::{Clock as _, SystemClock};
 
-    fn seats(names: &[(&str, Option<&str>)]) -> Vec<PlannedServer> {
-        let seat = |(name, address): &(&str, Option<&str>)| PlannedServer {
+    fn planned_servers(names: &[(&str, Option<&str>)]) -> Vec<PlannedServer> {
+        let member = |(name, address): &(&str, Option<&str>)| PlannedServer {
             name: (*name).to_owned(),
             address: address.map(|a| a.parse().unwrap()),
         };
-        names.iter().map(seat).collect()
+        names.iter().map(member).collect()
     }
 
     fn mode(path: &Path) -> u32 {
@@ -517,7 +521,7 @@ mod tests {
         let now = SystemClock::new().wall();
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("weft.d");
-        let servers = seats(&[
+        let servers = planned_servers(&[
             ("s1", Some("10.0.0.1")),
             ("s2", Some("10.0.0.2")),
             ("s3", None),
@@ -581,7 +585,8 @@ mod tests {
     fn server_config_has_management_token_hash_and_unique_agent_token() {
         let now = UnixMillis(1_800_000_000_000);
         let root = tempfile::tempdir().unwrap();
-        let mut request = InitRequest::new(root.path(), seats(&[("s1", None), ("s2", None)]));
+        let mut request =
+            InitRequest::new(root.path(), planned_servers(&[("s1", None), ("s2", None)]));
         let summary = init(&request, now).unwrap();
         let management = summary.management_token.unwrap();
         let hash = enrolment::secret_hash(management.secret.reveal().as_bytes());
@@ -618,7 +623,7 @@ mod tests {
     fn existing_files_are_not_overwritten_unless_forced() {
         let root = tempfile::tempdir().unwrap();
         let now = UnixMillis(1_800_000_000_000);
-        let mut request = InitRequest::new(root.path(), seats(&[("s1", None)]));
+        let mut request = InitRequest::new(root.path(), planned_servers(&[("s1", None)]));
         let summary = init(&request, now).unwrap();
         let before = std::fs::read(&summary.ca_file).unwrap();
         let error = init(&request, now).unwrap_err().to_string();
@@ -647,8 +652,12 @@ mod tests {
             assert!(!directory.exists());
         };
         check(Vec::new(), "dc1", "0 servers");
-        check(seats(&[("../x", None)]), "dc1", "not a node name");
-        check(seats(&[("a", None), ("A", None)]), "dc1", "listed twice");
-        check(seats(&[("a", None)]), "d c", "not a DNS name");
+        check(planned_servers(&[("../x", None)]), "dc1", "not a node name");
+        check(
+            planned_servers(&[("a", None), ("A", None)]),
+            "dc1",
+            "listed twice",
+        );
+        check(planned_servers(&[("a", None)]), "d c", "not a DNS name");
     }
 }

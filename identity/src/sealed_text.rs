@@ -14,7 +14,7 @@ use crate::secret::Secret;
 use crate::server_key::ServerKey;
 
 /// Prefix of every sealed string.
-const MARK: &str = "weft sealed for servers 1";
+const SEALED_PREFIX: &str = "weft sealed for servers 1";
 /// Separates a server's public key from the ciphertext for that server.
 const SEPARATOR: char = ':';
 
@@ -36,7 +36,7 @@ impl SealedText {
     /// Returns `true` if `text` starts with the prefix of a sealed string.
     #[must_use]
     pub fn is_sealed(text: &str) -> bool {
-        text.starts_with(MARK)
+        text.starts_with(SEALED_PREFIX)
     }
 
     /// Encrypts `secret` to each of `recipients` (uncompressed P-256 points). [`Self::open`] requires the same
@@ -55,7 +55,7 @@ impl SealedText {
     /// Parses the string produced by [`fmt::Display`]. Returns `None` if `text` is not a sealed string or is corrupt.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let copies = text.strip_prefix(MARK)?.split_ascii_whitespace();
+        let copies = text.strip_prefix(SEALED_PREFIX)?.split_ascii_whitespace();
         let copies = copies.map(|copy| {
             let (public_key, sealed) = copy.split_once(SEPARATOR)?;
             let decoded = [public_key, sealed].map(|part| STANDARD.decode(part).ok());
@@ -94,7 +94,7 @@ impl SealedText {
 
 impl fmt::Display for SealedText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(MARK)?;
+        f.write_str(SEALED_PREFIX)?;
         for (public_key, sealed) in &self.copies {
             let [public_key, sealed] = [public_key, sealed].map(|part| STANDARD.encode(part));
             write!(f, " {public_key}{SEPARATOR}{sealed}")?;
@@ -135,7 +135,10 @@ mod tests {
             assert!(!SealedText::is_sealed(text) && SealedText::parse(text).is_none());
         }
         for damaged in [" AA==", " AA==:?", " ?:AA=="] {
-            assert_eq!(SealedText::parse(&format!("{MARK}{damaged}")), None);
+            assert_eq!(
+                SealedText::parse(&format!("{SEALED_PREFIX}{damaged}")),
+                None
+            );
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::files::{self, FileError};
 use crate::secret::Secret;
 
 /// Prefix of sealed data in all format versions. Plaintext is PEM or JSON, so it never starts with this prefix.
-const MARK: &[u8] = b"weft sealed ";
+const SEALED_PREFIX: &[u8] = b"weft sealed ";
 /// Header of sealed data in the current format version.
 const HEADER: &[u8] = b"weft sealed 1\n";
 const KEY_ID_BYTES: usize = 32;
@@ -36,7 +36,7 @@ const KEYS_MAX: usize = 16;
 /// Minimum length of a key in the key file, in characters.
 const LINE_MIN_CHARS: usize = 32;
 /// If the key file starts with this line, encryption is disabled and its keys are used only for decryption.
-const OFF: &str = "none";
+const DISABLE_ENCRYPTION_LINE: &str = "none";
 
 /// The keys used to encrypt secrets on disk. Clones share the keys. The default value contains no keys.
 #[derive(Clone, Default)]
@@ -125,7 +125,7 @@ impl SealingKey {
             path: path.display().to_string(),
             problem,
         };
-        if let Some(problem) = missing_protection(path, data_dir)? {
+        if let Some(problem) = key_file_exposure(path, data_dir)? {
             return Err(unusable(problem));
         }
         let bytes = Secret::new(files::read(path)?);
@@ -145,7 +145,9 @@ impl SealingKey {
             .enumerate()
             .filter(|(_, line)| !line.is_empty())
             .peekable();
-        let encrypts = lines.next_if(|(_, line)| *line == OFF).is_none();
+        let encrypts = lines
+            .next_if(|(_, line)| *line == DISABLE_ENCRYPTION_LINE)
+            .is_none();
         let mut keys = Vec::new();
         for (at, line) in lines {
             if line.chars().count() < LINE_MIN_CHARS {
@@ -300,7 +302,7 @@ pub fn random_material() -> Result<Secret<Vec<u8>>, SealingError> {
 
 /// Returns `true` if `stored` is encrypted, with any key or format version.
 pub(crate) fn is_sealed(stored: &[u8]) -> bool {
-    stored.starts_with(MARK)
+    stored.starts_with(SEALED_PREFIX)
 }
 
 /// Returns the key material for a line of the key file. Uses the decoded bytes if the line is 32 bytes in hex or
@@ -315,7 +317,7 @@ fn key_material(line: &str) -> Secret<Vec<u8>> {
 
 /// Checks the location and permissions of the key file at `path`. Returns a description of the problem, or `None` if
 /// the file is adequately protected.
-fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, FileError> {
+fn key_file_exposure(path: &Path, data_dir: &Path) -> Result<Option<String>, FileError> {
     let real_path = |path: &Path| {
         path.canonicalize()
             .and_then(|real| Ok((real.metadata()?, real)))
@@ -398,7 +400,10 @@ mod tests {
                 // parser.
                 let is_refused = found.is_err() || found.as_deref() == Ok(stored);
                 assert!(is_refused, "{at}");
-                assert!(at < MARK.len() || opened(&ours, stored).is_err(), "{at}");
+                assert!(
+                    at < SEALED_PREFIX.len() || opened(&ours, stored).is_err(),
+                    "{at}"
+                );
             }
         }
     }

@@ -124,10 +124,10 @@ pub fn root_facts(pem: &str) -> Option<RootCertificateInfo> {
         .fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
     let sha1 = digest(&aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY, &der);
     Some(RootCertificateInfo {
-        id: colons(sha1.as_ref()),
+        id: colon_hex(sha1.as_ref()),
         common_name: name.unwrap_or_default().to_owned(),
         serial: low,
-        key_id: colons(digest(&SHA256, certificate.public_key().raw).as_ref()),
+        key_id: colon_hex(digest(&SHA256, certificate.public_key().raw).as_ref()),
         key_kind: RootKeyKind::of(certificate.public_key()),
         not_before: certificate.validity().not_before.timestamp(),
         not_after: certificate.validity().not_after.timestamp(),
@@ -140,7 +140,7 @@ pub fn root_facts(pem: &str) -> Option<RootCertificateInfo> {
 /// Fails with [`AuthorityError::Key`] if the key is invalid or unsupported.
 pub fn private_key_id(key: &str) -> Result<String, AuthorityError> {
     let info = key_pair(key)?.subject_public_key_info();
-    Ok(colons(digest(&SHA256, &info).as_ref()))
+    Ok(colon_hex(digest(&SHA256, &info).as_ref()))
 }
 
 fn key_pair(pem: &str) -> Result<KeyPair, AuthorityError> {
@@ -157,7 +157,7 @@ fn signing_key(der: &PrivateKeyDer<'_>) -> Result<KeyPair, AuthorityError> {
 }
 
 /// Formats ids and serial numbers as Consul does: `aa:bb:…`.
-pub(super) fn colons(bytes: &[u8]) -> String {
+pub(super) fn colon_hex(bytes: &[u8]) -> String {
     let pairs: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     pairs.join(":")
 }
@@ -456,7 +456,7 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(SignedLeafCertificate {
             certificate: certificate.pem(),
-            serial: colons(&serial),
+            serial: colon_hex(&serial),
             not_before: not_before.unix_timestamp(),
             not_after: not_after.unix_timestamp(),
         })

@@ -11,7 +11,7 @@ use weft_base::saturating_millis;
 use weft_proto::ids::UnixMillis;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::authority::{SignedLeafCertificate, colons, root_facts};
+use super::authority::{SignedLeafCertificate, colon_hex, root_facts};
 use super::spiffe::SpiffeId;
 use super::verify::{PeerRole, TrustBundle, check_form, check_purpose};
 use crate::certificate::CertificateFields;
@@ -22,7 +22,7 @@ use crate::pki::{BACKDATED, certificates_pem};
 const AHEAD_SECONDS_MAX: i64 = 60;
 /// Margin between the start of a new issuer's validity and the start of its certificates' validity, in case the CA's
 /// clock is behind.
-const AFTER_ISSUER: Duration = Duration::from_secs(2);
+const ISSUER_START_MARGIN: Duration = Duration::from_secs(2);
 
 /// The expected contents of a requested leaf certificate.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +73,7 @@ impl WantedLeaf<'_> {
             .map_err(|why| IssuedLeafError::Issuer(why.to_string()))?;
         Ok(SignedLeafCertificate {
             certificate: certificates_pem(&chain),
-            serial: colons(parsed.raw_serial()),
+            serial: colon_hex(parsed.raw_serial()),
             // Report the start time as if the certificate had the standard backdating, because agents schedule renewal
             // from it.
             not_before: fields.not_before - (BACKDATED - backdated).as_secs().cast_signed(),
@@ -151,7 +151,8 @@ pub fn backdating(issuer: &str, now: UnixMillis) -> Duration {
     let age = Duration::from_secs(now.get() / 1_000).saturating_sub(start_of(issuer));
     if age < BACKDATED {
         // Use at least one second, because Vault treats zero as a request for its default.
-        age.saturating_sub(AFTER_ISSUER).max(Duration::from_secs(1))
+        age.saturating_sub(ISSUER_START_MARGIN)
+            .max(Duration::from_secs(1))
     } else {
         BACKDATED
     }
@@ -168,7 +169,7 @@ pub fn cut_off_time(issuer: &str, now: UnixMillis) -> Result<UnixMillis, Duratio
         return Err(end - now);
     }
     // Add one second, because certificate timestamps have one-second resolution.
-    let time = now.max(end + AFTER_ISSUER + Duration::from_secs(1));
+    let time = now.max(end + ISSUER_START_MARGIN + Duration::from_secs(1));
     Ok(UnixMillis(saturating_millis(time)))
 }
 

@@ -28,7 +28,7 @@ pub const CHAIN_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of a serial number in octets (RFC 5280, §4.1.2.2).
 const SERIAL_BYTES_MAX: usize = 20;
 /// Clock difference above which the error message suggests comparing the clocks.
-const SKEW: Duration = Duration::from_secs(120);
+const CLOCK_SKEW_HINT_THRESHOLD: Duration = Duration::from_secs(120);
 
 /// The peer's role on the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -530,7 +530,7 @@ fn explain_time(refusal: PeerRefusal, leaf: &X509Certificate<'_>, now: UnixMilli
         _ => return refusal,
     };
     let skewed = off > 0 && refusal.reason == RefusalReason::NotYetValid
-        || off > i64::try_from(SKEW.as_secs()).unwrap_or(i64::MAX);
+        || off > i64::try_from(CLOCK_SKEW_HINT_THRESHOLD.as_secs()).unwrap_or(i64::MAX);
     let hint = if skewed {
         "; compare the clocks of both machines"
     } else {

@@ -363,7 +363,7 @@ mod tests {
 
         /// Performs both sides of a handshake. Returns the client's certificate fields as seen by the server, or the
         /// error of either side.
-        async fn meet(
+        async fn run_handshake(
             &self,
             caller: TlsSettings,
             called: TlsSettings,
@@ -385,58 +385,61 @@ mod tests {
 
     #[tokio::test]
     async fn agent_certificate_identifies_node_and_is_rejected_as_server() {
-        let house = TestClusterFiles::new();
-        let agent = house.agent(&house.signer);
-        let agent = house.material(&agent);
-        let server = house.material(&house.server);
-        let facts = house.meet(agent.clone(), server.clone()).await.unwrap();
+        let fixture = TestClusterFiles::new();
+        let agent = fixture.agent(&fixture.signer);
+        let agent = fixture.material(&agent);
+        let server = fixture.material(&fixture.server);
+        let facts = fixture
+            .run_handshake(agent.clone(), server.clone())
+            .await
+            .unwrap();
         assert_eq!(facts.dns_names[0], "web-1.client.dc1.consul");
         assert!(!facts.is_server("dc1", "consul"));
         let lifetime = facts.not_after - facts.not_before;
         assert_eq!(lifetime, 3_600 + 300);
-        let refused = house.meet(server, agent).await.unwrap_err();
+        let refused = fixture.run_handshake(server, agent).await.unwrap_err();
         assert!(refused.contains("server.dc1.consul"), "{refused}");
     }
 
     #[tokio::test]
     async fn agent_signer_cannot_issue_valid_server_certificate() {
-        let house = TestClusterFiles::new();
+        let fixture = TestClusterFiles::new();
         // Simulate an attacker who has stolen a server's disk and uses the signer's key to issue a server certificate.
-        let (cert, key) = signer_files(house.root.path(), "consul");
+        let (cert, key) = signer_files(fixture.root.path(), "consul");
         let pems = pki::read_pair((&cert, &key)).unwrap();
         let request = CertRequest::new(CertKind::Server, "dc1", "consul");
         let forged = pki::create_cert(&request, &pems, (&cert, &key), now()).unwrap();
         let files = (
-            house.root.path().join("forged.pem"),
-            house.root.path().join("forged-key.pem"),
+            fixture.root.path().join("forged.pem"),
+            fixture.root.path().join("forged-key.pem"),
         );
         let chain = format!("{}{}", forged.certificate, pems.certificate);
         files::write(&files.0, chain.as_bytes(), 0o600).unwrap();
         files::write(&files.1, forged.key.reveal().as_bytes(), 0o600).unwrap();
-        let forged = house.material(&files);
-        let server = house.material(&house.server);
-        house
-            .meet(forged.clone(), server.clone())
+        let forged = fixture.material(&files);
+        let server = fixture.material(&fixture.server);
+        fixture
+            .run_handshake(forged.clone(), server.clone())
             .await
             .unwrap_err();
-        house.meet(server, forged).await.unwrap_err();
+        fixture.run_handshake(server, forged).await.unwrap_err();
     }
 
     #[tokio::test]
     async fn expired_certificate_is_accepted_only_for_renewal_within_90_days() {
         const DAY_MILLIS: u64 = 86_400_000;
         let days_ago = |days: u64| UnixMillis(now().get() - days * DAY_MILLIS);
-        let house = TestClusterFiles::new();
-        let stranger = TestClusterFiles::new();
-        let server = TlsContext::load(house.material(&house.server), now()).unwrap();
+        let fixture = TestClusterFiles::new();
+        let other_cluster = TestClusterFiles::new();
+        let server = TlsContext::load(fixture.material(&fixture.server), now()).unwrap();
         let grant = v1::MachineGrant {
             accessor_id: "a".repeat(300),
             ..v1::MachineGrant::default()
         };
         for (ca, days, is_renewed) in [
-            (&house.ca, 89, true),
-            (&house.ca, 91, false),
-            (&stranger.ca, 1, false),
+            (&fixture.ca, 89, true),
+            (&fixture.ca, 91, false),
+            (&other_cluster.ca, 1, false),
         ] {
             let named = (&*ca.0, &*ca.1);
             // The signer's certificate is valid for only one day, so it has expired as well.
@@ -451,14 +454,14 @@ mod tests {
             let signer = AgentCertificateSigner::new(pair, named, days_ago(days))
                 .unwrap()
                 .with_grant(Some(&grant));
-            let files = house.agent_since(&signer, days_ago(days));
-            assert!(TlsContext::load(house.material(&files), now()).is_err());
+            let files = fixture.agent_since(&signer, days_ago(days));
+            assert!(TlsContext::load(fixture.material(&files), now()).is_err());
             let agent = TlsSettings {
                 renews_expired: true,
-                ..house.material(&files)
+                ..fixture.material(&files)
             };
-            house
-                .meet(agent.clone(), house.material(&house.server))
+            fixture
+                .run_handshake(agent.clone(), fixture.material(&fixture.server))
                 .await
                 .unwrap_err();
             let agent = TlsContext::load(agent, now()).unwrap();
@@ -478,10 +481,10 @@ mod tests {
 
     #[test]
     fn invalid_signing_requests_are_rejected() {
-        let house = TestClusterFiles::new();
+        let fixture = TestClusterFiles::new();
         let (_, public) = pki::create_key().unwrap();
         let sign = |node: &str, key: &[u8], at: UnixMillis| {
-            let made = house.signer.sign(node, PLACE, key, HOUR, at);
+            let made = fixture.signer.sign(node, PLACE, key, HOUR, at);
             made.map(|issued| issued.not_after)
                 .map_err(|cause| cause.to_string())
         };
@@ -492,7 +495,7 @@ mod tests {
         let refused = sign("web", b"no key", now()).unwrap_err();
         assert!(refused.contains("public key"), "{refused}");
         // A certificate never outlives the signer.
-        let end = house.signer.not_after;
+        let end = fixture.signer.not_after;
         let late = UnixMillis(u64::try_from(end - 60).unwrap() * 1_000);
         assert_eq!(sign("web", &public, late).unwrap(), end);
         let over = UnixMillis(u64::try_from(end + 60).unwrap() * 1_000);

@@ -52,7 +52,7 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         config.transpose()
     };
     let server = server_with(material.verify_incoming, Duration::ZERO)?;
-    let guests = server_with(false, Duration::ZERO)?;
+    let optional_client_auth = server_with(false, Duration::ZERO)?;
     let server_for_enrolment = server_with(false, super::RENEWAL_GRACE)?;
     let own_chain = certified
         .as_ref()
@@ -62,7 +62,7 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
     Ok(LoadedTls {
         material,
         server,
-        server_without_client_auth: guests,
+        server_without_client_auth: optional_client_auth,
         server_for_enrolment,
         client,
         own_certificate: own,

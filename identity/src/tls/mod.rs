@@ -398,7 +398,7 @@ impl TlsContext {
         })?;
         let handshake = TlsAcceptor::from(config).accept(stream);
         let stream = self.with_timeout(peer, limit, handshake).await?;
-        let facts = first_facts(stream.get_ref().1.peer_certificates());
+        let facts = leaf_fields(stream.get_ref().1.peer_certificates());
         Ok((stream, facts))
     }
 
@@ -446,7 +446,7 @@ impl TlsContext {
         })?;
         let handshake = TlsConnector::from(Arc::clone(&loaded.client)).connect(name, stream);
         let stream = self.with_timeout(host, limit, handshake).await?;
-        let facts = first_facts(stream.get_ref().1.peer_certificates());
+        let facts = leaf_fields(stream.get_ref().1.peer_certificates());
         Ok((stream, facts))
     }
 
@@ -491,7 +491,7 @@ impl TlsError {
     }
 }
 
-fn first_facts(
+fn leaf_fields(
     chain: Option<&[rustls_pki_types::CertificateDer<'static>]>,
 ) -> Option<CertificateFields> {
     CertificateFields::read(chain?.first()?)

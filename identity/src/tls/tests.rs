@@ -54,7 +54,7 @@ type PeerCertificates = (Option<CertificateFields>, Option<CertificateFields>);
 
 /// Performs an in-memory handshake and sends a message in each direction. Returns the peer certificate seen by each
 /// side, or each side's error.
-async fn meet(
+async fn run_handshake(
     caller: &TlsContext,
     called: &TlsContext,
 ) -> Result<PeerCertificates, (Option<String>, Option<String>)> {
@@ -92,7 +92,7 @@ async fn meet(
 }
 
 async fn refused(caller: &TlsContext, called: &TlsContext, by_caller: &str, by_called: &str) {
-    let (near, far) = meet(caller, called).await.unwrap_err();
+    let (near, far) = run_handshake(caller, called).await.unwrap_err();
     for (printed, word) in [(near, by_caller), (far, by_called)] {
         let printed = printed.unwrap_or_default();
         assert!(printed.contains(word), "{word:?} is not in {printed:?}");
@@ -101,10 +101,10 @@ async fn refused(caller: &TlsContext, called: &TlsContext, by_caller: &str, by_c
 
 #[tokio::test]
 async fn servers_authenticate_each_other() {
-    let house = TestCertificates::new();
-    let one = house.cert(CertKind::Server, "dc1");
-    let two = house.cert(CertKind::Server, "dc1");
-    let (near, far) = meet(&context(&one), &context(&two)).await.unwrap();
+    let fixture = TestCertificates::new();
+    let one = fixture.cert(CertKind::Server, "dc1");
+    let two = fixture.cert(CertKind::Server, "dc1");
+    let (near, far) = run_handshake(&context(&one), &context(&two)).await.unwrap();
     let near = near.unwrap();
     let far = far.unwrap();
     assert!(near.is_server("dc1", "consul") && far.is_server("dc1", "consul"));
@@ -115,7 +115,9 @@ async fn servers_authenticate_each_other() {
             min_version: version,
             ..one.clone()
         };
-        meet(&context(&strict), &context(&two)).await.unwrap();
+        run_handshake(&context(&strict), &context(&two))
+            .await
+            .unwrap();
     }
 }
 
@@ -136,32 +138,32 @@ async fn certificate_from_other_ca_is_rejected_by_client_and_server() {
 
 #[tokio::test]
 async fn verify_server_hostname_requires_server_in_same_datacenter() {
-    let house = TestCertificates::new();
-    let caller = house.cert(CertKind::Client, "dc1");
+    let fixture = TestCertificates::new();
+    let caller = fixture.cert(CertKind::Client, "dc1");
     let strict = context(&caller);
     let lax = context(&TlsSettings {
         verify_server_hostname: false,
         ..caller.clone()
     });
     for (kind, datacenter) in [(CertKind::Client, "dc1"), (CertKind::Server, "dc2")] {
-        let called = context(&house.cert(kind, datacenter));
+        let called = context(&fixture.cert(kind, datacenter));
         refused(&strict, &called, "is not for server.dc1.consul", "").await;
-        meet(&lax, &called).await.unwrap();
+        run_handshake(&lax, &called).await.unwrap();
     }
-    meet(&strict, &context(&house.cert(CertKind::Server, "dc1")))
+    run_handshake(&strict, &context(&fixture.cert(CertKind::Server, "dc1")))
         .await
         .unwrap();
     let cli = TlsSettings {
         verify_incoming: false,
-        ..house.cert(CertKind::Cli, "dc1")
+        ..fixture.cert(CertKind::Cli, "dc1")
     };
     refused(&lax, &context(&cli), "not for this use", "").await;
 }
 
 #[tokio::test]
 async fn verify_incoming_requires_client_certificate() {
-    let house = TestCertificates::new();
-    let called = house.cert(CertKind::Server, "dc1");
+    let fixture = TestCertificates::new();
+    let called = fixture.cert(CertKind::Server, "dc1");
     let bare = TlsSettings {
         cert_file: None,
         key_file: None,
@@ -179,9 +181,13 @@ async fn verify_incoming_requires_client_certificate() {
         verify_incoming: false,
         ..called.clone()
     };
-    let (_, far) = meet(&context(&bare), &context(&open)).await.unwrap();
+    let (_, far) = run_handshake(&context(&bare), &context(&open))
+        .await
+        .unwrap();
     assert_eq!(far, None);
-    let (_, far) = meet(&context(&called), &context(&open)).await.unwrap();
+    let (_, far) = run_handshake(&context(&called), &context(&open))
+        .await
+        .unwrap();
     assert!(
         far.unwrap().is_server("dc1", "consul"),
         "shown and verified although not demanded"
@@ -191,7 +197,9 @@ async fn verify_incoming_requires_client_certificate() {
         verify_server_hostname: false,
         ..bare
     };
-    meet(&context(&dialled), &context(&open)).await.unwrap();
+    run_handshake(&context(&dialled), &context(&open))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -202,12 +210,14 @@ async fn certificate_outside_ca_name_constraints_is_rejected() {
         ..CaRequest::new("consul")
     };
     let ca = pki::write_ca(root.path(), &request, now()).unwrap();
-    let house = TestCertificates { root };
-    let good = house.cert(CertKind::Server, "dc1");
-    meet(&context(&good), &context(&good)).await.unwrap();
+    let fixture = TestCertificates { root };
+    let good = fixture.cert(CertKind::Server, "dc1");
+    run_handshake(&context(&good), &context(&good))
+        .await
+        .unwrap();
     let mut request = CertRequest::new(CertKind::Server, "dc1", "consul");
     request.dns_names = vec!["www.example.org".into()];
-    let (cert, key) = pki::write_cert(house.path(), &request, (&ca.0, &ca.1), now()).unwrap();
+    let (cert, key) = pki::write_cert(fixture.path(), &request, (&ca.0, &ca.1), now()).unwrap();
     let bad = TlsSettings {
         cert_file: Some(cert),
         key_file: Some(key),
@@ -218,11 +228,11 @@ async fn certificate_outside_ca_name_constraints_is_rejected() {
 
 #[tokio::test]
 async fn reload_switches_certificate_only_when_new_files_are_valid() {
-    let house = TestCertificates::new();
-    let material = house.cert(CertKind::Server, "dc1");
+    let fixture = TestCertificates::new();
+    let material = fixture.cert(CertKind::Server, "dc1");
     let context = context(&material);
     let first = context.own_certificate().unwrap();
-    let other = house.cert(CertKind::Server, "dc1");
+    let other = fixture.cert(CertKind::Server, "dc1");
     std::fs::copy(
         other.cert_file.as_ref().unwrap(),
         material.cert_file.as_ref().unwrap(),
@@ -234,7 +244,7 @@ async fn reload_switches_certificate_only_when_new_files_are_valid() {
         "{error}"
     );
     assert_eq!(context.own_certificate().unwrap(), first);
-    meet(&context, &context).await.unwrap();
+    run_handshake(&context, &context).await.unwrap();
     std::fs::copy(
         other.key_file.as_ref().unwrap(),
         material.key_file.as_ref().unwrap(),
@@ -242,7 +252,7 @@ async fn reload_switches_certificate_only_when_new_files_are_valid() {
     .unwrap();
     context.reload(now()).unwrap();
     assert_ne!(context.own_certificate().unwrap(), first);
-    meet(&context, &context).await.unwrap();
+    run_handshake(&context, &context).await.unwrap();
 }
 
 #[tokio::test]
@@ -250,29 +260,29 @@ async fn ca_path_trusts_both_old_and_new_ca() {
     let old = TestCertificates::new();
     let new = TestCertificates::new();
     let directory = tempfile::tempdir().unwrap();
-    for (name, house) in [("old.pem", &old), ("new.crt", &new)] {
+    for (name, fixture) in [("old.pem", &old), ("new.crt", &new)] {
         std::fs::copy(
-            pki::ca_files(house.path(), "consul").0,
+            pki::ca_files(fixture.path(), "consul").0,
             directory.path().join(name),
         )
         .unwrap();
     }
-    let both = |house: &TestCertificates| {
-        let material = house.cert(CertKind::Server, "dc1");
+    let both = |fixture: &TestCertificates| {
+        let material = fixture.cert(CertKind::Server, "dc1");
         context(&TlsSettings {
             ca_file: None,
             ca_path: Some(directory.path().to_owned()),
             ..material
         })
     };
-    meet(&both(&old), &both(&new)).await.unwrap();
-    meet(&both(&new), &both(&old)).await.unwrap();
+    run_handshake(&both(&old), &both(&new)).await.unwrap();
+    run_handshake(&both(&new), &both(&old)).await.unwrap();
 }
 
 #[tokio::test]
 async fn non_tls_peer_and_silent_peer_produce_distinct_errors() {
-    let house = TestCertificates::new();
-    let context = context(&house.cert(CertKind::Server, "dc1"));
+    let fixture = TestCertificates::new();
+    let context = context(&fixture.cert(CertKind::Server, "dc1"));
     let (near, mut far) = tokio::io::duplex(4_096);
     far.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         .await
@@ -297,10 +307,10 @@ async fn non_tls_peer_and_silent_peer_produce_distinct_errors() {
 
 #[test]
 fn load_errors_include_setting_path_and_suggested_fix() {
-    let house = TestCertificates::new();
-    let good = house.cert(CertKind::Server, "dc1");
+    let fixture = TestCertificates::new();
+    let good = fixture.cert(CertKind::Server, "dc1");
     let file = |name: &str, bytes: &[u8]| {
-        let path = house.path().join(name);
+        let path = fixture.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         Some(path)
     };

@@ -15,7 +15,7 @@ use super::{
 use crate::ca::{CHAIN_BYTES_MAX, PeerRole, RootPems, TrustBundle, root_facts};
 
 /// Creates an intermediate CA signed by the root, after applying `change` to its otherwise valid parameters.
-fn middle(
+fn intermediate_ca(
     pems: &RootPems,
     change: impl FnOnce(&mut CertificateParams),
 ) -> (CertificateDer<'static>, Issuer<'static, KeyPair>) {
@@ -36,7 +36,7 @@ fn malformed_or_forged_chain_is_rejected_with_specific_reason() {
         let refused = verify(&bundle, chain, PeerRole::Server, NOW).expect_err(case);
         assert_eq!(refused.reason.id(), reason, "{case}: {refused}");
     };
-    let (good, below) = middle(&pems, |_| ());
+    let (good, below) = intermediate_ca(&pems, |_| ());
     let leaf = leaf_under(&below, |_| ()).0;
     verify(
         &bundle,
@@ -167,7 +167,7 @@ fn invalid_intermediate_or_key_is_rejected_with_specific_reason() {
         ),
     ];
     for (case, change, reason) in cases {
-        let (certificate, below) = middle(&pems, change);
+        let (certificate, below) = intermediate_ca(&pems, change);
         let leaf = leaf_under(&below, |p| {
             p.subject_alt_names
                 .push(SanType::DnsName("web.internal".try_into().unwrap()))
@@ -175,7 +175,7 @@ fn invalid_intermediate_or_key_is_rejected_with_specific_reason() {
         .0;
         check(case, &[leaf, certificate], reason);
     }
-    let (first, below) = middle(&pems, |p| {
+    let (first, below) = intermediate_ca(&pems, |p| {
         p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))
     });
     let key = crate::pki::new_key().unwrap();

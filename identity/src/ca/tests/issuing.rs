@@ -83,9 +83,10 @@ fn cross_signing_lets_old_root_verify_leaves_from_new_root() {
         .unwrap()
         .certificate);
     let bridge = der(&old.cross_sign(&new_pems.certificate, NOW).unwrap());
-    let knows = |pems: &RootPems| TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
+    let bundle_trusting =
+        |pems: &RootPems| TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let without = verify(
-        &knows(&old_pems),
+        &bundle_trusting(&old_pems),
         std::slice::from_ref(&leaf),
         PeerRole::Client,
         NOW,
@@ -95,7 +96,7 @@ fn cross_signing_lets_old_root_verify_leaves_from_new_root() {
     for pems in [&old_pems, &new_pems] {
         let chain = [leaf.clone(), bridge.clone()];
         assert_eq!(
-            verify(&knows(pems), &chain, PeerRole::Client, NOW)
+            verify(&bundle_trusting(pems), &chain, PeerRole::Client, NOW)
                 .unwrap()
                 .id,
             id("web")
@@ -110,7 +111,7 @@ fn cross_signing_lets_old_root_verify_leaves_from_new_root() {
         .certificate);
     let chain = [leaf, second, bridge];
     assert_eq!(
-        verify(&knows(&old_pems), &chain, PeerRole::Server, NOW)
+        verify(&bundle_trusting(&old_pems), &chain, PeerRole::Server, NOW)
             .unwrap()
             .id,
         id("web")

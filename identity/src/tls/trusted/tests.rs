@@ -15,12 +15,12 @@ use crate::server_pair::certified_key;
 
 const NAME: &str = "bank.example";
 
-struct Holder {
+struct TestCertifiedKey {
     certificate: CertificateDer<'static>,
     key: KeyPair,
 }
 
-impl Holder {
+impl TestCertifiedKey {
     /// Creates a self-signed certificate that is marked as a CA, as `openssl req -x509` does.
     fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = CertificateParams::new([NAME.to_owned()]).unwrap();
@@ -89,8 +89,8 @@ impl Holder {
 /// messages, or "accepted" on success.
 async fn handshake(
     version: &'static SupportedProtocolVersion,
-    (server, trusted_by_client): (&Holder, &Holder),
-    (client, trusted_by_server): (&Holder, &Holder),
+    (server, trusted_by_client): (&TestCertifiedKey, &TestCertifiedKey),
+    (client, trusted_by_server): (&TestCertifiedKey, &TestCertifiedKey),
 ) -> String {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients = TrustedClients::new(trusted_by_server.as_roots(), &provider, true).unwrap();
@@ -122,13 +122,14 @@ async fn handshake(
 
 #[tokio::test]
 async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
-    let [plain, stranger] = [(); 2].map(|()| Holder::self_signed(|_| {}));
-    let expired = Holder::self_signed(|params| params.not_after = date_time_ymd(2020, 1, 1));
-    let misnamed = Holder::self_signed(|params| params.subject_alt_names.clear());
-    let of_a_client = Holder::self_signed(|params| {
+    let [plain, untrusted] = [(); 2].map(|()| TestCertifiedKey::self_signed(|_| {}));
+    let expired =
+        TestCertifiedKey::self_signed(|params| params.not_after = date_time_ymd(2020, 1, 1));
+    let misnamed = TestCertifiedKey::self_signed(|params| params.subject_alt_names.clear());
+    let of_a_client = TestCertifiedKey::self_signed(|params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     });
-    let constrained = Holder::self_signed(|params| {
+    let constrained = TestCertifiedKey::self_signed(|params| {
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("other.example".to_owned())],
             excluded_subtrees: Vec::new(),
@@ -137,8 +138,8 @@ async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
     for version in [&TLS12, &TLS13] {
         for (server, client, expected) in [
             ((&plain, &plain), (&of_a_client, &of_a_client), "accepted"),
-            ((&stranger, &plain), (&plain, &plain), "CaUsedAsEndEntity"),
-            ((&plain, &plain), (&stranger, &plain), "CaUsedAsEndEntity"),
+            ((&untrusted, &plain), (&plain, &plain), "CaUsedAsEndEntity"),
+            ((&plain, &plain), (&untrusted, &plain), "CaUsedAsEndEntity"),
             ((&expired, &expired), (&plain, &plain), "Expired"),
             ((&plain, &plain), (&expired, &expired), "Expired"),
             (
@@ -169,9 +170,9 @@ async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
 #[tokio::test]
 async fn x509_v1_certificate_must_be_signed_by_trusted_root() {
     // The trusted and untrusted CAs have the same subject name.
-    let [authority, stranger] = [(); 2].map(|()| Holder::self_signed(|_| {}));
+    let [authority, untrusted] = [(); 2].map(|()| TestCertifiedKey::self_signed(|_| {}));
     let [issued, foreign] =
-        [&authority, &stranger].map(|issuer| issuer.issue_version_1("491231000000Z"));
+        [&authority, &untrusted].map(|issuer| issuer.issue_version_1("491231000000Z"));
     let expired = authority.issue_version_1("210101000000Z");
     let usual = (&authority, &authority);
     for version in [&TLS12, &TLS13] {
@@ -192,7 +193,7 @@ async fn x509_v1_certificate_must_be_signed_by_trusted_root() {
 
 #[test]
 fn x509_v1_certificate_with_mismatched_key_is_rejected() {
-    let authority = Holder::self_signed(|_| {});
+    let authority = TestCertifiedKey::self_signed(|_| {});
     let issued = authority.issue_version_1("491231000000Z");
     let key = PrivateKeyDer::try_from(authority.key.serialize_der()).unwrap();
     let provider = rustls::crypto::aws_lc_rs::default_provider();
