@@ -1,4 +1,4 @@
-//! End-to-end tests, which start the built program.
+//! End-to-end tests that run the compiled binary.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 

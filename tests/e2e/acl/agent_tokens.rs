@@ -1,4 +1,4 @@
-//! A client agent whose own token is narrow or gone.
+//! Tests a client agent with an agent token that has too few permissions or was deleted.
 
 use serde_json::json;
 use weft_harness::dns::{self, A};
@@ -26,7 +26,7 @@ fn delete_tokens(operator: &Api, is_meant: impl Fn(&serde_json::Value) -> bool) 
 }
 
 #[test]
-fn dns_and_intentions_stay_current_without_the_agents_token_and_fail_without_any() {
+fn dns_and_intentions_keep_updating_until_last_usable_token_is_deleted() {
     let w = World::servers(1)
         .clients(1)
         .with(r#"-hcl=acl { token_ttl = "2s" }"#)
@@ -83,7 +83,7 @@ fn dns_and_intentions_stay_current_without_the_agents_token_and_fail_without_any
     delete_tokens(&operator, |token| {
         token["NodeIdentities"][0]["NodeName"] == w.node(11)
     });
-    // Servers check the views of an agent every five seconds.
+    // Servers recheck the permissions of an agent's views every five seconds.
     std::thread::sleep(std::time::Duration::from_secs(7));
     place("10.0.0.2");
     resolves_to("10.0.0.2");

@@ -1,4 +1,5 @@
-//! Rights are those of the state that answers, and a request without an effect costs no entry of the log.
+//! Tests that a request is authorized against the same state that serves it, and that a request with no effect is not
+//! written to the Raft log.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,7 +14,7 @@ use weft_harness::{Api, World, acl};
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_server_that_is_behind_refuses_a_deleted_token() {
+fn lagging_server_rejects_deleted_token() {
     in_own_network(|| {
         let w = World::servers(3).on_machines(Network::first()).start();
         let leader = w.leader();
@@ -44,7 +45,7 @@ fn a_server_that_is_behind_refuses_a_deleted_token() {
 }
 
 #[test]
-fn a_response_that_lasts_ends_with_its_token() {
+fn streaming_response_is_closed_when_token_becomes_invalid() {
     let w = World::servers(1)
         .clients(1)
         .with(r#"-hcl=acl { token_ttl = "1s" }"#)
@@ -98,7 +99,7 @@ fn last_log_index(server: &Api) -> String {
 }
 
 #[test]
-fn a_request_that_is_refused_or_changes_nothing_is_not_in_the_log() {
+fn rejected_and_no_op_requests_are_not_written_to_raft_log() {
     let w = World::servers(1).start();
     let api = w.at(1);
     let unknown = "11111111-2222-4333-8444-555555555555";
@@ -159,7 +160,8 @@ fn a_request_that_is_refused_or_changes_nothing_is_not_in_the_log() {
     let logged = callers
         .into_iter()
         .filter_map(|(caller, (method, path, body))| {
-            // The first attempt may change something, and the leader has duties of its own.
+            // Repeat the request, because the first attempt may change state and the leader also writes log entries in
+            // the background.
             let is_logged = (0..4).all(|_| {
                 let before = last_log_index(&api);
                 caller.request(method, &path, body.as_bytes()).unwrap();
@@ -171,7 +173,7 @@ fn a_request_that_is_refused_or_changes_nothing_is_not_in_the_log() {
 }
 
 #[test]
-fn intentions_of_one_destination_are_created_at_once() {
+fn concurrent_intention_creates_for_same_destination_all_succeed() {
     let w = World::servers(3).start();
     std::thread::scope(|scope| {
         for client in 0..9 {
@@ -192,7 +194,7 @@ fn intentions_of_one_destination_are_created_at_once() {
 }
 
 #[test]
-fn a_token_for_one_service_reaches_nothing_else_on_the_machine() {
+fn service_token_cannot_access_other_resources_on_host() {
     let w = World::servers(1).clients(1).start();
     let agent = w.at(11);
     let db = format!("{}:5432", w.address(11)).parse().unwrap();

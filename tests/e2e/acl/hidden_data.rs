@@ -1,8 +1,8 @@
-//! Properties of all routes, with requests that are generated from their table: a token learns nothing about what it may
-//! not read, and no secret is logged.
+//! Checks that a token reveals nothing about data it may not read, and that no secret is logged. The requests are
+//! generated from the route table, so they cover all routes.
 //!
-//! A cluster has hidden things of every kind, all named `alpha`. They are then replaced by as many others, named `omega`.
-//! No response to a narrow token may change.
+//! The cluster contains hidden objects of every kind, all named `alpha`. These are then replaced with the same number
+//! of objects named `omega`. The responses to a restricted token must not change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use weft_harness::mesh::{proxy, register};
 use weft_harness::{Api, World, acl, output_text, wait};
 
-/// In every hidden value, and in no request.
+/// Marker that appears in every hidden value but never in a request.
 const SECRET_VALUE: &str = "classified";
-/// Id of the hidden session and prepared query, in requests.
+/// Placeholder in request paths for the ID of the hidden session and prepared query.
 const HIDDEN_ID: &str = "{id}";
 
 const THREADS: usize = 20;
@@ -23,7 +23,7 @@ const TOKENS: [&str; 3] = [
     r#"service "web" { policy = "write" } node "front" { policy = "read" }"#,
     r#"service "web" { policy = "read" } node "front" { policy = "read" } session "front" { policy = "read" } query "web" { policy = "read" } event "web" { policy = "read" }"#,
 ];
-/// Names at the end of a path.
+/// Names to append to routes that take a name as their last path segment.
 const NAMES: [&str; 11] = [
     "",
     "web",
@@ -47,7 +47,7 @@ const FILTERS: [&str; 8] = [
     "SourceName",
     "DestinationName",
 ];
-/// They make a request wait, or go elsewhere.
+/// Query parameters that are skipped because they make a request block or forward it to another node.
 const OTHER_PARAMETERS: [&str; 7] = [
     "index",
     "wait",
@@ -57,7 +57,7 @@ const OTHER_PARAMETERS: [&str; 7] = [
     "max_stale",
     "consistent",
 ];
-/// Responses that do not end; [`super::current_rights`] has them.
+/// Routes with streaming responses. These are tested in [`super::current_rights`].
 const STREAMS: [&str; 2] = ["/v1/agent/monitor", "/v1/internal/ui/events"];
 const CHANGING_HEADERS: [&str; 5] = [
     "date",
@@ -67,7 +67,7 @@ const CHANGING_HEADERS: [&str; 5] = [
     "content-length",
 ];
 
-/// Every route that reads, with each name, and with each of its parameters.
+/// Builds a request for every combination of GET route, name and query parameter.
 fn requests() -> Vec<String> {
     let mut requests = Vec::new();
     let routes =
@@ -103,7 +103,7 @@ fn requests() -> Vec<String> {
             }
         }
         for name in names {
-            // The others name nothing that has rows to select from.
+            // Only these names return rows that a query parameter can filter.
             let has_rows = ["", "web", "any", "alpha", "app/private/al"].contains(name);
             let queries = queries.iter().take(if has_rows { usize::MAX } else { 1 });
             requests.extend(queries.map(|query| format!("{}{name}{query}", route.path)));
@@ -112,9 +112,10 @@ fn requests() -> Vec<String> {
     requests
 }
 
-/// What a client sees, in lines. The index of a list rises with every change, so only that of a name counts.
+/// Sends a request and returns the headers, status and body as lines for comparison. The index header is included only
+/// for lookups by name, because the index of a list increases with every change.
 fn observe(api: &Api, request: &str) -> Vec<String> {
-    // Agents run their checks on demand, and a response says so if it lacks their results.
+    // Agents run their diagnostics on demand, so retry while the response is marked as incomplete.
     let reply = wait::until("the agents to finish their checks", || {
         let reply = api.get(request).unwrap();
         let is_partial = match (request.split('?').next(), reply.status) {
@@ -127,7 +128,7 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
         };
         (!is_partial).then_some(reply)
     });
-    // It has its index in the body.
+    // The change history includes its index in the body, which must be excluded from the comparison.
     let is_history = request.starts_with("/v1/internal/ui/changes");
     let is_by_name = [
         "/service/alpha",
@@ -144,10 +145,11 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
         .iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value));
     let headers = headers.filter(|(name, _)| {
-        // These counts change with time, and the request selects nothing.
+        // Ignore these counts, because they vary over time and these requests do not filter by name.
         let is_count = name == "x-weft-filtered"
             && ["/v1/internal/ui/changes", "/v1/internal/ui/diagnostics"].contains(&request);
-        // It is set once a hidden node has reported a finding, which the token cannot wait for.
+        // Ignore this header, because it is set once a hidden node has reported a finding, and the token cannot wait
+        // for that event.
         let follows_count =
             name == "x-consul-results-filtered-by-acls" && request == "/v1/internal/ui/diagnostics";
         !CHANGING_HEADERS.contains(&name.as_str())
@@ -160,11 +162,12 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
         .collect();
     lines.sort();
     let mut text = reply.text();
-    // Whether the system resolver has failed or timed out depends on the machine. Its query is the same for every request.
+    // Strip the system resolver's error, because it differs between machines (failure or timeout). The DNS query is the
+    // same for every request.
     if let Some((before, rest)) = text.split_once("the agent's DNS port work: ") {
         text = format!("{before}\"{}", rest.split_once('"').unwrap().1);
     }
-    // The denied requests of this test become a finding after a while.
+    // Drop the `acl.denied` finding, which this test's own denied requests eventually trigger.
     if let Ok(mut body) = serde_json::from_str::<Value>(&text)
         && let Some(Value::Array(findings)) = body.get_mut("Findings")
     {
@@ -175,7 +178,7 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
         .split_once("\"KnownAfter\"")
         .filter(|_| is_history)
         .map_or(&*text, |(_, rest)| rest);
-    // The time of day, in milliseconds.
+    // Drop timestamps (Unix time in milliseconds, 13 digits).
     let parts = text
         .split([':', ','])
         .filter(|part| part.len() != 13 || part.parse::<u64>().is_err());
@@ -186,7 +189,7 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
     lines
 }
 
-/// Several at a time, because some routes wait for reports.
+/// Runs `observe` for all probes on several threads, because some routes block while waiting for agent reports.
 fn observe_all(probes: &[(Api, String)]) -> Vec<Vec<String>> {
     let observe_part = |part: usize| {
         let probes = probes.iter().skip(part).step_by(THREADS);
@@ -223,7 +226,7 @@ fn add_visible(w: &World) {
     );
 }
 
-/// Adds hidden things with this name. Returns the id of the session, and the requests that remove all of them.
+/// Creates hidden objects named `name`. Returns the session ID and the requests that delete the objects again.
 fn add_hidden(w: &World, name: &str) -> (String, Vec<(usize, &'static str, String, Value)>) {
     let api = w.at(1);
     let meta = json!({"owner": name, "value": SECRET_VALUE});
@@ -232,7 +235,7 @@ fn add_hidden(w: &World, name: &str) -> (String, Vec<(usize, &'static str, Strin
     let mut removals = Vec::new();
     for n in [1, 11] {
         w.at(n).register(&service);
-        // A check that has never passed would become a finding only in the middle of the test.
+        // Fail the check explicitly. Otherwise the "never passed" finding would appear in the middle of the test.
         put(
             &w.at(n),
             &format!("/v1/agent/check/fail/service:{id}"),
@@ -289,7 +292,7 @@ fn add_hidden(w: &World, name: &str) -> (String, Vec<(usize, &'static str, Strin
     (session["ID"].as_str().unwrap().to_owned(), removals)
 }
 
-/// Waits until the catalog has the last change of the hidden service on both agents.
+/// Waits until the catalog reports the hidden service's check as critical for both agents.
 fn wait_until_critical(w: &World, checks_path: &str) {
     w.until("both hidden checks to be critical in the catalog", || {
         let checks = w.at(1).try_json(checks_path)?;
@@ -299,7 +302,7 @@ fn wait_until_critical(w: &World, checks_path: &str) {
 }
 
 #[test]
-fn no_response_depends_on_what_a_token_may_not_read() {
+fn responses_do_not_depend_on_data_hidden_from_token() {
     let w = World::servers(1)
         .clients(1)
         .with("-hcl=disable_coordinates = true")
@@ -312,7 +315,7 @@ fn no_response_depends_on_what_a_token_may_not_read() {
         .into_iter()
         .map(|request| request.replace(HIDDEN_ID, &id))
     {
-        // A client agent forwards all others.
+        // Send only locally served requests to the client agent, since it forwards all other requests to the server.
         let is_local = request.starts_with("/v1/agent/") || request.contains("?cached");
         for secret in secrets.iter().map(String::as_str).chain([""]) {
             probes.push((
@@ -334,7 +337,7 @@ fn no_response_depends_on_what_a_token_may_not_read() {
     assert_same(&probes, &before);
 }
 
-/// Fails if a response has changed, or shows something hidden.
+/// Panics if a response differs from `before` or contains hidden data.
 fn assert_same(probes: &[(Api, String)], before: &[Vec<String>]) {
     let mut leaks = BTreeMap::new();
     for (((api, request), before), after) in probes.iter().zip(before).zip(observe_all(probes)) {
@@ -350,7 +353,7 @@ fn assert_same(probes: &[(Api, String)], before: &[Vec<String>]) {
             {
                 format!("shows {before:?}")
             }
-            // Such as a response with the time of day.
+            // Skip responses that are unchanged or that differ on every request, e.g. because they contain a timestamp.
             _ if *before == after || observe(api, request) != after => continue,
             Some((before, after)) => {
                 let pairs = before.chars().zip(after.chars());
@@ -377,7 +380,7 @@ fn assert_same(probes: &[(Api, String)], before: &[Vec<String>]) {
     );
 }
 
-/// Fills a namespace with things that have this name. Returns the requests that remove them.
+/// Creates objects named `name` in a namespace. Returns the requests that delete them again.
 fn add_to_namespace(w: &World, namespace: &str, name: &str) -> Vec<(usize, &'static str, String)> {
     let api = w.at(1);
     let meta = json!({"owner": name, "value": SECRET_VALUE});
@@ -422,7 +425,7 @@ fn add_to_namespace(w: &World, namespace: &str, name: &str) -> Vec<(usize, &'sta
 }
 
 #[test]
-fn no_response_depends_on_a_namespace_that_a_token_may_not_read() {
+fn responses_do_not_depend_on_namespace_hidden_from_token() {
     let w = World::servers(1)
         .clients(1)
         .with("-hcl=disable_coordinates = true")
@@ -431,7 +434,8 @@ fn no_response_depends_on_a_namespace_that_a_token_may_not_read() {
     for name in ["shop", "mail"] {
         put(&w.at(1), "/v1/namespace", &json!({"Name": name}));
     }
-    // All that a token could have in `default` before there were namespaces, and all of another namespace.
+    // Grant the broadest service permissions in `default` (as before namespaces existed), plus full access to an
+    // unrelated namespace.
     let rules = r#"service_prefix "" { policy = "write" intentions = "write" } node_prefix "" { policy = "read" } mesh = "write"
         namespace "mail" { policy = "write" }"#;
     let secret = acl::token(&w.at(1), rules).secret;
@@ -463,13 +467,13 @@ fn no_response_depends_on_a_namespace_that_a_token_may_not_read() {
     assert_same(&probes, &before);
 }
 
-/// The test above has only idle things that are hidden as a whole. Here a token sees a node or a service, and not all that
-/// happens there.
+/// The previous test only covers idle objects that are completely hidden. Here the token can read a node or a service,
+/// but not all data related to it.
 #[test]
-fn no_response_has_the_hidden_part_of_something_visible() {
+fn responses_omit_hidden_parts_of_visible_objects() {
     let w = World::servers(1).start();
     let api = w.at(1);
-    // A service with the name of its node, as on a machine that runs only that.
+    // Register a service with the same name as its node, as is common on a host that runs a single service.
     for status in ["passing", "critical"] {
         let check = json!({"CheckID": "up", "Name": "up", "ServiceID": "front", "Status": status, "Output": SECRET_VALUE});
         put(
@@ -525,7 +529,7 @@ fn no_response_has_the_hidden_part_of_something_visible() {
 }
 
 #[test]
-fn a_secret_in_the_wrong_place_reaches_no_log() {
+fn secret_in_request_path_is_not_logged() {
     let mut w = World::servers(1).with("-log-level=debug");
     let audit = w.path("audit.log");
     w.argument(
@@ -537,7 +541,8 @@ fn a_secret_in_the_wrong_place_reaches_no_log() {
     let w = w.start();
     let secret = acl::token(&w.at(1), TOKENS[0]).secret;
     let routes = weft_http::routes().filter(|route| route.path.ends_with('/'));
-    // The operator's token could store it as the name of something, which is then no secret of weft's.
+    // Use a read-only token. The operator's token could create an object with the secret as its name, and names are
+    // legitimately logged.
     let reader = w
         .at(1)
         .with_rules(r#"acl = "read""#)

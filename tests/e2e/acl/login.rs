@@ -1,4 +1,4 @@
-//! Logins with an OpenID provider, while it works, replaces its key, and stops.
+//! Tests login through an OpenID provider, including key rotation and a provider outage.
 
 use std::process::Output;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use weft_harness::issuer::TokenIssuer;
 use weft_harness::{World, acl, output_text};
 
-/// In the year 2126.
+/// Unix timestamp in the year 2126.
 const IN_A_CENTURY: u64 = 4_922_899_200;
 const REDIRECT: &str = "http://localhost:8550/oidc/callback";
 
@@ -27,7 +27,7 @@ fn claims(audience: &str) -> Value {
     })
 }
 
-/// `weft login` with a token of the provider. The new secret is in the file `secret`.
+/// Runs `weft login` with a bearer token issued by the provider. The new secret is written to the file `secret`.
 fn login(w: &World, bearer: &str) -> Output {
     std::fs::write(w.path("bearer"), bearer).unwrap();
     let arguments = [
@@ -40,7 +40,7 @@ fn login(w: &World, bearer: &str) -> Output {
 }
 
 #[test]
-fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
+fn login_survives_provider_key_rotation_and_outage() {
     let w = acl::denying(1).start();
     let provider = TokenIssuer::start();
     let config = json!({
@@ -85,7 +85,7 @@ fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
     assert_eq!(own_token().status, 403);
 }
 
-/// A parameter of a URL, in which no character of its value is escaped.
+/// Returns the value of a URL query parameter. Does not percent-decode the value.
 fn parameter(url: &str, name: &str) -> String {
     let mut pairs = url
         .split(['?', '&'])
@@ -96,12 +96,12 @@ fn parameter(url: &str, name: &str) -> String {
 }
 
 #[test]
-fn a_browser_login_passes_the_provider_and_returns_with_a_code() {
+fn oidc_browser_login_succeeds_with_authorization_code() {
     check_browser_login(Some("of the client"));
 }
 
 #[test]
-fn a_public_client_logs_in_without_a_secret() {
+fn oidc_public_client_logs_in_without_client_secret() {
     check_browser_login(None);
 }
 
@@ -126,7 +126,7 @@ fn check_browser_login(client_secret: Option<&str>) {
     let url = begun["AuthURL"].as_str().unwrap();
     assert!(url.starts_with(&provider.url()), "{url}");
 
-    // The user logs in there, and the browser returns with the state and a code.
+    // Simulate the browser returning from the provider's login page with the state and an authorization code.
     let callback = |state: &str| {
         let body = json!({
             "AuthMethod": "people", "State": state, "Code": "c0de", "ClientNonce": nonce,

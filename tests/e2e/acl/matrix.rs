@@ -1,7 +1,7 @@
-//! Every route, and every call of an agent to a server: without a token, with a wrong one, with a narrow one, and with
-//! the right one.
+//! Tests every HTTP route and every agent-to-server RPC with no token, an unknown token, a token with too few
+//! permissions, and an authorized token.
 //!
-//! A new route or call without a sample fails these tests.
+//! These tests fail if a route or RPC is added without a sample request.
 
 mod agent_calls;
 mod samples;
@@ -13,10 +13,10 @@ use samples::{SAMPLES, Sample, Without};
 use stage::Stage;
 use weft_http::RequiredPermission;
 
-/// No token has this secret.
+/// A secret that does not belong to any token.
 const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
 
-/// Who sends a request.
+/// The kind of token that a request is sent with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Caller {
     WithoutToken,
@@ -44,7 +44,7 @@ fn every_route_has_a_sample() {
             .iter()
             .find(|one| (one.route, one.method) == (route.path, route.method.as_str()));
         let without = sample.unwrap().without;
-        // These are checked before anything is read, so nothing can be left out instead.
+        // These permissions are checked before any data is read, so the request must be denied rather than filtered.
         let is_refused = matches!(
             route.permission,
             RequiredPermission::Fixed(..)
@@ -56,13 +56,13 @@ fn every_route_has_a_sample() {
 }
 
 #[test]
-fn a_route_refuses_or_omits_what_a_token_has_no_right_to() {
+fn every_route_denies_or_filters_unauthorized_requests() {
     let stage = Stage::open();
     let problems: Vec<String> = SAMPLES.iter().flat_map(|one| run(&stage, one)).collect();
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
-/// Sends the sample as every caller. Returns what was not as it should be.
+/// Sends the sample request as each kind of caller. Returns a description of every unexpected response.
 fn run(stage: &Stage, sample: &Sample) -> Vec<String> {
     let placeholders = stage.placeholders(sample);
     let fill = |text: &str| {
@@ -113,7 +113,7 @@ fn run(stage: &Stage, sample: &Sample) -> Vec<String> {
 
 fn send(stage: &Stage, method: &str, path: &str, body: &str, token: &str) -> Response {
     let api = stage.api.with_token(token);
-    // These responses never end.
+    // These routes stream indefinitely, so read only the status.
     let is_endless = path.ends_with("/monitor") || path.contains("/ui/events?");
     if is_endless {
         return (api.status_of(method, path).unwrap(), String::new());
@@ -130,7 +130,7 @@ fn problem(
     omitted: &str,
 ) -> Option<&'static str> {
     let (status, text) = response;
-    // A transaction refuses its operations one by one.
+    // A transaction reports denied operations individually, with status 409.
     let refused =
         matches!(status, 401 | 403) || (*status == 409 && text.contains("Permission denied"));
     let has_right = match without {

@@ -1,4 +1,4 @@
-//! Known secrets are used in a running cluster. Then they are searched for wherever it writes.
+//! Uses known secrets in a running cluster, then checks that they do not appear in any file that the cluster writes.
 
 use std::fmt::Write as _;
 use std::fs::Permissions;
@@ -18,10 +18,10 @@ const SEALING_KEY: &str = "the sealing key itself, which must not be copied anyw
 const USER_TOKEN: &str = "5ec2e700-0000-4000-8000-0000000000a1";
 const DEFAULT_TOKEN: &str = "5ec2e700-0000-4000-8000-0000000000a2";
 const SERVICE_TOKEN: &str = "5ec2e700-0000-4000-8000-0000000000a3";
-/// What precedes the secret number in a PKCS#8 key of the curve P-256 (RFC 5915).
+/// DER bytes that precede the private scalar in a PKCS#8 P-256 key (RFC 5915).
 const BEFORE_SCALAR: [u8; 5] = [2, 1, 1, 4, 32];
 
-/// A secret, and each form in which it could be written.
+/// A secret and all encodings in which it could be written to a file.
 struct PlantedSecret {
     name: &'static str,
     forms: Vec<Vec<u8>>,
@@ -38,7 +38,7 @@ impl PlantedSecret {
         Self { name, forms }
     }
 
-    /// A private key in PEM: its secret number, and the first line of the text.
+    /// Builds a secret from a PEM private key. The encodings are the raw private scalar and the first Base64 line.
     fn key(name: &'static str, pem: &str) -> Self {
         let line = pem.lines().nth(1).unwrap();
         let number = scalar(pem).to_vec();
@@ -55,7 +55,7 @@ fn scalar(pem: &str) -> [u8; 32] {
     der[begin..begin + 32].try_into().unwrap()
 }
 
-/// A private key that can be searched for: `grep` reads line by line.
+/// Generates a private key with no newline byte in its scalar, so that line-based `grep` can find it.
 fn new_ca_key() -> String {
     loop {
         let pem = KeyPair::generate().unwrap().serialize_pem();
@@ -65,7 +65,7 @@ fn new_ca_key() -> String {
     }
 }
 
-/// A self-signed certificate for a gateway, with a private key that can be searched for.
+/// Generates a self-signed gateway certificate with a private key that line-based `grep` can find.
 fn new_certificate() -> (String, String) {
     loop {
         let made = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
@@ -96,7 +96,7 @@ fn serve_certificate(w: &World, certificate: &str, key: &str) {
     });
 }
 
-/// Files that contain any form of the secret, one a line.
+/// Returns the files that contain any encoding of the secret, one per line.
 fn find(secret: &PlantedSecret, places: &[PathBuf]) -> String {
     let patterns = secret.forms.iter().map(|form| {
         form.iter().fold(String::new(), |mut pattern, byte| {
@@ -121,7 +121,7 @@ fn put(api: &Api, path: &str, body: &serde_json::Value) {
     api.put(path, body.to_string()).unwrap().ok();
 }
 
-/// Uses every secret as clients and operators do. Returns those that were made here.
+/// Uses every secret the way clients and operators would. Returns the additional secrets created in the process.
 fn use_secrets(w: &World) -> Vec<PlantedSecret> {
     let api = w.at(1);
     for (secret, rules) in [
@@ -166,7 +166,7 @@ fn use_secrets(w: &World) -> Vec<PlantedSecret> {
     ]
 }
 
-/// Everything that the cluster and its commands have written.
+/// Returns the paths of all files written by the cluster and by CLI commands.
 fn written_files(w: &World) -> Vec<PathBuf> {
     let run = |arguments: &[&str]| {
         let output = w.cli(1, arguments);
@@ -180,7 +180,7 @@ fn written_files(w: &World) -> Vec<PathBuf> {
         "-interval=1s",
         "-output=bundle",
     ]);
-    // The archive is compressed.
+    // Unpack the snapshot archive, because `grep` cannot search compressed data.
     let snapshot = w.path("snapshot");
     std::fs::create_dir(&snapshot).unwrap();
     let mut tar = Command::new("tar");
@@ -200,7 +200,7 @@ fn audit_log(path: &Path) -> String {
 }
 
 #[test]
-fn no_secret_is_where_a_cluster_writes() {
+fn secrets_do_not_appear_in_files_written_by_cluster() {
     let mut w = World::servers(3);
     let first_token = w.token().to_owned();
     let sealing_key = w.path("sealing-key");
@@ -225,7 +225,7 @@ fn no_secret_is_where_a_cluster_writes() {
         PlantedSecret::bytes("second gossip key", GOSSIP_KEY),
     ];
     secrets.extend(use_secrets(&w));
-    // What a server reads at its start is written again, and logged.
+    // Restart a server, because it rewrites and logs the data it reads at startup.
     w.stop(2);
     w.restart(2);
     let places = written_files(&w);
@@ -233,7 +233,7 @@ fn no_secret_is_where_a_cluster_writes() {
     for secret in &secrets {
         let found = find(secret, &places);
         assert!(found.is_empty(), "the {} is in\n{found}", secret.name);
-        // Without this, a search that finds nothing would prove nothing.
+        // Sanity check: the search must find the secret in a file that does contain it.
         for form in &secret.forms {
             std::fs::write(&known, [b"in a file: ", form.as_slice()].concat()).unwrap();
             let found = find(secret, std::slice::from_ref(&known));
@@ -243,7 +243,7 @@ fn no_secret_is_where_a_cluster_writes() {
 }
 
 #[test]
-fn an_edited_line_of_the_audit_log_is_found() {
+fn audit_verify_detects_tampered_line() {
     let w = acl::denying(1);
     let path = w.path("audit.json");
     let w = w.with(audit_log(&path)).start();

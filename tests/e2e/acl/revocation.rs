@@ -1,4 +1,4 @@
-//! A machine is locked out, and the certificates of the others renew themselves.
+//! Tests machine revocation and automatic renewal of machine certificates.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn join_again(w: &mut World, n: usize) {
 }
 
 #[test]
-fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
+fn revoke_locks_out_machine_and_allows_reuse_of_node_name() {
     let mut w = World::servers(1).clients(2).start();
     let operator = w.at(1);
     let node = w.node(11);
@@ -80,7 +80,7 @@ fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
 }
 
 #[test]
-fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
+fn revocation_of_departed_machine_survives_snapshot_restore() {
     let mut w = World::servers(1).clients(2).start();
     let operator = w.at(1);
     let node = w.node(11);
@@ -89,7 +89,7 @@ fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
         assert!(output.status.success(), "{}", output_text(&output));
         output_text(&output)
     };
-    // The service has a token of its own, so only the signed certificate links it to the machine.
+    // The service uses its own token, so only the signed certificate links the service to the machine.
     w.at(11)
         .as_service("db")
         .get("/v1/agent/connect/ca/leaf/db")
@@ -105,7 +105,7 @@ fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
     run(&w, &["snapshot", "save", &archive]);
     assert!(w.cli(11, &["leave"]).status.success());
     w.wait_exit(11);
-    // A new leader has no memory of what it has signed.
+    // Restart the leader so that it loses its in-memory record of signed certificates.
     w.kill(1);
     w.restart(1);
     w.settle();
@@ -137,7 +137,7 @@ fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
 }
 
 #[test]
-fn cached_token_gets_no_private_key_after_its_revocation() {
+fn cached_token_cannot_fetch_leaf_certificate_after_revocation() {
     let w = World::servers(1).clients(2).start();
     let node = w.node(11);
     let body = serde_json::json!({
@@ -157,7 +157,7 @@ fn cached_token_gets_no_private_key_after_its_revocation() {
 }
 
 #[test]
-fn a_machine_whose_token_is_deleted_gets_no_new_certificate_until_it_joins_again() {
+fn certificate_renewal_fails_after_token_deletion_until_rejoin() {
     let mut w = World::servers(1).clients(1);
     w.argument(1, r#"-hcl=join_tokens { certificate_ttl = "24s" }"#);
     let mut w = w.start();
@@ -179,7 +179,7 @@ fn a_machine_whose_token_is_deleted_gets_no_new_certificate_until_it_joins_again
         w.log(11).contains("join.agent_token").then_some(())
     });
 
-    // The directory has moved, too.
+    // Also move the data directory before rejoining.
     w.stop(11);
     let moved = w.path("moved");
     std::fs::rename(w.data_dir(11), &moved).unwrap();
@@ -195,7 +195,7 @@ fn a_machine_whose_token_is_deleted_gets_no_new_certificate_until_it_joins_again
 }
 
 #[test]
-fn servers_renew_their_certificates_with_the_key_that_one_of_them_has() {
+fn servers_renew_certificates_when_only_one_server_has_ca_key() {
     let mut w = World::servers(3).start();
     let expiry = |w: &World, n| {
         w.at(n)
@@ -238,7 +238,8 @@ fn servers_renew_their_certificates_with_the_key_that_one_of_them_has() {
             (expiry(&w, n)? > short + 10.0).then_some(())
         });
     }
-    // The file of the configuration has expired by now.
+    // By now the certificate file named in the configuration has expired, so the restart must use the renewed
+    // certificate.
     w.kill(1);
     w.restart(1);
 }

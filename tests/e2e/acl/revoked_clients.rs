@@ -1,4 +1,4 @@
-//! The HTTPS and gRPC ports of servers and client agents refuse the certificate of a revoked machine.
+//! Tests that the HTTPS and gRPC ports of servers and client agents reject the certificate of a revoked machine.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Presents the certificate that agent `n` got for its join token.
+/// Returns a TLS client config that presents the certificate agent `n` obtained with its join token.
 fn machine_identity(w: &World, n: usize) -> Arc<ClientConfig> {
     let identity = w.data_dir(n).join("identity");
     let settings = TlsSettings {
@@ -54,11 +54,12 @@ fn is_closed_by_agent(error: &io::Error) -> bool {
 }
 
 #[test]
-fn revocation_closes_open_connections_and_refuses_new_connections() {
+fn revocation_closes_open_connections_and_rejects_new_connections() {
     let mut w = World::servers(1).clients(2).with(format!(
         "-hcl=ports {{ https = {HTTPS_PORT} grpc_tls = {GRPC_PORT} }}"
     ));
-    // Machines that have joined with a token verify their clients by default.
+    // Only the server needs this setting, because agents that joined with a token verify client certificates by
+    // default.
     w.argument(
         1,
         "-hcl=tls { https { verify_incoming = true } grpc { verify_incoming = true } }",
@@ -80,7 +81,7 @@ fn revocation_closes_open_connections_and_refuses_new_connections() {
             assert!(is_closed_by_agent(&error), "{address:?}: {error}");
         }
     }
-    // Agents also close connections that stay idle, so only the log shows the cause.
+    // Check the log for the cause, because agents also close idle connections.
     for n in [1, 12] {
         w.until("both ports to report the revocation", || {
             let log = w.log(n);

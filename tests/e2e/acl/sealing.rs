@@ -1,4 +1,4 @@
-//! Secrets in a data directory: with a sealing key, a copy of it reveals none of them, and the key can be changed.
+//! Tests that a sealing key encrypts all secrets in the data directory, and that the key can be rotated.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use weft_identity::files;
 const GOSSIP_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const AGENT_TOKEN: &str = "5ea1ed00-7007-4a11-8bad-c0ffee000001";
 
-/// Names of the files that contain a secret in clear text, in order.
+/// Returns the sorted names of the files that contain a secret in plaintext.
 fn revealing(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -16,7 +16,7 @@ fn revealing(dir: &Path) -> Vec<String> {
         if path.is_dir() {
             found.extend(revealing(&path));
         } else if path.is_file() {
-            // A running agent may have deleted it just now.
+            // Ignore read errors, because a running agent may have just deleted the file.
             let bytes = std::fs::read(&path).unwrap_or_default();
             let text = String::from_utf8_lossy(&bytes);
             let secrets = [GOSSIP_KEY, AGENT_TOKEN, "PRIVATE KEY"];
@@ -30,11 +30,11 @@ fn revealing(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_data_directory_reveals_nothing_once_there_is_a_key() {
+fn sealing_key_encrypts_all_secrets_in_data_directory() {
     let w = World::plain(1).with("-hcl=acl { enable_token_persistence = true }");
     let data_dir = w.data_dir(1);
     let key_file = w.path("sealing-key");
-    // As Consul and earlier versions leave them.
+    // Create the plaintext files that Consul and earlier weft versions leave in the data directory.
     files::create_directory(&data_dir.join("serf"), 0o700).unwrap();
     for (file, text) in [
         ("serf/local.keyring", format!("[\"{GOSSIP_KEY}\"]")),
@@ -69,7 +69,7 @@ fn a_data_directory_reveals_nothing_once_there_is_a_key() {
     assert_eq!(revealing(&data_dir), [""; 0]);
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("red"));
 
-    // Another key is no reason for another identity.
+    // With the wrong sealing key, startup must fail instead of generating a new identity.
     w.kill(1);
     use_keys(&new);
     let (status, text) = w.run_to_end(1);
@@ -79,7 +79,7 @@ fn a_data_directory_reveals_nothing_once_there_is_a_key() {
         "{text}"
     );
 
-    // The former key is needed for one more start.
+    // Key rotation requires the old key for one more startup.
     for keys in [format!("{new}\n{old}\n"), new.clone()] {
         use_keys(&keys);
         w.restart(1);

@@ -1,6 +1,6 @@
-//! Access control as operators meet it: turned on while clients work, without servers, and when a right is missing.
+//! Tests ACL operations: enabling ACLs on a live cluster, server outages, and diagnosing missing permissions.
 //!
-//! `acl_matrix.rs` has every route, and `acl_login.rs` the logins.
+//! Per-route checks are in `matrix.rs`, and login tests are in `login.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,11 +11,12 @@ use weft_harness::acl::{self, MANAGEMENT};
 use weft_harness::dns::{self, A};
 use weft_harness::{Api, World, output_text};
 
-/// No token has this secret.
+/// A secret that does not belong to any token.
 const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 
-/// Writes and reads a key at each server in turn. Returns how many requests succeeded, and the texts of all refusals.
+/// Writes and reads a key on each server in turn. Returns the number of successful requests and the bodies of all
+/// denied requests.
 fn use_a_key(servers: &[Api], over: &AtomicBool) -> (u64, Vec<String>) {
     let path = "/v1/kv/orders/1";
     let mut succeeded = 0;
@@ -24,7 +25,7 @@ fn use_a_key(servers: &[Api], over: &AtomicBool) -> (u64, Vec<String>) {
         if over.load(Ordering::SeqCst) {
             break;
         }
-        // A server that is restarting does not respond.
+        // Ignore transport errors, because a restarting server does not respond.
         let replies = [api.put(path, n.to_string()), api.get(path)];
         for reply in replies.into_iter().flatten() {
             succeeded += u64::from(reply.status == 200);
@@ -46,7 +47,7 @@ fn restart_each(w: &mut World, default_policy: &str) {
 }
 
 #[test]
-fn acls_are_turned_on_while_clients_work() {
+fn enabling_acls_does_not_interrupt_clients_with_tokens() {
     let mut w = World::plain(3).with_token(MANAGEMENT).start();
     let over = Arc::new(AtomicBool::new(false));
     let servers: Vec<Api> = w.names().into_iter().map(|n| w.at(n)).collect();
@@ -56,7 +57,8 @@ fn acls_are_turned_on_while_clients_work() {
     });
     restart_each(&mut w, "allow");
 
-    // One client has no token yet. The report names its request before it is refused.
+    // Simulate a client that has no token yet. `acl report` must list its request before the default policy changes to
+    // deny.
     let forgotten = w.at(1).with_token("");
     forgotten.get("/v1/kv/orders/1").unwrap().ok();
     let report = w.cli(1, &["acl", "report", "-o", "json"]);
@@ -76,7 +78,7 @@ fn acls_are_turned_on_while_clients_work() {
 }
 
 #[test]
-fn a_new_cluster_is_closed_and_its_first_token_opens_it() {
+fn new_cluster_denies_anonymous_access_and_accepts_bootstrap_token() {
     let w = World::servers(3).start();
     let unused = w.at(1).with_token("");
     assert_eq!(unused.get("/v1/kv/color").unwrap().status, 403);
@@ -88,7 +90,7 @@ fn a_new_cluster_is_closed_and_its_first_token_opens_it() {
     assert!(output_text(&refused).contains("Permission denied"));
     let written = w.cli(2, &put);
     assert!(written.status.success(), "{}", output_text(&written));
-    // Each server has a token of its own, which is enough for its node and for DNS.
+    // Each server has its own token, which is sufficient to register its node and serve DNS.
     for n in w.names() {
         let answer = dns::udp(&w.address(n), "s3.node.consul.", A, None);
         assert_eq!(answer.answers.len(), 1, "{answer:?}");
@@ -96,7 +98,7 @@ fn a_new_cluster_is_closed_and_its_first_token_opens_it() {
 }
 
 #[test]
-fn a_machine_that_joins_with_a_token_gets_an_acl_token() {
+fn joining_with_join_token_creates_agent_acl_token() {
     let mut w = World::servers(3).start();
     let body = json!({"Node": "c11", "TTL": "10m"}).to_string();
     let ticket = w.at(1).put("/v1/operator/join-token", body);
@@ -111,7 +113,7 @@ fn a_machine_that_joins_with_a_token_gets_an_acl_token() {
     let path = format!("/v1/acl/token/{}", ticket["ID"].as_str().unwrap());
     let token = w.at(1).get(&path).unwrap().ok().json();
     assert_eq!(token["NodeIdentities"][0]["NodeName"], "c11", "{token}");
-    // Only the agent itself knows these addresses of its node.
+    // Only the agent writes the node's tagged addresses, so they prove that its token works.
     w.until("the agent to write its node", || {
         let node = w.at(1).get("/v1/catalog/node/c11").ok()?.text();
         node.contains("\"lan\"").then_some(())
@@ -120,7 +122,7 @@ fn a_machine_that_joins_with_a_token_gets_an_acl_token() {
         let answer = dns::udp(&w.address(11), "s1.node.consul.", A, None);
         (answer.answers.len() == 1).then_some(())
     });
-    // Its services need tokens of their own.
+    // Services on the new node still need their own tokens.
     let register = |token: &str| {
         let api = w.at(11).with_token(token);
         let web = r#"{"Name":"web","Port":80}"#;
@@ -136,7 +138,7 @@ fn a_machine_that_joins_with_a_token_gets_an_acl_token() {
 }
 
 #[test]
-fn an_agent_goes_on_with_the_rights_it_knows_when_no_server_responds() {
+fn agent_uses_cached_permissions_when_servers_are_down() {
     let more = format!(
         "-hcl=acl {{ token_ttl = \"1s\" policy_ttl = \"1s\" role_ttl = \"1s\" tokens {{ dns = \"{MANAGEMENT}\" }} }}"
     );
@@ -168,7 +170,7 @@ fn an_agent_goes_on_with_the_rights_it_knows_when_no_server_responds() {
         (all && resolves()).then_some(())
     });
     w.kill(1);
-    // With a server, the agent would have asked for the token again by then.
+    // Wait longer than the token TTL, after which the agent would normally resolve the token again.
     std::thread::sleep(Duration::from_secs(4));
     for read in reads {
         assert!(shows(&reader, read), "{read:?}");
@@ -179,7 +181,7 @@ fn an_agent_goes_on_with_the_rights_it_knows_when_no_server_responds() {
 }
 
 #[test]
-fn a_blocking_query_ends_when_its_token_loses_the_right() {
+fn blocking_query_returns_403_when_token_loses_permission() {
     let w = acl::denying(1).clients(1).start();
     let server = w.at(1);
     server.kv_put("app/a", "0");
@@ -206,7 +208,8 @@ fn a_blocking_query_ends_when_its_token_loses_the_right() {
     }
 }
 
-/// What a token was given, what its user expects of it, and a part of the explanation.
+/// A common ACL mistake: the token's policies, the action that the user expects to work, and a substring of the
+/// expected explanation.
 struct Confusion {
     policies: &'static [&'static str],
     action: &'static str,
@@ -269,7 +272,7 @@ const CONFUSIONS: [Confusion; 7] = [
 ];
 
 #[test]
-fn weft_acl_why_names_the_cause_of_each_confusion() {
+fn acl_why_explains_common_policy_mistakes() {
     let w = acl::denying(1).start();
     let api = w.at(1);
     let why = |secret: &str, expected: &[&str], cause: &str| {
@@ -289,7 +292,7 @@ fn weft_acl_why_names_the_cause_of_each_confusion() {
         );
     }
 
-    // An identity is for its service, and not for the service's keys.
+    // A service identity grants access to the service, but not to KV keys with the same name.
     let identity = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
     let token = acl::create(&api, &identity);
     let cause = "A service identity grants permissions on its service";
@@ -303,7 +306,7 @@ fn weft_acl_why_names_the_cause_of_each_confusion() {
     let cause = "valid in datacenter dc9 and not in dc1";
     why(MANAGEMENT, &[&token.accessor, "key:read", "a"], cause);
 
-    // The token was deleted, was never sent, or is that of the agent.
+    // Cover a deleted token, a missing token, and the fallback to the agent's default token.
     let read = ["key:read", "a"];
     let path = format!("/v1/acl/token/{}", token.accessor);
     api.delete(&path).unwrap().ok();
@@ -316,7 +319,7 @@ fn weft_acl_why_names_the_cause_of_each_confusion() {
 }
 
 #[test]
-fn secrets_can_be_read_back_until_the_configuration_forbids_it() {
+fn token_secrets_are_readable_until_disabled_in_config() {
     let mut w = acl::denying(1).start();
     let token = acl::token(&w.at(1), "acl = \"read\"");
     let path = format!("/v1/acl/token/{}", token.accessor);
@@ -345,7 +348,7 @@ fn secrets_can_be_read_back_until_the_configuration_forbids_it() {
 }
 
 #[test]
-fn the_first_token_works_as_soon_as_the_node_is_healthy() {
+fn initial_management_token_works_as_soon_as_node_is_healthy() {
     for _ in 0..10 {
         let mut w = World::dev()
             .with(r#"-hcl=acl { enabled = true, tokens { initial_management = "first" } }"#);

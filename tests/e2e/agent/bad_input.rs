@@ -1,4 +1,4 @@
-//! What should not be, and is: each is named, nothing hangs, nothing is taken away.
+//! Tests that an agent in an abnormal situation reports the problem, does not hang, and does not delete data.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +9,7 @@ use weft_harness::{Api, World};
 use weft_identity::pki;
 use weft_proto::ids::UnixMillis;
 
-/// The sum of a metric's rows; none yet is nothing.
+/// Returns the sum of all samples of a metric, or zero if the metric has no samples yet.
 fn metric(at: &Api, name: &str) -> Option<f64> {
     let reply = at.get("/v1/agent/metrics?format=prometheus").ok()?;
     let text = reply.text();
@@ -27,7 +27,7 @@ fn names(at: &Api, node: &str) -> Option<Vec<String>> {
 }
 
 #[test]
-fn an_agent_that_lost_its_store_adds_and_removes_nothing() {
+fn agent_with_lost_local_store_does_not_deregister_services() {
     let mut w = World::servers(1).clients(1);
     w.argument(11, "-hcl=leave_on_terminate = false");
     let mut w = w.start();
@@ -44,14 +44,14 @@ fn an_agent_that_lost_its_store_adds_and_removes_nothing() {
     register(&w, "web");
     register(&w, "db");
     has(&w, &["db", "web"]);
-    // Once the agent and the catalog agree, the store counts as one that may be lost.
+    // The agent can detect the loss of its local store only after it has been in sync with the catalog.
     w.until("the agent to be in sync", || {
         let mark = w.data_dir(11).join("local-store").exists();
         (mark && metric(&w.at(11), "weft_agent_out_of_sync")? == 0.0).then_some(())
     });
     w.stop(11);
     std::fs::remove_dir_all(w.data_dir(11).join("registrations")).unwrap();
-    // The loss is remembered: over any number of restarts.
+    // The agent must remember across restarts that its store was lost.
     for (n, added) in [(1, "api"), (2, "cache")] {
         w.launch(11);
         w.wait_passing(11);
@@ -72,7 +72,7 @@ fn an_agent_that_lost_its_store_adds_and_removes_nothing() {
 }
 
 #[test]
-fn an_agent_of_another_datacenter_is_refused_and_logged_on_both_sides() {
+fn agent_from_other_datacenter_is_rejected_and_both_sides_report_it() {
     let mut w = World::servers(1).start();
     w.add_client(11);
     w.argument(11, "-datacenter=dc2");
@@ -87,7 +87,7 @@ fn an_agent_of_another_datacenter_is_refused_and_logged_on_both_sides() {
     w.until("the server to count it", || {
         (metric(&w.at(1), "weft_gossip_foreign_total")? > 0.0).then_some(())
     });
-    // It answers that there is nobody, at once, and the pool has not taken it in.
+    // The agent immediately reports that it has no servers, and it has not joined the gossip pool.
     let alone = w.at(11).get("/v1/kv/color").unwrap();
     assert_eq!(alone.status, 500, "{}", alone.text());
     assert!(
@@ -100,7 +100,7 @@ fn an_agent_of_another_datacenter_is_refused_and_logged_on_both_sides() {
 }
 
 #[test]
-fn an_unresponsive_server_is_named_and_another_is_used() {
+fn agent_logs_unresponsive_server_and_fails_over() {
     let w = World::servers(3).clients(1).start();
     w.at(11).kv_put("color", "red");
     let about = w.at(11).get("/v1/agent/self").unwrap().ok().json();
@@ -126,7 +126,8 @@ fn an_unresponsive_server_is_named_and_another_is_used() {
     assert_eq!(w.at(11).kv_get("color", "").as_deref(), Some("red"));
 }
 
-/// A certificate of the year 2001, and its key.
+/// Writes a certificate that was issued in 2001 and has expired, plus its key. Returns the HCL settings that reference
+/// both files.
 fn run_out(at: &Path) -> String {
     let then = UnixMillis(1_000_000_000_000);
     let ca = pki::create_ca(&pki::CaRequest::new("consul"), then).unwrap();
@@ -145,7 +146,7 @@ fn run_out(at: &Path) -> String {
 }
 
 #[test]
-fn tls_that_cannot_work_ends_the_start_with_the_reason() {
+fn invalid_tls_config_aborts_startup_with_reason() {
     let mut w = World::plain(0);
     let keys = w.path("keys");
     let other = w.path("other");

@@ -1,4 +1,4 @@
-//! Starts that cannot work: each ends with a reason and a remedy, and harms nobody.
+//! Tests that a failed startup exits with a reason and a suggested fix, and does not affect other agents.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use weft_harness::{World, output_text, weft};
 
 #[test]
-fn two_processes_cannot_share_a_data_dir() {
+fn two_processes_cannot_share_data_dir() {
     let mut w = World::servers(1).start();
     w.at(1).kv_put("color", "red");
     let pid = std::fs::read_to_string(w.data_dir(1).join("weft.lock"))
@@ -38,7 +38,7 @@ fn two_processes_cannot_share_a_data_dir() {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn startup_error_reports_port_already_in_use() {
     for (port, part) in [
         (8300, "server"),
         (8301, "gossip"),
@@ -62,20 +62,20 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn a_server_with_data_of_another_cluster_is_refused() {
+fn server_with_data_from_other_cluster_is_rejected() {
     let mut ours = World::plain(3).start();
     let mut theirs = World::plain(1).start();
     ours.at(1).kv_put("color", "red");
     theirs.at(1).kv_put("color", "green");
     theirs.kill(1);
-    // The other cluster's only server is started with our addresses to join.
+    // Start a server with the other cluster's data directory and have it join this cluster.
     ours.add(4);
     let data_dir = theirs.data_dir(1);
     ours.keep_data_in(4, &data_dir);
     ours.launch(4);
     ours.until("the reason in the log of either side", || {
         let both: String = ours.names().into_iter().map(|n| ours.log(n)).collect();
-        // Gossip refuses it if both sides know their cluster's id by then, else the servers do.
+        // Gossip rejects the server if both sides already have their cluster ID. Otherwise the servers reject it later.
         (both.contains("reason=gossip.cluster") || both.contains("another cluster")).then_some(())
     });
     assert_eq!(ours.at(1).kv_get("color", "").as_deref(), Some("red"));
@@ -84,7 +84,7 @@ fn a_server_with_data_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn the_network_is_refused_without_keys() {
+fn binding_public_address_without_security_settings_fails() {
     for (arguments, reasons) in [
         (
             &["-bind=0.0.0.0"][..],
@@ -111,7 +111,7 @@ fn the_network_is_refused_without_keys() {
 }
 
 #[test]
-fn configuration_errors_name_the_place_and_the_remedy() {
+fn config_errors_include_location_and_suggested_fix() {
     let w = World::servers(1);
     let file = w.path("agent.hcl");
     for (text, expected) in [
@@ -152,7 +152,7 @@ fn configuration_errors_name_the_place_and_the_remedy() {
 }
 
 #[test]
-fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
+fn validate_rejects_unprotected_ports_unless_join_token_provides_keys() {
     let w = World::plain(0);
     let file = w.path("agent.hcl");
     for (more, expected, text) in [
@@ -195,7 +195,7 @@ fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
 }
 
 #[test]
-fn closed_output_streams_do_not_stop_the_agent() {
+fn closed_stderr_does_not_change_cli_exit_code() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let wrong = Command::new(weft())

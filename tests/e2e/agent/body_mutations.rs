@@ -1,7 +1,8 @@
-//! No part of a request body is ignored silently.
+//! Checks that no part of a request body is silently ignored.
 //!
-//! Takes a valid sample of every JSON body, and applies one mutation at a time to every key. The response must name that key,
-//! in an error or in a warning. A changed result is not enough, because dropping a misspelt key changes the result too.
+//! Takes a valid sample of every JSON body and applies one mutation at a time to every key. The response must mention
+//! that key in an error or a warning. A different result is not sufficient, because silently dropping a misspelt key
+//! also changes the result.
 
 mod mutation;
 mod samples;
@@ -20,7 +21,7 @@ use samples::{BodySample, RECORDS, SAMPLES, WITHOUT_JSON_BODY};
 const CLIENT: usize = 11;
 
 #[test]
-fn every_route_with_a_json_body_has_a_sample() {
+fn every_route_with_json_body_has_sample() {
     let writes = weft_http::routes().filter(|route| route.method != "GET");
     let routes: BTreeSet<_> = writes
         .map(|route| format!("{} {}", route.method, route.path))
@@ -35,7 +36,7 @@ fn every_route_with_a_json_body_has_a_sample() {
 }
 
 #[test]
-fn every_mutation_of_a_body_gets_a_message() {
+fn every_body_mutation_produces_error_or_warning() {
     let cluster = SampleCluster::start();
     let problems: Vec<_> = SAMPLES.iter().flat_map(|one| cluster.test(one)).collect();
     println!("sent {} requests", cluster.requests.get());
@@ -53,7 +54,8 @@ fn unknown_field_is_logged_once_and_counted_each_time() {
     }
     let metric = r#"weft_http_body_warnings_total{method="PUT",route="/v1/agent/check/register",reason="http.field.unknown"}"#;
     assert_eq!(w.at(1).metric(metric), Some(3.0));
-    // Log lines are written in order, so this one marks the end of those about the check.
+    // Trigger a different warning as an end marker. Log lines are written in order, so all warnings about the check
+    // precede it.
     w.at(1)
         .put("/v1/session/create", r#"{"Colour":1}"#)
         .unwrap();
@@ -104,7 +106,7 @@ impl SampleCluster {
         cluster
     }
 
-    /// Sends a sample and all its mutations. Returns a line for each wrong response.
+    /// Sends a sample and all its mutations. Returns a description of each unexpected response.
     fn test(&self, sample: &BodySample) -> Vec<String> {
         let request = format!("{}{}", sample.route, sample.tail);
         let original = self.send(&request, sample.body);

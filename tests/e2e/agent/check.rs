@@ -1,10 +1,10 @@
-//! `weft check` on a cluster that is well, and on one that is not.
+//! Tests `weft check` on healthy and unhealthy clusters.
 
 use serde_json::Value;
 use weft_harness::mesh::{Application, ask, proxy, register};
 use weft_harness::{World, output_text};
 
-/// What an agent's check finds: exit code, and ids by status.
+/// Runs `weft check` against agent `n`. Returns the exit code and the status and ID of each check.
 fn checked(world: &World, n: usize, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) {
     let output = world.cli(n, &[&["check", "-o", "json"], more].concat());
     let found: Value = serde_json::from_slice(&output.stdout)
@@ -20,7 +20,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
     of.map(|(_, id)| id.as_str()).collect()
 }
 
-/// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
+/// Checks that are skipped on a client agent in a single-host cluster without ACLs or encryption.
 const SKIPPED_ON_CLIENTS: [&str; 31] = [
     "agent.loopback_services",
     "servers.disk",
@@ -56,7 +56,7 @@ const SKIPPED_ON_CLIENTS: [&str; 31] = [
 ];
 
 #[test]
-fn a_check_names_what_is_wrong_and_nothing_else() {
+fn check_command_reports_only_actual_problems() {
     let mut w = World::plain(3).clients(1).start();
     let there = w.at(11);
     let db = Application::start("db", &format!("{}:5432", w.address(11)));
@@ -71,11 +71,13 @@ fn a_check_names_what_is_wrong_and_nothing_else() {
     register(&there, web.address(), &calls_db);
     w.until("db to answer web", || ask(&upstream).ok());
 
-    // What a client has no figures of is the servers' alone, and the reverse: a name that was mistyped would be here too.
+    // Server-only checks are skipped on clients and vice versa. A check with a misspelt metric name would also show up
+    // as skipped.
     let (code, found) = checked(&w, 11, &["-wait=30s"]);
     assert_eq!(code, Some(0), "{found:?}");
     assert_eq!(of(&found, "critical"), [""; 0]);
-    // No agent has a sealing key. The first calls came before db was known.
+    // Expect warnings because no agent has a sealing key. Ignore `calls.*` warnings, because the first calls failed
+    // before `db` was discovered.
     let mut warnings = of(&found, "warning");
     warnings.retain(|id| !id.starts_with("calls."));
     assert_eq!(warnings, ["agent.secrets", "others.warnings"]);

@@ -1,5 +1,5 @@
-//! Health checks of a running server: every type against a peer of its own, who may run commands,
-//! what hangs or floods, where redirects may lead, and what a restart remembers.
+//! Tests health checks on a running server: every check type against a local target, script check permissions, hanging
+//! and flooding checks, redirect restrictions, and state after a restart.
 
 use std::convert::Infallible;
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use weft_harness::machines::with_only_loopback;
 use weft_harness::{Api, World, output_text};
 
-/// Answers every HTTP/1 request with `answer` and closes.
+/// Starts a server that replies to every HTTP/1 request with `answer` and closes the connection. Returns its address.
 fn http_peer(answer: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -61,7 +61,7 @@ fn answer(status: &str, extra: &str, body: &str) -> String {
     )
 }
 
-/// A gRPC server whose every service is SERVING.
+/// Starts a gRPC health server that reports every service as SERVING. Returns its address.
 fn grpc_peer() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -98,11 +98,11 @@ async fn serving(
     )))
 }
 
-/// A container engine in whose only container every command says `fine` and exits with 0.
+/// Starts a fake container engine where every exec prints `fine` and exits with 0.
 fn engine(socket: &Path) {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
-        // The connections come one after the other: a check makes three, and waits for each answer.
+        // Each check run makes three sequential connections and waits for each response.
         for (n, stream) in listener.incoming().enumerate() {
             let answers = [
                 answer("201 Created", "", r#"{"Id":"e1"}"#),
@@ -130,7 +130,7 @@ fn becomes(w: &World, id: &str, status: &str) -> Value {
     })
 }
 
-/// A server that this test started itself, to give it an environment.
+/// A server process that the test spawned directly in order to set its environment. Killed on drop.
 struct Started(Child);
 
 impl Drop for Started {
@@ -141,10 +141,10 @@ impl Drop for Started {
 }
 
 #[test]
-fn every_type_of_check_runs_from_a_file() {
+fn every_check_type_runs_from_config_file() {
     let http = http_peer(answer("200 OK", "", "fine"));
     let grpc = grpc_peer();
-    // It never answers.
+    // This UDP socket never responds.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let udp = silent.local_addr().unwrap();
     let mut w = World::plain(1);
@@ -226,7 +226,7 @@ service {{
         (&seen["Interval"], &seen["Timeout"]),
         (&json!("1s"), &json!("9s"))
     );
-    // The catalog hears of it.
+    // The check results must also reach the catalog.
     w.until("the catalog to know", || {
         let rows = w.at(1).get("/v1/health/service/web?passing").ok()?.json();
         let checks = rows[0]["Checks"].as_array()?.len();
@@ -245,7 +245,7 @@ service {{
 }
 
 #[test]
-fn commands_are_refused_until_a_key_allows_them() {
+fn script_checks_are_rejected_unless_enabled() {
     let by_api = r#"{"Name":"by-api","Args":["true"],"Interval":"1s"}"#;
     let by_file = r#"-hcl=check { name = "by-file" args = ["true"] interval = "1s" }"#;
     let mut w = World::servers(1).with(by_file);
@@ -303,7 +303,7 @@ fn commands_are_refused_until_a_key_allows_them() {
 }
 
 #[test]
-fn hanging_and_flooding_checks_disturb_no_others() {
+fn hanging_and_flooding_checks_do_not_affect_other_checks() {
     let w = World::servers(1).with("-enable-script-checks").start();
     let at = w.at(1);
     let word = format!("7300{}", std::process::id());
@@ -329,12 +329,12 @@ fn hanging_and_flooding_checks_disturb_no_others() {
     assert!(flood.len() < 4_096 + 200, "{} bytes", flood.len());
     becomes(&w, "good", "passing");
 
-    // Gone with its check, and with all it started.
+    // Deregistering the check must kill the script and all of its child processes.
     at.put("/v1/agent/check/deregister/hangs", "").unwrap().ok();
     w.until("nothing of it to be left", || (!runs(&word)).then_some(()));
 }
 
-/// Whether any process has `word` in its command line.
+/// Returns `true` if any process has `word` as a command-line argument.
 fn runs(word: &str) -> bool {
     std::fs::read_dir("/proc").unwrap().flatten().any(|entry| {
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
@@ -345,7 +345,7 @@ fn runs(word: &str) -> bool {
 }
 
 #[test]
-fn health_is_the_same_after_a_restart() {
+fn check_status_is_preserved_across_restart() {
     let peer = http_peer(answer("200 OK", "", "fine"));
     let mut w = World::servers(1).start();
     let service = json!({"Name": "web", "Checks": [
@@ -380,7 +380,7 @@ fn health_is_the_same_after_a_restart() {
     for (id, status) in expected {
         assert_eq!(check(&w.at(1), id)["Status"], status, "{id}");
     }
-    // The first results after the restart are in, and changed nothing.
+    // Wait for the first results after the restart. They must not change any status.
     w.until("the checks to have run again", || {
         let text = w
             .at(1)
@@ -403,7 +403,7 @@ fn health_is_the_same_after_a_restart() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_check_follows_no_redirect_to_a_metadata_service() {
+fn http_check_does_not_follow_redirect_to_metadata_service() {
     with_only_loopback(|| {
         let w = World::servers(1).start();
         let location = "Location: http://169.254.169.254/latest/\r\n";
@@ -426,7 +426,7 @@ fn a_check_follows_no_redirect_to_a_metadata_service() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn link_local_targets_need_a_setting() {
+fn link_local_check_targets_require_opt_in() {
     with_only_loopback(check_link_local_target);
 }
 

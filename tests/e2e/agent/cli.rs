@@ -1,4 +1,4 @@
-//! The command line as its help tells it: every example that can be run is, and every verb speaks JSON.
+//! Tests the CLI against its help text: runs every runnable example, and checks that every command can output JSON.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::{Value, json};
 use weft_harness::{World, output_text, weft};
 
-/// Examples that are not run here, by how they begin, and why.
+/// Prefixes of the examples that are not run here, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
     ("weft setup", "needs root and systemd; tests/vm-cluster.sh"),
     (
@@ -144,14 +144,14 @@ const NOT_RUN: &[(&str, &str)] = &[
 
 const NEEDS_CONSUL: &str = "needs a Consul; tests/migrate/run.sh";
 
-/// Gossip keys of the examples: what the server begins with, and what takes its place.
+/// Gossip keys used by the examples: the server's initial key and its replacement.
 const OLD_KEY: &str = "b2xkIGtleSBvZiB0aGUgZXhhbXBsZXMgaGVyZSAzMkI=";
 const KEY: &str = "bmV3IGtleSBvZiB0aGUgZXhhbXBsZXMgaGVyZSAzMkI=";
 
-/// The token that may do everything where access control is on, and that requests without a token have there.
+/// Management token of the ACL-enabled server. Also used as its default token for requests without a token.
 const MANAGEMENT_TOKEN: &str = "0b2a5d3c-6f5e-4f0a-9a38-2b5f0e6d7c11";
 
-/// Examples that end otherwise than well here, by how they begin.
+/// Prefixes of the examples that are expected to exit with a non-zero code, each with that code.
 const ENDS_WITH: &[(&str, i32)] = &[
     ("weft members -status='^(failed|left)$'", 2),
     ("weft explain call web db", 1),
@@ -159,14 +159,14 @@ const ENDS_WITH: &[(&str, i32)] = &[
 ];
 
 #[test]
-fn the_examples_of_every_help_run() {
+fn all_help_examples_run() {
     let open = Stage::new();
     let closed = Stage::with_acls();
     let mut ran = 0;
     let mut wrong = Vec::new();
     for (verb, example) in examples() {
         let begins = |begin: &str| example.starts_with(begin);
-        // It shows them until somebody has seen enough.
+        // `weft top` runs until it is interrupted.
         let is_endless = example == "weft top";
         if is_endless || NOT_RUN.iter().any(|(begin, _)| begins(begin)) {
             continue;
@@ -191,7 +191,7 @@ fn the_examples_of_every_help_run() {
     assert!(ran > 80, "only {ran} examples were found");
 }
 
-/// Every verb's examples, as `weft <verb> -h` shows them.
+/// Returns the examples of every command, as printed by `weft <verb> -h`.
 fn examples() -> Vec<(String, String)> {
     let mut out = Vec::new();
     let all = Command::new(weft())
@@ -203,7 +203,7 @@ fn examples() -> Vec<(String, String)> {
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let mut verbs: Vec<String> = top_level.map(str::to_owned).collect();
-    // Later examples depend on what earlier ones have written, in this order.
+    // The order matters, because later examples depend on data written by earlier examples.
     verbs.sort();
     while let Some(verb) = verbs.pop() {
         let help = Command::new(weft())
@@ -235,11 +235,11 @@ fn examples() -> Vec<(String, String)> {
     out
 }
 
-/// One server, and all that the examples speak of.
+/// A single server plus all the data and files that the examples refer to.
 struct Stage {
     world: World,
     bin: PathBuf,
-    /// Where each example finds its files.
+    /// Directory containing the input files of the examples.
     files: PathBuf,
 }
 
@@ -248,7 +248,7 @@ impl Stage {
         Self::of(World::plain(1).with(format!("-encrypt={OLD_KEY}")))
     }
 
-    /// A server that wants a token, and gives requests without one that which may do everything.
+    /// Starts a server with ACLs enabled that uses the management token as its default token.
     fn with_acls() -> Self {
         let token = MANAGEMENT_TOKEN;
         Self::of(World::plain(1).with(format!(
@@ -329,7 +329,7 @@ impl Stage {
         stage
     }
 
-    /// Puts everything there that an example may read, change or delete.
+    /// Creates all the data that an example may read, modify or delete.
     fn prepare(&self) {
         let at = self.world.at(1);
         at.kv_put("color", "red");
@@ -356,8 +356,8 @@ impl Stage {
         }
     }
 
-    /// Puts the tokens, policies and so on there that an example speaks of, and nothing else. Answers the id of the
-    /// binding rule.
+    /// Resets the ACL tokens, policies, roles and auth methods to exactly the set that the examples use. Returns the ID
+    /// of the binding rule.
     fn prepare_acls(&self) -> String {
         let at = self.world.at(1);
         for (list, one, id) in [
@@ -403,7 +403,7 @@ impl Stage {
         rule["ID"].as_str().unwrap().to_owned()
     }
 
-    /// Runs an example in a directory of its own, with real ids in place of its own.
+    /// Runs an example in a fresh directory, after replacing its sample IDs with real IDs.
     fn play(&self, example: &str) -> Output {
         self.prepare();
         let at = self.world.at(1);
@@ -492,7 +492,7 @@ impl Stage {
 }
 
 #[test]
-fn every_verb_prints_json_on_request() {
+fn every_command_supports_json_output() {
     let stage = Stage::new();
     let place = stage.files.clone();
     let run = |line: &str| stage.shell(&place, line);

@@ -1,4 +1,5 @@
-//! What users pass to commands takes effect or is reported, and names in the output remain text.
+//! Tests that command input either takes effect or is reported, and that control characters in names are escaped in the
+//! output.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -20,7 +21,7 @@ fn failed(output: &Output) -> String {
 }
 
 #[test]
-fn an_import_writes_all_keys_or_none() {
+fn kv_import_is_all_or_nothing() {
     let w = World::dev()
         .with("-hcl=limits { kv_max_value_size = 100 }")
         .start();
@@ -50,7 +51,7 @@ fn an_import_writes_all_keys_or_none() {
 }
 
 #[test]
-fn a_flag_in_place_of_a_value_changes_nothing() {
+fn kv_put_rejects_flag_in_value_position() {
     let w = World::dev().start();
     succeeded(&w.cli(1, &["kv", "put", "--", "mode", "-stale"]));
     let error = failed(&w.cli(1, &["kv", "put", "mode", "-stale"]));
@@ -59,7 +60,7 @@ fn a_flag_in_place_of_a_value_changes_nothing() {
 }
 
 #[test]
-fn listings_escape_line_breaks_and_data_stays_exact() {
+fn listings_escape_control_characters_but_kv_output_is_verbatim() {
     let w = World::dev().start();
     let odd = "a\nforged\u{9b}\u{202e}";
     w.at(1)
@@ -87,7 +88,7 @@ fn listings_escape_line_breaks_and_data_stays_exact() {
 }
 
 #[test]
-fn requests_keep_the_path_of_the_address_and_warnings_are_printed() {
+fn cli_preserves_address_path_prefix_and_prints_warnings() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!(
         "-http-addr=http://{}/staging/",
@@ -126,7 +127,7 @@ fn requests_keep_the_path_of_the_address_and_warnings_are_printed() {
 }
 
 #[test]
-fn a_wrong_path_in_the_address_does_not_look_like_an_empty_store() {
+fn wrong_path_prefix_in_address_is_reported_as_error() {
     let w = World::dev().start();
     let address = format!("-http-addr=http://{}:8500/v1", w.address(1));
     let error = failed(&w.cli(1, &["kv", "export", &address]));

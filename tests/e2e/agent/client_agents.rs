@@ -1,4 +1,4 @@
-//! Agents that are no servers: they answer everything a server does, by asking one.
+//! Tests that client agents serve the same API as servers by forwarding requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weft_harness::{Api, World, output_text};
 
-/// Three servers and one agent, `c11`.
+/// Starts three servers and one client agent, `c11`.
 fn three_and_one() -> World {
     World::servers(3).clients(1).start()
 }
@@ -25,7 +25,7 @@ fn metric(at: &Api, name: &str) -> f64 {
 }
 
 #[test]
-fn a_service_registered_at_an_agent_is_found_everywhere() {
+fn service_registered_on_client_agent_is_visible_on_all_nodes() {
     let w = three_and_one();
     let agent = w.at(11);
     let server = w.at(1);
@@ -43,7 +43,7 @@ fn a_service_registered_at_an_agent_is_found_everywhere() {
         assert_eq!(row["Node"]["Node"], "c11");
         assert_eq!(row["Node"]["Address"], w.address(11));
     }
-    // A service that follows another node's: the agent asks for those rows, and hears when they change.
+    // An alias check for a service on another node must follow that service's status changes.
     let alias = format!(
         r#"{{"Name":"front","Check":{{"CheckID":"front","AliasNode":"{}","AliasService":"back"}}}}"#,
         w.node(1)
@@ -76,9 +76,9 @@ fn a_service_registered_at_an_agent_is_found_everywhere() {
 }
 
 #[test]
-fn a_client_agent_reports_its_role_and_serves_every_command() {
+fn client_agent_reports_its_role_and_supports_cli_commands() {
     let w = three_and_one();
-    // An agent is ready with its first server, and learns of the others by gossip.
+    // An agent is ready once it has one server, and discovers the remaining servers through gossip.
     let about = w.until("the agent to know all three servers", || {
         let about = w.at(11).try_json("/v1/agent/self")?;
         (about["Stats"]["consul"]["known_servers"] == "3").then_some(about)
@@ -124,7 +124,7 @@ fn a_client_agent_reports_its_role_and_serves_every_command() {
     let failures = text
         .lines()
         .filter(|line| line.starts_with("weft_rpc_client_failures_total"));
-    // It looks for servers before there are any.
+    // Ignore `no_servers` failures, which occur at startup before the agent has discovered a server.
     let failures: Vec<_> = failures
         .filter(|line| !line.contains("no_servers"))
         .collect();
@@ -132,7 +132,7 @@ fn a_client_agent_reports_its_role_and_serves_every_command() {
 }
 
 #[test]
-fn an_agent_registers_again_what_a_restored_snapshot_lacks() {
+fn agent_reregisters_services_missing_from_restored_snapshot() {
     let w = World::servers(1).clients(1).start();
     let archive = w.path("backup.snap");
     let run = |verb: &str| {
@@ -157,7 +157,7 @@ fn an_agent_registers_again_what_a_restored_snapshot_lacks() {
 }
 
 #[test]
-fn locks_are_held_through_an_agent() {
+fn session_locks_work_through_client_agent() {
     let w = three_and_one();
     let at = w.at(11);
     let session = at
@@ -194,7 +194,7 @@ fn locks_are_held_through_an_agent() {
 }
 
 #[test]
-fn a_query_that_waits_wakes_through_an_agent_and_ends_with_its_client() {
+fn forwarded_blocking_query_wakes_on_change_and_cancels_on_disconnect() {
     let w = three_and_one();
     w.at(1).kv_put("color", "red");
     let first = w.at(11).get("/v1/kv/color").unwrap().ok();
@@ -219,7 +219,7 @@ fn a_query_that_waits_wakes_through_an_agent_and_ends_with_its_client() {
     assert!(woken.index() > index);
     assert_eq!(woken.header("x-consul-knownleader").unwrap(), "true");
     waits(0.0);
-    // Nobody is there any more: the server stops waiting, too.
+    // When the client disconnects, the server must cancel the blocking query too.
     let index = woken.index();
     let gone = w.at(11).within(Duration::from_secs(1));
     assert!(
@@ -230,7 +230,7 @@ fn a_query_that_waits_wakes_through_an_agent_and_ends_with_its_client() {
 }
 
 #[test]
-fn no_acknowledged_write_is_lost_when_the_leader_dies() {
+fn acknowledged_writes_survive_leader_crash() {
     let mut w = three_and_one();
     let stop = Arc::new(AtomicBool::new(false));
     let writer = {
@@ -279,7 +279,7 @@ fn no_acknowledged_write_is_lost_when_the_leader_dies() {
 }
 
 #[test]
-fn reads_never_fail_when_the_agents_server_is_gone() {
+fn reads_fail_over_when_current_server_is_killed() {
     let mut w = three_and_one();
     w.at(11).kv_put("color", "red");
     for _ in 0..2 {
@@ -309,10 +309,10 @@ fn reads_never_fail_when_the_agents_server_is_gone() {
 }
 
 #[test]
-fn requests_of_many_clients_travel_together_and_each_gets_its_own_answer() {
+fn batched_requests_each_receive_correct_response() {
     let w = three_and_one();
     let mut values: Vec<_> = (0..8).map(|n| format!("value {n}")).collect();
-    // Too large to share a message.
+    // Add a value that is too large to be batched with other requests.
     values.push("x".repeat(200_000));
     for (n, value) in values.iter().enumerate() {
         let written = w.at(1).put(&format!("/v1/kv/k{n}"), value.clone());
@@ -323,7 +323,7 @@ fn requests_of_many_clients_travel_together_and_each_gets_its_own_answer() {
             let at = w.at(11);
             scope.spawn(move || {
                 for round in 0..50 {
-                    // It succeeds only if it is executed once.
+                    // `cas=0` succeeds only if the write is executed exactly once.
                     let created = at.put(&format!("/v1/kv/new/{n}/{round}?cas=0"), value.clone());
                     assert_eq!(created.unwrap().ok().text(), "true");
                     let read = at.get(&format!("/v1/kv/new/{n}/{round}?raw")).unwrap();
@@ -345,7 +345,7 @@ fn requests_of_many_clients_travel_together_and_each_gets_its_own_answer() {
 }
 
 #[test]
-fn a_write_that_shares_a_message_has_only_the_rights_of_its_own_token() {
+fn batched_writes_are_each_authorized_with_own_token() {
     let w = World::servers(1).clients(1).start();
     std::thread::scope(|scope| {
         for (own, other) in [("a", "b"), ("b", "a")] {
@@ -366,7 +366,7 @@ fn a_write_that_shares_a_message_has_only_the_rights_of_its_own_token() {
 }
 
 #[test]
-fn a_restart_keeps_registrations_and_their_health() {
+fn agent_restart_preserves_registrations_and_health() {
     let mut w = World::servers(3).clients(1);
     w.argument(11, "-hcl=leave_on_terminate = false");
     let mut w = w.start();
@@ -391,7 +391,7 @@ fn a_restart_keeps_registrations_and_their_health() {
         }
         w.restart(11);
         w.wait_passing(11);
-        // A full comparison has been made once this is there.
+        // Once this marker service reaches the catalog, the agent has completed a full sync.
         let marker = format!(r#"{{"Name":"marker-{kill}"}}"#);
         w.at(11)
             .put("/v1/agent/service/register", marker)
@@ -415,7 +415,7 @@ fn a_restart_keeps_registrations_and_their_health() {
 }
 
 #[test]
-fn an_agent_that_leaves_is_gone_from_the_catalog() {
+fn leaving_agent_is_removed_from_catalog() {
     let mut w = three_and_one();
     w.at(11)
         .put("/v1/agent/service/register", r#"{"Name":"web"}"#)
@@ -441,7 +441,7 @@ fn an_agent_that_leaves_is_gone_from_the_catalog() {
 }
 
 #[test]
-fn without_a_server_an_agent_reports_it_and_serves_local_data() {
+fn agent_without_servers_reports_error_and_serves_local_data() {
     let mut w = World::plain(0);
     w.add_client(11);
     w.launch(11);
@@ -465,14 +465,14 @@ fn without_a_server_an_agent_reports_it_and_serves_local_data() {
             .text()
             .contains("web")
     );
-    // What cannot be a call is refused as a server would.
+    // Unknown routes and methods are rejected locally, with the same status that a server would return.
     assert_eq!(at.get("/v1/nothing").unwrap().status, 404);
     assert_eq!(at.put("/v1/status/leader", "").unwrap().status, 405);
     assert!(metric(&at, "weft_rpc_client_failures_total") >= 3.0);
 }
 
 #[test]
-fn calls_at_once_are_bounded_and_the_refusal_names_the_knob() {
+fn exceeding_rpc_max_calls_returns_429_with_setting_name() {
     let mut w = World::servers(1).clients(1);
     w.argument(11, "-hcl=limits { rpc_max_calls = 1 }");
     let w = w.start();

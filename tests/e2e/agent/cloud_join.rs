@@ -1,7 +1,7 @@
-//! Agents find each other in a cloud.
+//! Tests cloud auto-join.
 //!
-//! The cloud is a Kubernetes API that the test serves. It is the one provider whose address has no default, so nothing
-//! else can be called; the others are tested in `agent/discovery/tests`.
+//! The test serves a fake Kubernetes API. Kubernetes is the only provider without a default address, so the test cannot
+//! accidentally contact a real service. The other providers are tested in `agent/discovery/tests`.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use weft_harness::fake::FakeAgent;
 use weft_harness::{World, output_text, weft};
 
 #[test]
-fn a_server_finds_itself_and_a_client_agent_finds_the_server() {
+fn server_and_client_discover_server_through_kubernetes_api() {
     let mut w = World::plain(1);
     let server = w.address(1);
     let pods = json!({"items": [
@@ -35,7 +35,7 @@ fn a_server_finds_itself_and_a_client_agent_finds_the_server() {
         file.display()
     );
 
-    // It waits for the cloud's answer, and forms a cluster because there is no other machine.
+    // The server waits for the discovery result, then bootstraps a cluster because it finds only itself.
     w.argument(1, format!("-retry-join={query}"));
     let mut w = w.start();
 

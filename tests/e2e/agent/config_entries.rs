@@ -1,5 +1,5 @@
-//! Config entries on three servers: written by the command line, seen everywhere, watched, refused
-//! when they break others, kept over a restart and brought back by a snapshot.
+//! Tests config entries on three servers: CLI writes, replication, watches, validation against other entries, restarts
+//! and snapshot restore.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn entry(at: &Api, path: &str) -> Option<Value> {
 }
 
 #[test]
-fn entries_reach_every_server_and_outlive_them() {
+fn config_entries_replicate_and_survive_restart() {
     let mut w = World::servers(3).start();
     let defaults = w.path("d.json");
     let subsets = w.path("r.hcl");
@@ -112,7 +112,7 @@ fn entries_reach_every_server_and_outlive_them() {
 }
 
 #[test]
-fn a_snapshot_brings_entries_back_and_wakes_their_watchers() {
+fn snapshot_restore_reverts_config_entries_and_wakes_watchers() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let put = |text: &str| at.put("/v1/config", text).unwrap().ok();
@@ -141,7 +141,7 @@ fn a_snapshot_brings_entries_back_and_wakes_their_watchers() {
 }
 
 #[test]
-fn the_command_line_reads_compares_and_refuses() {
+fn config_cli_reads_entries_and_rejects_invalid_files() {
     let w = World::servers(1).start();
     let run = |arguments: &[&str]| {
         let output = w.cli(1, &[&["config"], arguments].concat());
@@ -219,7 +219,7 @@ fn the_command_line_reads_compares_and_refuses() {
 }
 
 #[test]
-fn the_entries_of_the_configuration_are_written_in_any_order() {
+fn bootstrap_config_entries_can_be_listed_in_any_order() {
     let mut w = World::plain(1);
     let splitter = r#"{ kind = "service-splitter" name = "web" splits = [{ weight = 100 }] }"#;
     let defaults = r#"{ kind = "proxy-defaults" name = "global" config { protocol = "http" } }"#;

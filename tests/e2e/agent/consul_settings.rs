@@ -1,4 +1,4 @@
-//! Settings of Consul's production files have their effect.
+//! Tests that settings commonly found in production Consul config files take effect.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use weft_harness::process::output_of;
 use weft_harness::{World, acl, weft};
 
 #[test]
-fn auto_encrypt_admits_a_client_agent_only_with_a_token_for_its_node() {
+fn auto_encrypt_requires_token_for_client_node() {
     let mut w = acl::denying(1).clients(1);
     let folder = w.path("tls");
     std::fs::create_dir(&folder).unwrap();
@@ -57,7 +57,7 @@ fn auto_encrypt_admits_a_client_agent_only_with_a_token_for_its_node() {
 }
 
 #[test]
-fn a_changed_file_is_reloaded() {
+fn auto_reload_config_picks_up_changed_file() {
     let w = World::servers(1)
         .with("-hcl=auto_reload_config = true")
         .start();
@@ -72,7 +72,7 @@ fn a_changed_file_is_reloaded() {
 }
 
 #[test]
-fn gossip_from_other_networks_is_refused() {
+fn gossip_from_outside_allowed_cidrs_is_rejected() {
     let mut w = World::plain(1).clients(1);
     w.argument(
         1,

@@ -1,4 +1,4 @@
-//! Scripts, files and test suites that were written for Consul, and find weft under its name.
+//! Tests compatibility with scripts, files and test suites that were written for Consul and invoke weft as `consul`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use weft_harness::{World, output_text, weft};
 
-/// weft under the name that such programs look for.
+/// Creates a symlink named `consul` to the weft binary and returns its path.
 fn consul(w: &World) -> PathBuf {
     let path = w.path("consul");
     std::os::unix::fs::symlink(weft(), &path).unwrap();
@@ -17,12 +17,12 @@ fn consul(w: &World) -> PathBuf {
 }
 
 #[test]
-fn a_server_starts_as_gos_test_library_starts_it() {
+fn server_starts_with_config_from_consul_go_test_library() {
     let mut w = World::servers(1);
     let consul = consul(&w);
     let file = w.path("config.json");
     let address = w.address(1);
-    // Zero values that the library writes are there, too.
+    // The config includes the zero values that the Go library writes.
     let config = json!({
         "node_name": "here", "node_id": "3b1ffd26-1aa5-4a07-9c8c-6ac4c10e4f34",
         "performance": {"raft_multiplier": 1}, "bootstrap": true, "server": true, "data_dir": w.data_dir(1),
@@ -38,7 +38,7 @@ fn a_server_starts_as_gos_test_library_starts_it() {
     command.args(["agent", "-config-file"]).arg(&file);
     w.launch_as(1, command);
 
-    // Other runners wait for one of these lines, and call the API next.
+    // Other test runners wait for one of these log lines before they call the API.
     for line in [
         "cluster leadership acquired",
         "New leader elected: payload=here",
@@ -77,7 +77,7 @@ fn a_server_starts_as_gos_test_library_starts_it() {
 }
 
 #[test]
-fn a_first_server_may_have_itself_in_retry_join() {
+fn first_server_can_list_itself_as_join_address() {
     let mut w = World::servers(1);
     let address = w.address(1);
     w.argument(1, format!("-join={address}"));
@@ -90,7 +90,7 @@ fn run(program: &std::path::Path, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn consuls_tools_get_a_consul_version() {
+fn binary_invoked_as_consul_reports_consul_version() {
     let w = World::plain(0);
     let consul = consul(&w);
     for arguments in [["--version"], ["-version"], ["-v"], ["version"]] {
@@ -114,7 +114,7 @@ fn consuls_tools_get_a_consul_version() {
 }
 
 #[test]
-fn the_command_and_the_agent_name_the_commit() {
+fn cli_and_agent_report_git_revision() {
     let revision = env!("WEFT_REVISION");
     let is_checkout = std::path::Path::new(".git").exists();
     assert!(!is_checkout || !revision.is_empty());
@@ -130,7 +130,7 @@ fn the_command_and_the_agent_name_the_commit() {
 }
 
 #[test]
-fn a_command_that_only_consul_has_names_the_alternative() {
+fn unsupported_consul_command_suggests_alternative() {
     for (line, expected) in [
         (
             "troubleshoot upstreams -envoy-admin-endpoint=127.0.0.1:19000",
@@ -157,7 +157,7 @@ fn a_command_that_only_consul_has_names_the_alternative() {
 }
 
 #[test]
-fn service_files_are_registered_as_the_agent_reads_them_or_not_at_all() {
+fn services_commands_change_nothing_if_any_file_is_invalid() {
     let w = World::servers(1).start();
     let registered = || {
         let services = w.at(1).get("/v1/agent/services").unwrap().ok().json();
@@ -187,7 +187,7 @@ fn service_files_are_registered_as_the_agent_reads_them_or_not_at_all() {
                 "{expected_text:?} is missing: {printed}"
             );
         }
-        // Before the first was sent; then, before it was taken away.
+        // The command must fail before it registers or deregisters the service from the valid file.
         let expected: &[&str] = if verb == "register" { &[] } else { &["web-1"] };
         assert_eq!(registered(), expected, "{verb}");
         let one = w.cli(1, &["services", verb, "web.json"]);
@@ -209,7 +209,7 @@ fn service_files_are_registered_as_the_agent_reads_them_or_not_at_all() {
         .lines()
         .find(|line| line.starts_with("\tversion = 1."));
     assert!(version.is_some(), "{info}");
-    // The same sections as `consul info`, and those of its keys that scripts look for.
+    // The output must contain the sections of `consul info` and the keys that scripts commonly parse.
     for line in [
         "agent:",
         "consul:",
@@ -230,7 +230,7 @@ fn service_files_are_registered_as_the_agent_reads_them_or_not_at_all() {
 }
 
 #[test]
-fn a_client_of_the_log_gets_a_line_at_once() {
+fn log_monitor_sends_first_line_immediately() {
     let w = World::plain(1).start();
     for (query, begin) in [("", "20"), ("?logjson", "{\"@level\":\"info\"")] {
         let address = format!("{}:8500", w.address(1));

@@ -1,4 +1,4 @@
-//! `weft debug` records an agent, also one that hangs.
+//! Tests that `weft debug` captures a bundle, even from an unresponsive agent.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -11,11 +11,11 @@ use weft_harness::fake::FakeAgent;
 use weft_harness::{World, output_text, weft};
 
 #[test]
-fn a_bundle_has_the_requested_parts_and_no_secret() {
+fn debug_bundle_contains_requested_parts_and_no_secrets() {
     let token = "11111111-2222-3333-4444-555555555555";
     let gossip_key = "c2l4dGVlbiBieXRlcyEhIQ==";
     let hook_token = "the-hooks-own";
-    // Nobody listens at port 1: the agent's log then says what it tried to reach.
+    // Port 1 is closed, so the watch handler fails and the agent logs its URL.
     let watch = format!(
         "watches = [{{ type = \"key\", key = \"poke\", handler_type = \"http\", http_handler_config {{ \
          path = \"http://127.0.0.1:1/hook?token={hook_token}&from={token}\" }} }}]"
@@ -47,7 +47,7 @@ fn a_bundle_has_the_requested_parts_and_no_secret() {
     w.until("a sample of metrics", || {
         (size("metrics.ndjson") > 0).then_some(())
     });
-    // Something to be logged, with secrets in it.
+    // Trigger the watch to produce a log line that contains secrets.
     let mut pokes = 0;
     w.until("a line of the log about the hook", || {
         pokes += 1;
@@ -130,7 +130,7 @@ fn a_bundle_has_the_requested_parts_and_no_secret() {
     assert!(index["Masked"].as_u64().unwrap() >= 3, "{index}");
 }
 
-/// `weft debug …` of a made-up agent, whose bundle stays a directory.
+/// Builds a `weft debug` command that targets a fake agent and leaves the bundle unarchived.
 fn record(agent: &FakeAgent, out: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(weft());
     command
@@ -143,7 +143,7 @@ fn record(agent: &FakeAgent, out: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end, which a test waits for as for anything else.
+/// Runs the command to completion, subject to the standard test timeout.
 fn finish(w: &World, mut command: Command) -> Output {
     let mut running = command.spawn().unwrap();
     w.until("its end", || running.try_wait().unwrap());
@@ -155,7 +155,7 @@ fn index_of(out: &Path) -> Value {
 }
 
 #[test]
-fn a_recording_of_a_hanging_agent_can_be_interrupted() {
+fn debug_can_be_interrupted_while_agent_hangs() {
     let w = World::plain(0);
     let hanging = FakeAgent::start(|_| None);
     let half = FakeAgent::start(|request| {
@@ -164,7 +164,8 @@ fn a_recording_of_a_hanging_agent_can_be_interrupted() {
             .starts_with("GET /v1/agent/self")
             .then_some((200, about))
     });
-    // Where it hangs, what is captured, the exit code, and what is missing then.
+    // Each case lists the agent, the endpoint that hangs, the capture targets, the expected exit code and the expected
+    // missing targets.
     for (nth, (agent, hangs_at, capture, code, missing)) in [
         (&hanging, "self", "agent", 1, None),
         (
@@ -199,7 +200,7 @@ fn a_recording_of_a_hanging_agent_can_be_interrupted() {
         rustix::process::kill_process(process, Signal::INT).unwrap();
         let status = w.until("its end", || recording.try_wait().unwrap());
         assert_eq!(status.code(), Some(code), "{hangs_at}");
-        // The limit of a request is longer.
+        // The command must exit before the request timeout would have expired.
         assert!((w.now() - requested_at).as_secs() < 8, "{hangs_at}");
         assert_eq!(out.exists(), missing.is_some(), "{hangs_at}");
         let Some(missing) = missing else { continue };
@@ -219,7 +220,7 @@ fn a_recording_of_a_hanging_agent_can_be_interrupted() {
 }
 
 #[test]
-fn an_agent_that_hangs_is_not_waited_for_without_end() {
+fn debug_times_out_when_agent_hangs() {
     let w = World::plain(0);
     let agent = FakeAgent::start(|_| None);
     let output = finish(&w, record(&agent, &w.path("out"), &[]));
@@ -252,7 +253,7 @@ fn an_agent_that_hangs_is_not_waited_for_without_end() {
 }
 
 #[test]
-fn metrics_are_missing_only_if_no_sample_was_answered() {
+fn metrics_are_reported_missing_only_if_all_samples_fail() {
     let w = World::plain(0);
     for (failing, missing) in [(1, false), (usize::MAX, true)] {
         let requested = AtomicUsize::new(0);
@@ -285,7 +286,7 @@ fn metrics_are_missing_only_if_no_sample_was_answered() {
 }
 
 #[test]
-fn debug_shows_the_version_of_weft() {
+fn debug_prints_weft_version() {
     let w = World::plain(1).start();
     let output = format!("-output={}", w.path("bundle").display());
     let text = output_text(&w.cli(1, &["debug", "-capture=agent", &output]));

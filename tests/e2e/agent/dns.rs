@@ -1,4 +1,4 @@
-//! DNS of a client agent: names of ours, names of others through recursors, and what does not fit.
+//! Tests DNS on a client agent: cluster names, forwarding of external names to recursors, and truncation.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn register(at: &Api, node: &str, address: &str, service: &str) {
 }
 
 #[test]
-fn names_of_others_go_to_the_recursors_in_order() {
+fn external_names_are_forwarded_to_recursors_in_order() {
     let first = Recursor::start(Does::Addresses(vec![[192, 0, 2, 1]]));
     let second = Recursor::start(Does::Addresses(vec![[192, 0, 2, 2]]));
     let w = World::servers(1)
@@ -44,7 +44,7 @@ fn names_of_others_go_to_the_recursors_in_order() {
     first.now(Does::Code(3));
     assert_eq!(ask("c.example").rcode, 3, "NXDOMAIN is an answer");
 
-    // Ours are never asked elsewhere, whatever becomes of them.
+    // Names in the cluster's domains are never forwarded to a recursor, even if they do not exist.
     first.seen();
     for name in ["no.service.consul", "nothing.weft", "x.query.consul"] {
         assert_eq!(ask(name).rcode, 3, "{name}");
@@ -70,7 +70,7 @@ fn names_of_others_go_to_the_recursors_in_order() {
 }
 
 #[test]
-fn a_truncated_recursor_response_is_fetched_by_tcp_and_cut_for_the_client_only() {
+fn truncated_recursor_response_is_retried_over_tcp() {
     let many = (0..100).map(|n| [198, 51, 100, n]).collect();
     let recursor = Recursor::start(Does::Addresses(many));
     let w = World::servers(1)
@@ -89,7 +89,7 @@ fn a_truncated_recursor_response_is_fetched_by_tcp_and_cut_for_the_client_only()
     assert_eq!(dns::tcp(&server, "many.example", A).answers.len(), 100);
     assert!(recursor.seen().iter().all(|seen| seen.tcp), "as the client");
 
-    // Ids and ports are not to be guessed.
+    // Query IDs and source ports must be unpredictable.
     recursor.now(Does::Addresses(vec![[192, 0, 2, 1]]));
     for n in 0..40 {
         dns::udp(&server, &format!("h{n}.example"), A, None);
@@ -106,7 +106,7 @@ fn a_truncated_recursor_response_is_fetched_by_tcp_and_cut_for_the_client_only()
 }
 
 #[test]
-fn a_host_name_comes_with_its_addresses() {
+fn cname_answer_includes_addresses_of_target_host() {
     let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 7]]));
     let w = World::servers(1)
         .clients(1)
@@ -183,7 +183,7 @@ fn a_host_name_comes_with_its_addresses() {
 }
 
 #[test]
-fn limits_and_metadata_follow_the_configuration_also_after_a_reload() {
+fn dns_limits_and_metadata_follow_reloaded_config() {
     let mut w = World::servers(1).clients(1);
     let dir = w.path("conf.d");
     std::fs::create_dir(&dir).unwrap();
@@ -262,7 +262,7 @@ fn limits_and_metadata_follow_the_configuration_also_after_a_reload() {
 }
 
 #[test]
-fn the_mesh_has_names_of_its_own() {
+fn mesh_names_resolve_to_proxies_and_gateways() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let server = w.address(11);
@@ -298,7 +298,7 @@ fn the_mesh_has_names_of_its_own() {
     let sick = r#"{"Node":"n2","Address":"10.0.0.2","Check":{"Name":"c","Status":"critical","ServiceID":"web-proxy"}}"#;
     at.put("/v1/catalog/register", sick).unwrap().ok();
     for name in ["web.connect.consul", "through.query.consul"] {
-        // DNS answers from a view, which follows the write.
+        // Poll, because DNS is served from a view that is updated asynchronously after the write.
         w.until(name, || {
             (dns::udp(&server, name, A, None).rcode == 3).then_some(())
         });

@@ -1,4 +1,4 @@
-//! DNS on all addresses of a machine: each answer comes from the address that was asked.
+//! Tests DNS on a wildcard listen address: each response must be sent from the address that received the query.
 
 use weft_harness::dns::{self, A, AAAA, Does, Recursor};
 use weft_harness::machines::in_own_network;
@@ -6,7 +6,7 @@ use weft_harness::{World, netns};
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_response_comes_from_the_queried_address() {
+fn dns_response_is_sent_from_queried_address() {
     in_own_network(answers_come_from_each_address);
 }
 
@@ -20,7 +20,7 @@ fn answers_come_from_each_address() {
         netns::ip(line).unwrap();
     }
     let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 1]]));
-    // `::` alone is both families, as for HTTP.
+    // `::` alone listens on both IPv4 and IPv6, as it does for HTTP.
     for listen in ["0.0.0.0 ::", "::"] {
         let w = World::servers(1)
             .with(format!("-hcl=addresses {{ dns = \"{listen}\" }}"))
@@ -34,7 +34,7 @@ fn answers_come_from_each_address() {
             "2001:db8::6",
             "::1",
         ] {
-            // A connected socket takes nothing from another address, as resolvers do.
+            // Like a real resolver, the client uses a connected socket, which drops packets from any other address.
             assert_eq!(dns::udp(request, &node, AAAA, None).rcode, 0, "{request}");
             assert_eq!(
                 dns::udp(request, "www.example", A, None).answers,

@@ -1,11 +1,12 @@
-//! What is no question, or no name, over UDP and TCP: its code, its counter, and nothing else disturbed.
+//! Sends malformed queries and invalid names over UDP and TCP. Checks the response code, the metric, and that valid
+//! queries still work.
 
 use std::time::Duration;
 
 use weft_harness::World;
 use weft_harness::dns::{self, A, PTR};
 
-/// The labels of a name, whatever they hold.
+/// Encodes labels as a wire-format DNS name without validating them.
 fn labels(labels: &[&[u8]]) -> Vec<u8> {
     let mut name = Vec::new();
     for label in labels {
@@ -16,7 +17,7 @@ fn labels(labels: &[&[u8]]) -> Vec<u8> {
     name
 }
 
-/// Header counts, the bytes of a name, type and class, and what follows.
+/// Builds a DNS packet from the header's section counts, an encoded name, a type, a class and trailing bytes.
 fn packet(counts: [u8; 4], name: &[u8], kind: u16, class: u16, rest: &[u8]) -> Vec<u8> {
     let mut packet = vec![0x5e, 0xed, 1, 0];
     packet.extend(counts.iter().flat_map(|count| [0, *count]));
@@ -27,7 +28,7 @@ fn packet(counts: [u8; 4], name: &[u8], kind: u16, class: u16, rest: &[u8]) -> V
     packet
 }
 
-/// An OPT record of a version, with options.
+/// Builds an OPT record with the given EDNS version and options.
 fn opt(version: u8, options: &[u8]) -> Vec<u8> {
     let length = u8::try_from(options.len()).unwrap();
     let head = [0, 0, 41, 4, 208, 0, version, 0, 0, 0, length];
@@ -41,7 +42,7 @@ const NOTIMP: Option<u8> = Some(4);
 const REFUSED: Option<u8> = Some(5);
 const SILENCE: Option<u8> = None;
 
-/// What is wrong, the packet, the code of the response, and the reason that is counted.
+/// A test case: description, packet, expected response code, and expected `reason` label of the metric.
 type Case = (&'static str, Vec<u8>, Option<u8>, &'static str);
 
 fn below(first: &[&[u8]]) -> Vec<u8> {
@@ -320,13 +321,14 @@ fn malformed_messages() -> Vec<Case> {
 }
 
 #[test]
-fn each_malformed_query_gets_its_code_and_is_counted_by_its_cause() {
+fn malformed_queries_return_expected_rcode_and_are_counted() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let server = w.address(11);
     let web = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;
     at.put("/v1/catalog/register", web).unwrap().ok();
-    // Until a client agent knows the other datacenters, `web.consul` could be one.
+    // Wait for the list of datacenters. Until then, the agent cannot rule out that `web` in `web.consul` is a
+    // datacenter.
     w.until("the datacenters to be known", || {
         (dns::udp(&server, "web.consul", A, None).rcode == 3).then_some(())
     });
@@ -349,7 +351,7 @@ fn each_malformed_query_gets_its_code_and_is_counted_by_its_cause() {
     };
     for (what, packet, code, reason) in &cases {
         let before = counted(reason);
-        // Silence is told from slowness by the counter.
+        // A short timeout suffices when no response is expected, because the counter proves that the query was dropped.
         let wait = Duration::from_secs(if code.is_none() { 1 } else { 20 });
         let by_udp = dns::packet_by_udp(&server, packet, wait);
         let by_tcp = dns::packet_by_tcp(&server, packet);

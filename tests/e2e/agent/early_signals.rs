@@ -1,4 +1,5 @@
-//! A signal that arrives while a command or the agent starts: nothing is left behind, and a reload is not lost.
+//! Tests signals that arrive while a command or the agent is starting: no state may be leaked and no reload may be
+//! lost.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -24,14 +25,14 @@ fn spawn(w: &World, agent: &FakeAgent, arguments: &[&str]) -> Child {
     command.spawn().unwrap()
 }
 
-/// Exit code (`None` if a signal has ended the command) and standard error.
+/// Waits for the command to exit. Returns its exit code (`None` if it was killed by a signal) and its stderr.
 fn end(w: &World, mut child: Child) -> (Option<i32>, String) {
     let status = w.until("the end of the command", || child.try_wait().unwrap());
     let stderr = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
     (status.code(), stderr)
 }
 
-/// Runs a command, and sends SIGINT after the agent has received `request` and before it answers.
+/// Runs a command and sends it SIGINT after the agent has received `request` but before the agent responds.
 fn interrupt_during(
     w: &World,
     request: &'static str,
@@ -60,7 +61,7 @@ fn interrupt_during(
 }
 
 #[test]
-fn lock_destroys_a_session_that_was_being_created() {
+fn lock_destroys_session_when_interrupted_during_creation() {
     let w = World::plain(0);
     let (agent, code, stderr) = interrupt_during(&w, CREATE_SESSION, &LOCK);
     assert!(code == Some(1) && stderr.contains("SIGINT"), "{stderr}");
@@ -69,7 +70,7 @@ fn lock_destroys_a_session_that_was_being_created() {
 }
 
 #[test]
-fn a_proxy_and_a_gateway_remove_a_registration_that_was_being_made() {
+fn proxy_and_gateway_deregister_when_interrupted_during_registration() {
     let w = World::plain(0);
     for line in [
         "connect proxy -service=web -service-addr=127.0.0.1:1 -listen=127.0.0.1:2 -register",
@@ -87,7 +88,7 @@ fn a_proxy_and_a_gateway_remove_a_registration_that_was_being_made() {
 }
 
 #[test]
-fn a_command_stops_although_the_agent_never_answers() {
+fn command_exits_on_sigterm_when_agent_is_unresponsive() {
     let w = World::plain(0);
     let agent = FakeAgent::start(|_| None);
     let child = spawn(&w, &agent, &LOCK);
@@ -104,9 +105,9 @@ fn a_command_stops_although_the_agent_never_answers() {
 }
 
 #[test]
-fn an_agent_reloads_after_a_sighup_during_its_start() {
+fn sighup_during_startup_triggers_reload() {
     let mut w = World::servers(1);
-    // The agent cannot finish its start until this pipe is read.
+    // Use a FIFO as the PID file, so that startup blocks until the test reads it.
     let pid_file = w.path("pid");
     let made = Command::new("mkfifo").arg(&pid_file).status().unwrap();
     assert!(made.success());
@@ -114,7 +115,7 @@ fn an_agent_reloads_after_a_sighup_during_its_start() {
     w.launch(1);
     w.until("the API", || w.at(1).get("/v1/status/leader").ok());
     w.signal(1, Signal::HUP);
-    // In a thread, because this never returns if the agent has ended.
+    // Read on a separate thread, because the read blocks forever if the agent has exited.
     std::thread::spawn(move || std::fs::read(pid_file));
     w.until("the reload", || {
         w.log(1).contains("configuration reloaded").then_some(())

@@ -1,4 +1,5 @@
-//! Rates and bounds of the API: who goes beyond is told the knob, is counted, and a reload changes it.
+//! Tests the API's rate and size limits. A request over a limit is counted and gets an error that names the setting.
+//! Limits can be changed by a reload.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -6,7 +7,7 @@ use std::net::TcpStream;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use weft_harness::{World, output_text};
 
-/// A world whose agent `n` reads `limits.hcl` beside its flags, so that a reload can change it.
+/// Gives agent `n` an additional config file. Returns a function that overwrites the file, for use before a reload.
 fn with_file(w: &mut World, n: usize) -> impl Fn(&str) + use<> {
     let file = w.path(&format!("limits{n}.hcl"));
     w.argument(n, format!("-config-file={}", file.display()));
@@ -20,7 +21,7 @@ fn reload(w: &World, n: usize) {
     assert!(reloaded.status.success(), "{}", output_text(&reloaded));
 }
 
-/// Sum of the samples of a metric that have `label`.
+/// Returns the sum of the samples of a metric that contain `label`.
 fn metric(w: &World, n: usize, name: &str, label: &str) -> f64 {
     let text = w.at(n).get("/v1/agent/metrics?format=prometheus").unwrap();
     let text = text.ok().text().to_owned();
@@ -30,7 +31,7 @@ fn metric(w: &World, n: usize, name: &str, label: &str) -> f64 {
 }
 
 #[test]
-fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
+fn server_agent_and_per_source_rate_limits_are_enforced() {
     let mut w = World::servers(1).clients(1);
     let server = with_file(&mut w, 1);
     let client = with_file(&mut w, 11);
@@ -38,7 +39,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
     w.at(1).kv_put("color", "red");
     w.at(11).kv_get("color", "");
 
-    // Permissive: counted, logged, and let through.
+    // In permissive mode, excess requests are counted and logged but still served.
     server(r#"limits { request_limits { mode = "permissive" read_rate = 0 write_rate = 0 } }"#);
     reload(&w, 1);
     assert_eq!(w.at(1).get("/v1/kv/color?stale").unwrap().status, 200);
@@ -48,7 +49,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
         w.log(1).contains(limit).then_some(())
     });
 
-    // Enforcing: the same through an agent, with the knob in the text.
+    // In enforcing mode, excess requests are rejected with the name of the setting, also when forwarded by an agent.
     server(r#"limits { request_limits { mode = "enforcing" read_rate = 0 write_rate = 0 } }"#);
     reload(&w, 1);
     for n in [1, 11] {
@@ -69,7 +70,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
             write.text()
         );
     }
-    // Whoever must end it still can.
+    // Status and operator endpoints are exempt, so that an operator can still fix the problem.
     assert_eq!(w.at(1).get("/v1/status/leader").unwrap().status, 200);
     assert_eq!(
         w.at(1)
@@ -86,7 +87,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
         "nothing was written"
     );
 
-    // What one agent passes on, in Consul's words; a burst passes at once.
+    // `rpc_rate` limits the requests that an agent forwards, with Consul's error message. The initial burst is allowed.
     client("limits { rpc_rate = 0.001 rpc_max_burst = 3 }");
     reload(&w, 11);
     let answers: Vec<_> = (0..5)
@@ -107,7 +108,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
         "the server is free"
     );
 
-    // One source: other addresses, and other agents, are not concerned.
+    // Per-source limits apply only to one client address on this agent.
     client(r#"limits { source_limits { mode = "enforcing" write_rate = 0 } }"#);
     reload(&w, 11);
     let refused = w.at(11).put("/v1/kv/color", "blue").unwrap();
@@ -123,7 +124,7 @@ fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
 }
 
 #[test]
-fn bounds_of_values_and_connections_are_taken_by_a_reload() {
+fn size_and_connection_limits_are_applied_on_reload() {
     let mut w = World::servers(1);
     let write = with_file(&mut w, 1);
     let w = w.start();
@@ -147,7 +148,7 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
         refused.text()
     );
 
-    // The reload's own connection, and one more.
+    // Allow two connections: the one used by the reload command, plus one more.
     write("limits { http_max_conns_per_client = 2 }");
     reload(&w, 1);
     let at = format!("{}:8500", w.address(1));
@@ -175,7 +176,7 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
     assert!(metric(&w, 1, "weft_http_connections_refused_total", bound) >= 1.0);
     assert!(w.log(1).contains("a limit was reached"));
 
-    // The server port has its own.
+    // The server RPC port has a separate connection limit.
     write("limits { rpc_max_conns_per_client = 1 }");
     reload(&w, 1);
     let rpc = format!("{}:8300", w.address(1));
@@ -188,7 +189,7 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
 }
 
 #[test]
-fn a_limit_that_is_nearly_reached_is_a_finding() {
+fn check_command_reports_nearly_exhausted_limit() {
     let mut w = World::servers(1).clients(1);
     with_file(&mut w, 1)("views { server_agents = 1 }");
     let w = w.start();
@@ -210,7 +211,7 @@ fn a_limit_that_is_nearly_reached_is_a_finding() {
 }
 
 #[test]
-fn writes_beyond_those_in_progress_wait_and_are_refused() {
+fn writes_over_concurrency_limit_are_queued_then_rejected() {
     let mut w = World::plain(3)
         .with(r#"-hcl=performance { rpc_hold_timeout = "80s" }"#)
         .with("-hcl=limits { http_max_conns_per_client = 1000 }")
@@ -227,7 +228,7 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
         stream.write_all(request.as_bytes()).unwrap();
         stream
     };
-    // These wait for a leader.
+    // These writes block until a leader is elected.
     let running: Vec<_> = (0..512).map(write).collect();
     w.until("512 writes in progress", || {
         (metric(&w, 1, "weft_http_requests_in_flight", "") > 512.0).then_some(())
@@ -241,7 +242,7 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     assert!(refused.text().contains("nothing was written"));
     assert_eq!(metric(&w, 1, "weft_http_writes_refused_total", ""), 1.0);
 
-    // One client stays, and the others give up.
+    // One client keeps waiting while 100 other clients disconnect.
     let waiting = |count: f64| {
         w.until("waiting writes", || {
             (metric(&w, 1, "weft_http_writes_waiting", "") == count).then_some(())
@@ -256,7 +257,7 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     assert!(w.log(1).contains("so the newest start first"));
     drop(patient);
 
-    // This address has many connections, so those that it opens now are not even read.
+    // This address already has many connections, so the server defers reading from its new connections.
     let mut late = Vec::new();
     w.until("a deferred connection", || {
         late.extend([write(900 + late.len()), write(901 + late.len())]);
@@ -272,7 +273,7 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     for (number, mut stream) in (900..).zip(late) {
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
-        // The election may take longer than a write waits.
+        // A write may be rejected with 429, because the election can take longer than the queue timeout.
         let is_written = response.ends_with("true");
         assert!(is_written || response.contains(" 429 "), "{response}");
         let stored = w.until("a leader", || {
@@ -294,8 +295,9 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
 }
 
 #[test]
-fn new_connections_of_a_flood_of_reads_wait_and_are_answered() {
-    // Together with other tests, this one needs more than the usual 1,024 files.
+fn connections_deferred_during_read_flood_are_eventually_served() {
+    // Raise the file limit, because this test and concurrent tests together need more than the default 1,024
+    // descriptors.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).unwrap();
@@ -312,7 +314,7 @@ fn new_connections_of_a_flood_of_reads_wait_and_are_answered() {
     let flood: Vec<_> = (0..640).map(|_| send(&read.repeat(1_000))).collect();
 
     let patient = w.until("a deferred connection", || {
-        // These clients give up at once.
+        // These clients disconnect immediately.
         (0..250).for_each(|_| drop(send(read)));
         let patient = send("GET /v1/kv/color?raw HTTP/1.0\r\n\r\n");
         (metric(&w, 1, "weft_http_connections_deferred", "") >= 1.0).then_some(patient)

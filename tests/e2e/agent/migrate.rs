@@ -1,11 +1,13 @@
-//! `weft migrate` against a stand-in for Consul with disabled features. `tests/migrate/` has migrations from a real Consul.
+//! Tests `weft migrate` against a fake Consul that has some features disabled. Migrations from a real Consul are tested
+//! in `tests/migrate/`.
 
 use std::process::{Command, Output};
 
 use weft_harness::fake::FakeAgent;
 use weft_harness::{World, output_text, weft};
 
-/// A Consul without ACLs, Connect and peering. `query_error`: its response to the list of prepared queries.
+/// Starts a fake Consul with ACLs, Connect and peering disabled. If `query_error` is set, listing prepared queries
+/// returns that error.
 fn consul(query_error: Option<(u16, &'static str)>) -> FakeAgent {
     FakeAgent::start(move |request| {
         let (status, body) = match request.trim_start_matches("GET /v1/") {
@@ -41,7 +43,7 @@ fn scan_skips_disabled_features() {
 }
 
 #[test]
-fn scan_stops_at_other_errors_and_blames_the_token_only_for_a_refusal() {
+fn scan_fails_on_error_and_mentions_token_only_for_403() {
     for (status, error) in [(500, "disk is full"), (403, "Permission denied")] {
         let output = scan(&consul(Some((status, error))));
         let text = output_text(&output);
@@ -52,7 +54,7 @@ fn scan_stops_at_other_errors_and_blames_the_token_only_for_a_refusal() {
 }
 
 #[test]
-fn acls_has_nothing_to_copy_from_a_cluster_without_acls() {
+fn migrate_acls_is_no_op_when_source_has_acls_disabled() {
     let w = World::servers(1).start();
     let consul = consul(None);
     let token_file = w.path("consul.token");

@@ -1,4 +1,4 @@
-//! One agent: configuration, checks, DNS, views, watches, commands.
+//! Single-agent tests: configuration, checks, DNS, views, watches and commands.
 
 mod bad_input;
 mod bad_starts;

@@ -1,10 +1,10 @@
-//! Settings and commands that need Linux, in a build with the feature `portable`.
+//! Tests how a build with the `portable` feature handles Linux-only settings and commands.
 #![cfg(feature = "portable")]
 
 use weft_harness::{World, output_text};
 
 #[test]
-fn settings_that_need_linux_stop_the_start_by_name() {
+fn linux_only_settings_abort_startup_with_setting_name() {
     for (setting, name) in [
         ("docker { enabled = true }", "docker.enabled"),
         ("proxy { in_process = false }", "proxy.in_process"),
@@ -24,7 +24,7 @@ fn settings_that_need_linux_stop_the_start_by_name() {
 }
 
 #[test]
-fn commands_and_registrations_that_need_linux_are_refused() {
+fn linux_only_commands_and_registrations_are_rejected() {
     let w = World::servers(1).start();
     for (command, options) in [
         ("capture", &[][..]),
@@ -53,7 +53,7 @@ fn commands_and_registrations_that_need_linux_are_refused() {
 }
 
 #[test]
-fn transparent_mode_from_a_config_entry_is_reported() {
+fn transparent_mode_from_config_entry_is_reported_as_unsupported() {
     let w = World::servers(1).start();
     let defaults = r#"{"Kind": "proxy-defaults", "Name": "global", "Mode": "transparent"}"#;
     w.at(1).put("/v1/config", defaults).unwrap().ok();

@@ -1,4 +1,5 @@
-//! Prepared queries of running servers: written anywhere, executed over HTTP and DNS, gone with their session.
+//! Tests prepared queries: writes through any server, execution over HTTP and DNS, and deletion together with their
+//! session.
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A, SRV};
@@ -24,7 +25,7 @@ fn register(at: &Api, node: &str, address: &str, tags: &[&str], status: &str) {
         .ok();
 }
 
-/// The nodes that executing `name` answers, sorted.
+/// Executes the query `name` and returns the sorted node names.
 fn nodes(at: &Api, name: &str) -> Vec<String> {
     let answer = at.get(&format!("/v1/query/{name}")).unwrap().ok().json();
     let rows = answer["Nodes"].as_array().unwrap();
@@ -37,7 +38,7 @@ fn nodes(at: &Api, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_query_written_at_one_server_is_executed_by_all_over_http_and_dns() {
+fn prepared_query_executes_on_all_servers_over_http_and_dns() {
     let w = World::servers(3).start();
     let leader = w.leader();
     let follower = w.follower();
@@ -109,7 +110,7 @@ fn a_query_written_at_one_server_is_executed_by_all_over_http_and_dns() {
 }
 
 #[test]
-fn an_invalid_query_gets_its_error_and_is_not_stored() {
+fn invalid_prepared_query_is_rejected_and_not_stored() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let kept = create(&at, &json!({"Name": "kept", "Service": {"Service": "db"}}));
@@ -228,7 +229,7 @@ fn an_invalid_query_gets_its_error_and_is_not_stored() {
 }
 
 #[test]
-fn a_query_bound_to_a_session_goes_with_it_and_snapshots_hold_queries() {
+fn session_bound_query_is_deleted_with_session_and_restored_by_snapshot() {
     let w = World::plain(1).start();
     let at = w.at(1);
     let session = at.put("/v1/session/create", "").unwrap().ok().json();

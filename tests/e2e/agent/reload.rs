@@ -1,10 +1,10 @@
-//! SIGHUP: service files and the log level are taken anew; a bad file changes nothing.
+//! Tests that SIGHUP reloads service files and the log level, and that an invalid file changes nothing.
 
 use rustix::process::Signal;
 use weft_harness::{World, output_text};
 
 #[test]
-fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
+fn reload_applies_services_and_log_level_and_rejects_invalid_files() {
     let mut w = World::plain(1);
     let dir = w.path("conf.d");
     std::fs::create_dir(&dir).unwrap();
@@ -70,7 +70,7 @@ fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
 }
 
 #[test]
-fn a_reload_keeps_the_states_of_checks() {
+fn reload_preserves_check_status() {
     let mut w = World::plain(1).clients(1);
     let web = |port: u16, at: &str| {
         let checks = format!(
@@ -85,7 +85,8 @@ fn a_reload_keeps_the_states_of_checks() {
         w.argument(n, format!("-config-dir={}", dir.display()));
     }
     let w = w.start();
-    // Server and agent: who runs the checks is the same, what becomes of them goes another way.
+    // Test both a server and a client agent. They run checks the same way, but sync the results to the catalog
+    // differently.
     for n in w.names() {
         let own = r#"{"Name":"own","Check":{"CheckID":"own","TTL":"1h"}}"#;
         w.at(n).put("/v1/agent/service/register", own).unwrap().ok();

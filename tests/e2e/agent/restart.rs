@@ -1,11 +1,11 @@
-//! One server: what it is told is there again after a restart, and `-dev` to try it out.
+//! Tests that a single server keeps its data across a restart, and that `-dev` mode does not.
 
 use std::net::TcpStream;
 
 use weft_harness::{Api, World};
 
 #[test]
-fn everything_is_there_again_after_a_restart() {
+fn all_state_survives_restart() {
     for backend in ["wal", "sled"] {
         let mut w = World::servers(1)
             .with(format!("-hcl=raft_logstore {{ backend = \"{backend}\" }}"))
@@ -101,7 +101,7 @@ fn everything_is_there_again_after_a_restart() {
 }
 
 #[test]
-fn dev_serves_at_once_and_keeps_nothing() {
+fn dev_mode_serves_immediately_and_persists_nothing() {
     let mut w = World::dev();
     let api = w.at(1);
     for _ in 0..2 {

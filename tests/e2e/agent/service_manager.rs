@@ -1,4 +1,4 @@
-//! Under a service manager: what systemd hears of the agent, and sockets that it holds over a restart.
+//! Tests systemd integration: `sd_notify` messages, and socket activation across a restart.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use weft_harness::World;
 
-/// The socket of a service manager, and all it has received.
+/// A fake service manager: the notification socket and all messages received on it.
 struct Manager {
     socket: UnixDatagram,
     received: Vec<String>,
@@ -30,7 +30,7 @@ impl Manager {
         }
     }
 
-    /// Waits until a message after the first `from` fits, and answers its place and text.
+    /// Waits for a message at index `from` or later that satisfies `fits`. Returns its index and text.
     fn hear(
         &mut self,
         w: &World,
@@ -61,7 +61,7 @@ fn status_with(expected: &'static str) -> impl Fn(&str) -> bool {
     }
 }
 
-/// A command line as a service manager starts it.
+/// Builds the command for agent `n` with the environment that a service manager would set.
 fn notified(w: &World, n: usize) -> Command {
     let mut command = w.command(n);
     command.env("NOTIFY_SOCKET", w.path("notify"));
@@ -70,7 +70,7 @@ fn notified(w: &World, n: usize) -> Command {
 }
 
 #[test]
-fn the_manager_gets_ready_status_reload_watchdog_and_stopping() {
+fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
     let mut w = World::servers(1).clients(1);
     w.argument(1, "-hcl=log_level = \"info\"");
     let mut manager = Manager::at(&w);
@@ -123,7 +123,7 @@ fn the_manager_gets_ready_status_reload_watchdog_and_stopping() {
 }
 
 #[test]
-fn an_agent_is_ready_once_it_has_joined() {
+fn client_agent_notifies_ready_only_after_joining() {
     let mut w = World::plain(1).clients(1);
     let mut manager = Manager::at(&w);
     let command = notified(&w, 11);
@@ -153,7 +153,7 @@ fn an_agent_is_ready_once_it_has_joined() {
         "whom it asks",
         status_with("client agent of dc1, uses server s1"),
     );
-    // A process that is stopped shows no sign of life: no timer of another process does it in its place.
+    // A paused agent must send no watchdog pings. In particular, no other process may send them on its behalf.
     w.pause(11);
     std::thread::sleep(Duration::from_millis(300));
     manager.received.clear();
@@ -165,11 +165,13 @@ fn an_agent_is_ready_once_it_has_joined() {
     manager.hear(&w, 0, "a sign of life", has("WATCHDOG=1"));
 }
 
-/// Starts `n` with sockets that stay open in this process, numbered from 3 on.
+/// Builds the command to start agent `n` with socket activation. The sockets are passed as descriptors from 3 upwards
+/// and also remain open in this process.
 fn activated(w: &World, n: usize, sockets: &[(&str, &OwnedFd)]) -> Command {
     let mut script = String::from("export LISTEN_PID=$$;");
     let mut names = Vec::new();
-    // First far away, lest one number overwrites another that is still to be moved.
+    // Move the descriptors to high numbers first, so that renumbering does not overwrite a descriptor that has not been
+    // moved yet.
     for (at, (name, socket)) in sockets.iter().enumerate() {
         let from = socket.as_raw_fd();
         let far = 200 + at;
@@ -192,7 +194,7 @@ fn activated(w: &World, n: usize, sockets: &[(&str, &OwnedFd)]) -> Command {
     command
 }
 
-/// Inherited by those who are started from now on.
+/// Clears close-on-exec, so that child processes inherit the socket.
 fn shared(socket: impl Into<OwnedFd>) -> OwnedFd {
     let socket = socket.into();
     rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::empty()).unwrap();
@@ -200,7 +202,7 @@ fn shared(socket: impl Into<OwnedFd>) -> OwnedFd {
 }
 
 #[test]
-fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
+fn restart_with_socket_activation_refuses_no_connections() {
     let mut w = World::servers(1);
     let address = w.address(1);
     let http = TcpListener::bind(format!("{address}:8500")).unwrap();
@@ -255,7 +257,7 @@ fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
     progress(&w);
     for _ in 0..3 {
         assert!(w.stop(1).success());
-        // Whoever connects now waits in the socket that nobody listens at.
+        // While the agent is down, new connections wait in the socket's accept backlog.
         std::thread::sleep(Duration::from_millis(200));
         let command = activated(&w, 1, &passed);
         w.launch_as(1, command);
@@ -271,7 +273,7 @@ fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
     assert_eq!(resolve(&address), 1);
 }
 
-/// One request on a connection of its own; its answer may take as long as a restart.
+/// Sends one request on a new connection, with a timeout long enough to cover a restart.
 fn call(at: &str) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(at)?;
     stream.set_read_timeout(Some(weft_harness::TIME_LIMIT))?;
@@ -287,7 +289,7 @@ fn call(at: &str) -> std::io::Result<()> {
     }
 }
 
-/// Addresses of the node `s1`.
+/// Resolves the node `s1` over UDP and TCP and returns the number of answers.
 fn resolve(address: &str) -> usize {
     let udp = weft_harness::dns::udp(address, "s1.node.consul", weft_harness::dns::A, None);
     let tcp = weft_harness::dns::tcp(address, "s1.node.consul", weft_harness::dns::A);
@@ -296,7 +298,7 @@ fn resolve(address: &str) -> usize {
 }
 
 #[test]
-fn a_socket_for_nothing_is_refused_by_its_name() {
+fn activated_socket_with_wrong_name_or_type_is_rejected() {
     let mut w = World::servers(1);
     let address = w.address(1);
     let tcp = shared(TcpListener::bind(format!("{address}:8500")).unwrap());
@@ -323,7 +325,7 @@ fn a_socket_for_nothing_is_refused_by_its_name() {
             "{name}: {printed}"
         );
     }
-    // One that is open to the network is judged as an address of the configuration would be.
+    // An inherited socket on a wildcard address gets the same exposure check as a configured address.
     let open = shared(TcpListener::bind("0.0.0.0:0").unwrap());
     let before = w.log(1).len();
     let mut command = activated(&w, 1, &[("http", &open)]);
@@ -333,7 +335,7 @@ fn a_socket_for_nothing_is_refused_by_its_name() {
     assert!(w.log(1)[before..].contains("exposure.http"));
 }
 
-/// The script that rpm runs before it removes the package, as Cargo.toml has it.
+/// Returns the RPM pre-uninstall script from `Cargo.toml`.
 fn removal_script() -> String {
     let manifest = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
     let manifest = manifest.unwrap();
@@ -344,11 +346,11 @@ fn removal_script() -> String {
 }
 
 #[test]
-fn the_package_can_be_removed_when_a_unit_does_not_stop() {
+fn package_removal_succeeds_when_unit_fails_to_stop() {
     let w = World::plain(0);
     let calls = w.path("calls");
     let systemctl = w.path("systemctl");
-    // weft.service does not stop.
+    // The fake `systemctl` fails to stop `weft.service`.
     let fake = format!(
         "#!/bin/sh\necho \"$*\" >>'{}'\n[ \"$3\" != weft.service ]\n",
         calls.display()
@@ -380,9 +382,9 @@ fn the_package_can_be_removed_when_a_unit_does_not_stop() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn address_templates_find_the_default_route_where_only_processes_are_seen() {
+fn address_template_finds_default_route_with_restricted_procfs() {
     weft_harness::machines::in_own_network(|| {
-        // As the unit has it (`ProcSubset=pid`), with one way out.
+        // Mount `/proc` as the systemd unit does (`ProcSubset=pid`), and add a single default route.
         let sandbox = "mount -t proc -o subset=pid proc /proc && ip link set lo up && ip link add out0 type bridge && ip link set out0 up \
         && ip address add 10.77.9.2/24 dev out0 && ip route add default via 10.77.9.1 dev out0";
         let made = Command::new("sh").args(["-c", sandbox]).output().unwrap();

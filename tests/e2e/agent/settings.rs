@@ -1,5 +1,5 @@
-//! What is accepted is done, named or refused: settings without effect are named by the answer to the write, by the status of
-//! the proxies that they are about, and by `weft check`.
+//! Tests that every setting is applied, reported or rejected. A setting that has no effect is reported in the write
+//! response, in the status of the affected proxies, and by `weft check`.
 
 use std::net::TcpStream;
 
@@ -16,7 +16,7 @@ fn written(at: &Api, entry: &serde_json::Value) -> String {
 }
 
 #[test]
-fn an_authorization_that_would_never_happen_is_refused() {
+fn unsupported_required_or_authz_envoy_extension_is_rejected() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let file = w.path("db.hcl");
@@ -42,7 +42,7 @@ fn an_authorization_that_would_never_happen_is_refused() {
         404
     );
 
-    // What may be left out is, and is named.
+    // An optional extension is ignored with a warning.
     let taken = write(false);
     assert_eq!(taken.status.code(), Some(0));
     let text = output_text(&taken);
@@ -64,7 +64,7 @@ fn an_authorization_that_would_never_happen_is_refused() {
 }
 
 #[test]
-fn an_unknown_protocol_is_refused() {
+fn unknown_protocol_is_rejected() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let defaults =
@@ -84,7 +84,7 @@ fn an_unknown_protocol_is_refused() {
 }
 
 #[test]
-fn settings_without_effect_are_named_where_they_are_looked_for() {
+fn ineffective_settings_are_reported_by_write_status_and_check() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let db = Application::start("db", &format!("{}:5432", w.address(1)));
@@ -117,7 +117,7 @@ fn settings_without_effect_are_named_where_they_are_looked_for() {
         output_text(&checked)
     );
 
-    // An entry that is about no proxy.
+    // Also test an entry that does not apply to any proxy.
     let provider = json!({"Kind": "jwt-provider", "Name": "okta", "CacheConfig": {"Size": 9}, "JSONWebKeySet": {"Local": {"Filename": "/k"}}});
     let unused = "jwt-provider okta: CacheConfig.Size has no effect";
     let warned = written(&at, &provider);
@@ -133,7 +133,7 @@ fn settings_without_effect_are_named_where_they_are_looked_for() {
 }
 
 #[test]
-fn an_upstream_of_a_peer_does_not_lead_to_the_local_service_of_its_name() {
+fn peer_upstream_does_not_route_to_local_service_with_same_name() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     intend(&at, "web", "db", "allow");

@@ -1,4 +1,4 @@
-//! Metrics sent to a statsd, a statsite and a dogstatsd, and the names they go out under.
+//! Tests pushing metrics to statsd, statsite and DogStatsD, including the metric names.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, UdpSocket};
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use weft_harness::{Api, World, output_text};
 
-/// Waits for a line that begins and ends so.
+/// Waits for a line with the prefix `begins` and the suffix `ends`. Returns all lines received.
 fn hear(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {
     let mut lines = Vec::new();
     w.until(&format!("a line {begins}…{ends}"), || {
-        // Counters are sent when they have counted.
+        // Generate activity, because counters are sent only after they have been incremented.
         w.at(1).kv_put("color", "red");
         let mut packet = [0; 2_048];
         let length = socket.recv(&mut packet).ok()?;
@@ -32,7 +32,7 @@ fn receiver(w: &World) -> (UdpSocket, String) {
 }
 
 #[test]
-fn figures_are_sent_in_each_form_under_consuls_names() {
+fn metrics_are_pushed_to_all_sinks_with_consul_names() {
     let mut w = World::servers(1);
     let (statsd, statsd_at) = receiver(&w);
     let (dog, dog_at) = receiver(&w);
@@ -75,7 +75,7 @@ fn figures_are_sent_in_each_form_under_consuls_names() {
     let mut printed = BufReader::new(stream).lines().map(Result::unwrap);
     assert!(printed.any(|line| line == "acme.server.isLeader:1|g"));
 
-    // The names are the same for those who come and ask, and a reload changes what is shown.
+    // The Prometheus endpoint uses the same names, and a reload updates the prefix filter.
     let shown = || {
         let text = w.at(1).get("/v1/agent/metrics?format=prometheus").unwrap();
         text.ok().text()
@@ -90,7 +90,7 @@ fn figures_are_sent_in_each_form_under_consuls_names() {
 }
 
 #[test]
-fn a_receiver_that_is_gone_costs_a_line_in_the_log_and_nothing_else() {
+fn unreachable_metrics_sink_is_logged_and_does_not_affect_agent() {
     let mut w = World::servers(1);
     let closed = format!("{}:1", w.address(1));
     w.argument(
@@ -106,7 +106,7 @@ fn a_receiver_that_is_gone_costs_a_line_in_the_log_and_nothing_else() {
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("red"));
 }
 
-/// What Zabbix's template for a Consul node reads of every agent's metrics.
+/// Metrics that Zabbix's Consul node template reads from every agent.
 const ZABBIX_READS: &[&str] = &[
     "consul_acl_ResolveToken_count",
     "consul_memberlist_degraded",
@@ -145,7 +145,7 @@ const ZABBIX_READS: &[&str] = &[
     "process_resident_memory_bytes",
     "process_virtual_memory_bytes",
 ];
-/// Of servers, some of it of the leader only.
+/// Metrics that Zabbix reads from servers. Some are exposed only by the leader.
 const ZABBIX_READS_OF_SERVERS: &[&str] = &[
     "consul_autopilot_healthy",
     "consul_catalog_deregister_count",
@@ -165,15 +165,16 @@ const ZABBIX_READS_OF_SERVERS: &[&str] = &[
     "consul_raft_state_candidate",
     "consul_raft_state_leader",
 ];
-/// Of agents that are no servers.
+/// Metrics that Zabbix reads from client agents.
 const ZABBIX_READS_OF_CLIENTS: &[&str] = &["consul_client_rpc", "consul_client_rpc_failed"];
 
 #[test]
-fn zabbix_finds_every_metric_that_its_templates_read() {
+fn all_metrics_used_by_zabbix_templates_are_exposed() {
     let w = World::servers(1).clients(1).start();
     w.at(1).kv_put("color", "red");
     for (node, own) in [(1, ZABBIX_READS_OF_SERVERS), (11, ZABBIX_READS_OF_CLIENTS)] {
-        // Autopilot takes a moment to judge the servers, and requests are counted once they are answered.
+        // Poll, because Autopilot needs time to evaluate the servers, and requests are counted only after they
+        // complete.
         let what = format!("all that Zabbix reads at node {node}");
         w.until(&what, || {
             let answer = w.at(node).get("/v1/agent/metrics?format=prometheus");
@@ -184,7 +185,7 @@ fn zabbix_finds_every_metric_that_its_templates_read() {
             };
             let wanted = ZABBIX_READS.iter().chain(own);
             let mut missing: Vec<&str> = wanted.copied().filter(|one| !has(one)).collect();
-            // It looks for methods, and adds up the quantiles of their paths.
+            // Zabbix selects by method and sums the quantiles over all paths.
             for quantile in ["quantile=\"0.5\"", "quantile=\"0.9\""] {
                 let mut requests = text
                     .lines()
@@ -202,7 +203,7 @@ fn zabbix_finds_every_metric_that_its_templates_read() {
 }
 
 #[test]
-fn zabbix_finds_every_field_that_its_templates_read() {
+fn all_api_fields_used_by_zabbix_templates_are_present() {
     let w = World::servers(1).start();
     let service = r#"{"Name":"web","ID":"web1","Check":{"CheckID":"alive","TTL":"10m"}}"#;
     let registered = w.at(1).put("/v1/agent/service/register", service);
@@ -252,7 +253,7 @@ fn zabbix_finds_every_field_that_its_templates_read() {
             );
         }
     }
-    // A check that has not been heard of is critical, which this answer says by its status.
+    // A TTL check is critical until its first update, so this endpoint returns 503.
     let local = w.at(1).get("/v1/agent/health/service/id/web1").unwrap();
     assert_eq!(local.status, 503);
     let local = local.json();
@@ -269,7 +270,7 @@ fn zabbix_finds_every_field_that_its_templates_read() {
 }
 
 #[test]
-fn the_metrics_port_needs_no_token_and_has_no_api() {
+fn metrics_port_requires_no_token_and_serves_only_metrics() {
     let w = World::servers(1)
         .with("-hcl=ports { metrics = 9102 }")
         .start();

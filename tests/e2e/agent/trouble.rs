@@ -1,7 +1,7 @@
-//! Everything that can happen to servers, in random order under load: nothing acknowledged is lost,
-//! no linearizable read is stale.
+//! Injects server faults in random order under load. No acknowledged write may be lost, and no linearizable read may be
+//! stale.
 //!
-//! The order comes from a seed, printed at the start: `WEFT_SEED=… cargo test --test e2e agent::trouble::`.
+//! The order is derived from a seed that is printed at the start: `WEFT_SEED=… cargo test --test e2e agent::trouble::`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use weft_harness::load::Load;
 use weft_harness::{World, output_text, times};
 
 #[test]
-fn no_order_of_troubles_loses_a_write() {
+fn random_server_faults_do_not_lose_writes() {
     let mut random = SeededRandom::from_env();
     let mut w = World::servers(3)
         .with("-hcl=autopilot { server_stabilization_time = \"1s\" }")
@@ -35,7 +35,7 @@ fn no_order_of_troubles_loses_a_write() {
     load.finish(&w).hold();
 }
 
-/// What may befall a server.
+/// A fault that can be injected into a server.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Kill,
@@ -73,7 +73,7 @@ fn befall(w: &mut World, trouble: Trouble, victim: usize) {
             w.restart(victim);
         }
         Trouble::Transfer => {
-            // It may be refused, to the leader itself for one; that is no reason to lose anything.
+            // The transfer may be rejected (e.g. if the target is already the leader). No data may be lost either way.
             let moved = w.cli(victim, &["operator", "raft", "transfer-leader"]);
             println!("{}", output_text(&moved).trim_end());
         }
@@ -114,7 +114,7 @@ fn voters(w: &World) -> usize {
         .count()
 }
 
-/// SplitMix64: the same seed, the same troubles.
+/// SplitMix64 generator, so that a seed reproduces the same sequence of faults.
 struct SeededRandom(u64);
 
 impl SeededRandom {

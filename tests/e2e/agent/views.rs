@@ -1,4 +1,4 @@
-//! What an agent without the server role answers by itself: from views, with and without servers.
+//! Tests the responses that a client agent serves from its local views, with and without reachable servers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn bodies(world: &World, n: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_view_answers_like_a_server_and_follows_it() {
+fn cached_responses_match_server_and_track_changes() {
     let world = World::servers(1).clients(1).start();
     let agent = world.at(11).as_service("shop");
     register(&world, 1, "n1", "w1", &["v1"]);
@@ -59,7 +59,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
         "asked for the first time"
     );
     for path in CACHED {
-        // The first answer may be a miss; from then on the view has it.
+        // The first request may be a cache miss. Later requests are served from the view.
         agent.get(path).unwrap().ok();
         let here = agent.get(path).unwrap().ok();
         let there = world.at(1).get(path).unwrap().ok();
@@ -70,7 +70,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
         }
         assert_eq!(here.header("X-Consul-Knownleader"), Some("true"));
     }
-    // What is kept can be seen, and looking begins nothing.
+    // `weft views` lists the active views without creating a new view.
     let listed = world.cli(11, &["views", "-output=json"]);
     let listed: serde_json::Value = serde_json::from_slice(&listed.stdout).unwrap();
     let web =
@@ -83,7 +83,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
             .all(|(key, value)| view[key] == *value)
     };
     let shown = views.iter().find(is_web).expect("the view of web");
-    // A view is as new as the state from which it came, in which other rows may have changed since.
+    // A view carries the index of the state it was built from, which unrelated writes may have advanced.
     world.at(1).kv_put("later", "1");
     let newest = world.at(1).get("/v1/kv/later").unwrap().index();
     let indexes = agent.get(path).unwrap().index()..newest;
@@ -112,7 +112,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
         "{lines}"
     );
     assert_eq!(world.at(1).get("/v1/agent/views").unwrap().text(), "[]");
-    // A blocking query on the view hears of a change.
+    // A blocking query on the view wakes up when the service changes.
     let index = agent.get(path).unwrap().index();
     let waiting = std::thread::spawn({
         let agent = agent.clone();
@@ -124,7 +124,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
     register(&world, 1, "n2", "w2", &["v2"]);
     let woken = waiting.join().unwrap();
     assert!(woken.index() > index && woken.text().contains("\"w2\""));
-    // What was written is in an answer that must be as of now.
+    // A `must-revalidate` read must include the preceding write.
     for round in 0..20 {
         register(&world, 1, "n3", "w3", &[&format!("r{round}")]);
         let path = "/v1/catalog/service/web?cached&tag=";
@@ -169,7 +169,7 @@ fn a_view_answers_like_a_server_and_follows_it() {
 }
 
 #[test]
-fn nothing_is_denied_that_is_not_known() {
+fn uncached_lookup_without_servers_returns_error_not_empty_result() {
     let mut world = World::servers(1).clients(1).start();
     register(&world, 1, "n1", "w1", &["v1"]);
     world
@@ -178,7 +178,7 @@ fn nothing_is_denied_that_is_not_known() {
         .unwrap()
         .ok();
     stop_servers(&mut world, &[1]);
-    // Never asked for before: unknown is an error, not an empty answer.
+    // A service that was never cached must produce an error rather than an empty result.
     let unknown = world.at(11).get("/v1/health/service/other?cached").unwrap();
     assert_eq!(unknown.status, 503, "{}", unknown.text());
     assert!(
@@ -188,7 +188,7 @@ fn nothing_is_denied_that_is_not_known() {
     );
     let answer = dns::udp(&world.address(11), "other.service.consul.", A, None);
     assert_eq!(answer.rcode, 2, "SERVFAIL");
-    // What is known goes on; who wants it fresh is told that it is not.
+    // Cached data is still served, but a request that demands fresh data fails.
     world
         .at(11)
         .get("/v1/health/service/web?cached")
@@ -213,7 +213,7 @@ fn nothing_is_denied_that_is_not_known() {
 }
 
 #[test]
-fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
+fn views_survive_server_outage_and_agent_restart_then_catch_up() {
     let mut world = World::servers(3).clients(2).start();
     register(&world, 1, "n1", "w1", &["v1"]);
     register(&world, 1, "n2", "w2", &["v2"]);
@@ -229,10 +229,10 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
         (bodies(&world, 11)[0] == bodies(&world, 12)[0]).then_some(())
     });
     let before = bodies(&world, 11);
-    // A little later all is on disk: also for an agent that is killed.
+    // Wait for the views to be flushed to disk, so that they survive even if the agent is killed.
     std::thread::sleep(Duration::from_secs(3));
 
-    // Questions all the while, over the loss, the time without servers, and their return.
+    // Query continuously while the servers go down, are unavailable and recover.
     let over = AtomicBool::new(false);
     let request = AtomicU64::new(0);
     let failed = AtomicU64::new(0);
@@ -278,7 +278,8 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
         "said once"
     );
 
-    // One is stopped in good order, the other killed: both answer all as before, still alone.
+    // Stop one agent gracefully and kill the other. After restarting without servers, both must return the same
+    // responses as before.
     world.stop(11);
     world.kill(12);
     for agent in [11, 12] {

@@ -1,4 +1,4 @@
-//! Watches: `weft watch` with and without a command, and those the agent runs by itself.
+//! Tests `weft watch` with and without a handler command, and watches configured in the agent.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn cluster() -> World {
     World::servers(1).clients(1).start()
 }
 
-/// `weft watch …` in the world's directory, with a token that has only these rules.
+/// Spawns `weft watch` in the test directory, with a token that has only the given rules.
 fn watch(w: &World, rules: &str, arguments: &[&str]) -> Child {
     let agent = w.at(AGENT).with_rules(rules);
     let mut command = w.cli_command(AGENT, agent.token(), &[&["watch"], arguments].concat());
@@ -34,7 +34,7 @@ fn text(w: &World, name: &str) -> String {
     std::fs::read_to_string(w.path(name)).unwrap_or_default()
 }
 
-/// The data of every run of a handler that appends to `name`.
+/// Returns the JSON input of each run of a handler that appends its stdin to the file `name`.
 fn runs(w: &World, name: &str) -> Vec<Value> {
     let text = text(w, name);
     text.lines()
@@ -43,7 +43,7 @@ fn runs(w: &World, name: &str) -> Vec<Value> {
 }
 
 #[test]
-fn without_a_command_the_first_answer_is_shown() {
+fn watch_without_handler_prints_first_result() {
     let w = cluster();
     w.at(1).kv_put("app/a", "1");
     let reader = w.at(AGENT).with_rules(
@@ -79,7 +79,7 @@ fn without_a_command_the_first_answer_is_shown() {
 }
 
 #[test]
-fn a_handler_gets_each_change_until_it_fails() {
+fn watch_runs_handler_on_each_change_until_handler_fails() {
     let mut w = cluster();
     let at = w.at(1);
     at.kv_put("app/a", "1");
@@ -92,7 +92,7 @@ fn a_handler_gets_each_change_until_it_fails() {
             .collect()
     };
     w.until("the first run", || (values(&w) == ["MQ=="]).then_some(()));
-    // What touches other keys, and what writes the same again, is no change.
+    // Writing another key or rewriting the same value must not trigger the handler.
     at.kv_put("other", "x");
     at.kv_put("app/a", "1");
     at.kv_put("app/a", "2");
@@ -105,11 +105,11 @@ fn a_handler_gets_each_change_until_it_fails() {
     });
     assert_eq!(runs(&w, "told")[2], Value::Null);
 
-    // An agent that comes back is asked again, and what is known is not told again.
+    // After an agent restart, the watch reconnects and does not repeat the last result.
     w.kill(AGENT);
     w.restart(AGENT);
     w.at(1).kv_put("app/a", "A");
-    // That makes the handler fail.
+    // The value `A` (`QQ==` in Base64) makes the handler fail.
     let status = w.until("the end of the watch", || child.try_wait().unwrap());
     let stderr = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
     assert_eq!(status.code(), Some(1), "{stderr}");
@@ -127,7 +127,7 @@ fn a_handler_gets_each_change_until_it_fails() {
 }
 
 #[test]
-fn each_event_reaches_the_handler_once() {
+fn each_event_is_delivered_to_handler_once() {
     let w = cluster();
     let fire = |name: &str, payload: &str| {
         let fired = w.cli(AGENT, &["event", "-name", name, payload]);
@@ -163,9 +163,9 @@ fn each_event_reaches_the_handler_once() {
 }
 
 #[test]
-fn signals_reach_the_command_and_end_the_watch() {
+fn watch_forwards_signals_to_handler_and_exits() {
     let w = cluster();
-    // While the command runs.
+    // Send signals while the handler is running.
     let handler = "trap 'echo usr1 >>seen' USR1; trap 'echo int >>seen; exit 9' INT; echo up >>seen; \
                    while :; do sleep 0.05; done";
     let mut child = watch(&w, READS_NODES, &["-type=nodes", handler]);
@@ -182,7 +182,7 @@ fn signals_reach_the_command_and_end_the_watch() {
     assert_eq!(text(&w, "seen"), "up\nusr1\nint\n");
     assert_eq!(status.code(), Some(0), "whoever asked for the end gets it");
 
-    // Between two runs.
+    // Send a signal while no handler is running.
     let mut child = watch(
         &w,
         READS_NODES,
@@ -194,7 +194,7 @@ fn signals_reach_the_command_and_end_the_watch() {
     let status = w.until("the end", || child.try_wait().unwrap());
     assert_eq!(status.code(), Some(0));
 
-    // Nobody there: at once, as the address may be wrong.
+    // If the first connection fails, the watch exits instead of retrying, because the address may be wrong.
     let unused = w.cli(
         1,
         &["watch", "-type=nodes", "-http-addr=127.0.0.1:1", "true"],
@@ -205,7 +205,7 @@ fn signals_reach_the_command_and_end_the_watch() {
 }
 
 #[test]
-fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
+fn agent_runs_configured_watches_and_applies_changes_on_reload() {
     let mut w = World::servers(1).start();
     let reader = w.at(1).with_rules(r#"key_prefix "" { policy = "read" }"#);
     let token = reader.token();
@@ -234,7 +234,7 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
     at.kv_put("app/a", "1");
     w.until("the change", || (runs(&w, "app").len() == 2).then_some(()));
     assert_eq!(runs(&w, "app")[1][0]["Key"], "app/a");
-    // What fails is in the log, with the end of what it said.
+    // A failed handler is logged with the tail of its output.
     w.until("the failure", || {
         w.log(AGENT).contains("watch handler failed").then_some(())
     });
@@ -249,7 +249,7 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
         "{line}"
     );
 
-    // One goes, one comes, one stays and is not told again what it knows.
+    // Reload with one watch removed, one added and one unchanged. The unchanged watch must not fire again.
     write(&[&app, &cache]);
     w.signal(AGENT, Signal::HUP);
     w.until("the new watch", || {
@@ -274,7 +274,7 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
         metrics().contains(r#"weft_watch_handler_runs_total{handler="script",outcome="failed"} 1"#)
     );
 
-    // A file that makes no sense changes nothing.
+    // An invalid config file leaves the running watches unchanged.
     let bad = json!({"watches": [{"type": "nodes", "args": ["true"]}]});
     std::fs::write(&config, bad.to_string()).unwrap();
     let refused = w.cli(AGENT, &["reload"]);
@@ -290,7 +290,7 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
 }
 
 #[test]
-fn a_watch_that_runs_commands_needs_permission() {
+fn script_watch_requires_script_checks_to_be_enabled() {
     let mut w = World::servers(1);
     w.argument(1, "-hcl=watches = [{ type = \"nodes\" args = [\"true\"] }]");
     let (status, log) = w.run_to_end(1);

@@ -1,4 +1,5 @@
-//! Commands report deletions without an effect, suggest names for misspelled ones, and state when they show one agent's data.
+//! Tests that commands report no-op deletions, suggest corrections for misspelled names, and indicate when they show
+//! only one agent's data.
 
 use std::process::Output;
 
@@ -12,7 +13,8 @@ fn run(world: &World, n: usize, command: &str) -> Output {
     world.cli(n, &Vec::from_iter(command.split(' ')))
 }
 
-/// Checks the exit code, all of standard output, and a part of standard error. An empty part requires no output there.
+/// Asserts the exit code, the exact stdout and a substring of stderr. If `stderr` is empty, the command must not write
+/// to stderr.
 #[track_caller]
 fn check(output: &Output, code: i32, stdout: &str, stderr: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -64,7 +66,7 @@ fn deleting_missing_keys_is_reported_and_succeeds() {
         "No keys exist with the prefix app/limts/; nothing was deleted.",
         "did you mean app/limits/?",
     );
-    // These forms do not read first.
+    // With these flags, the command does not check first whether the key exists.
     check(
         &kv("delete -cas -modify-index=1 none"),
         0,
@@ -106,7 +108,7 @@ fn deleting_missing_keys_is_reported_and_succeeds() {
 }
 
 #[test]
-fn a_token_for_one_prefix_gets_true_results_of_deletions() {
+fn delete_reports_correct_result_with_prefix_scoped_token() {
     let w = acl::denying(1).start();
     let token = acl::token(&w.at(1), r#"key_prefix "app/" { policy = "write" }"#);
     let delete = |prefix: &str| w.cli_with(1, &token.secret, &["kv", "delete", "-recurse", prefix]);
@@ -129,8 +131,8 @@ fn a_token_for_one_prefix_gets_true_results_of_deletions() {
 }
 
 #[test]
-fn destroying_a_missing_session_is_reported() {
-    // With ACLs, the agent itself responds with an error.
+fn destroying_missing_session_is_reported() {
+    // Run without ACLs, because with ACLs the agent itself returns an error.
     let w = World::dev().start();
     let weft = |command: &str| run(&w, 1, command);
     let id = String::from_utf8(weft("session create").stdout).unwrap();
@@ -189,7 +191,7 @@ fn removing_other_missing_objects_is_reported() {
 }
 
 #[test]
-fn maintenance_is_listed_for_one_agent_or_the_datacenter() {
+fn maint_lists_local_agent_or_whole_datacenter() {
     let w = World::servers(1).clients(1).start();
     w.at(11).register(&json!({"ID": "web-1", "Name": "web"}));
     let maint = |n: usize, arguments: &str| run(&w, n, &format!("maint {arguments}"));

@@ -1,4 +1,5 @@
-//! Commands accept the names that weft prints, correct misspelt names, and report objects that do not exist.
+//! Tests that commands accept the names that weft prints, suggest corrections for misspelt names, and report missing
+//! objects.
 
 use serde_json::{Value, json};
 use weft_harness::{World, acl, output_text};
@@ -26,7 +27,7 @@ fn write_entries(world: &World) {
 }
 
 #[test]
-fn listed_entries_can_be_read_and_deleted_by_their_printed_name() {
+fn listed_entries_can_be_read_and_deleted_by_printed_name() {
     let world = World::dev().start();
     let empty = run(&world, "config list", 0);
     assert_eq!(
@@ -57,14 +58,14 @@ fn listed_entries_can_be_read_and_deleted_by_their_printed_name() {
 }
 
 #[test]
-fn an_entry_printed_as_yaml_can_be_written_again() {
+fn config_entry_round_trips_through_yaml() {
     let world = World::dev().start();
     write_entries(&world);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("entry.yaml");
     for label in ["service-defaults/orders", "service-resolver/shop/orders"] {
         let yaml = run(&world, &format!("config read -o yaml {label}"), 0).0;
-        // Half of all hashes are above `i64::MAX`.
+        // Use a hash above `i64::MAX`, which is the case for half of all hashes.
         let hash = yaml.lines().find(|line| line.starts_with("Hash:")).unwrap();
         let yaml = yaml.replace(hash, &format!("Hash: {}", u64::MAX));
         std::fs::write(&file, yaml).unwrap();
@@ -79,7 +80,7 @@ fn an_entry_printed_as_yaml_can_be_written_again() {
 }
 
 #[test]
-fn deleting_a_missing_object_is_reported_and_succeeds() {
+fn deleting_missing_object_is_reported_and_succeeds() {
     let world = World::dev().start();
     write_entries(&world);
     run(&world, "intention create web orders", 0);
@@ -130,7 +131,7 @@ fn deleting_a_missing_object_is_reported_and_succeeds() {
 }
 
 #[test]
-fn a_misspelt_name_gets_the_closest_existing_name() {
+fn error_for_misspelt_name_suggests_closest_match() {
     let world = acl::denying(1).start();
     write_entries(&world);
     run(
@@ -165,7 +166,7 @@ fn a_misspelt_name_gets_the_closest_existing_name() {
 }
 
 #[test]
-fn a_list_names_the_kinds_that_the_token_cannot_read() {
+fn config_list_warns_about_kinds_that_token_cannot_read() {
     let world = acl::denying(1).start();
     write_entries(&world);
     let token = acl::token(&world.at(1), "key_prefix \"\" { policy = \"read\" }").secret;

@@ -1,4 +1,4 @@
-//! Help, natural guesses, output formats, and empty results under ACLs.
+//! Tests help output, command shorthands, output formats, and results that are empty because of ACLs.
 
 use std::process::{Command, Output};
 
@@ -10,7 +10,7 @@ fn without_agent(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn help_is_grouped_and_available_in_the_usual_forms() {
+fn help_is_grouped_and_available_through_all_help_flags() {
     let overview = without_agent(&["--help"]);
     let text = output_text(&overview);
     assert!(
@@ -30,7 +30,7 @@ fn help_is_grouped_and_available_in_the_usual_forms() {
 }
 
 #[test]
-fn an_unknown_command_or_flag_fails_with_a_suggestion() {
+fn unknown_command_or_flag_fails_with_suggestion() {
     for (arguments, expected) in [
         (&["logs"][..], "weft monitor"),
         (&["help", "token"], "weft acl token"),
@@ -47,7 +47,7 @@ fn an_unknown_command_or_flag_fails_with_a_suggestion() {
 }
 
 #[test]
-fn natural_guesses_give_the_result_of_the_full_form() {
+fn shorthand_commands_behave_like_full_form() {
     let w = World::dev().start();
     w.at(1)
         .put(
@@ -94,7 +94,7 @@ fn natural_guesses_give_the_result_of_the_full_form() {
 }
 
 #[test]
-fn an_empty_result_names_acls_as_its_cause() {
+fn empty_result_mentions_acl_filtering() {
     let w = acl::denying(1).start();
     let narrow = acl::token(&w.at(1), r#"key_prefix "app/" { policy = "read" }"#);
     w.until("the server to be in the catalog", || {

@@ -1,4 +1,4 @@
-//! The command line: help, guesses, overviews, messages about missing objects, and `weft setup`.
+//! CLI tests: help, shorthands, status overviews, messages about missing objects, and `weft setup`.
 
 mod absent_objects;
 mod config_names;

@@ -1,11 +1,12 @@
-//! The input checks of `weft setup`. Every run is a dry run; tests/vm-cluster.sh installs services on simulated machines.
+//! Tests the input validation of `weft setup`, using dry runs only. Actual service installation is tested on simulated
+//! machines by `tests/vm-cluster.sh`.
 
 use std::path::Path;
 use std::process::Command;
 
 use weft_harness::{output_text, weft};
 
-/// Runs weft in the directory. The empty `PATH` hides systemd, if this machine has it.
+/// Runs weft in `directory`, with a `PATH` that hides systemd even if it is installed.
 fn run(directory: &Path, line: &str) -> (Option<i32>, String) {
     let output = Command::new(weft())
         .args(line.split(' '))
@@ -17,7 +18,7 @@ fn run(directory: &Path, line: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn without_systemd_setup_names_the_agent_command() {
+fn setup_without_systemd_suggests_agent_command() {
     let directory = tempfile::tempdir().unwrap();
     let (_, printed) = run(directory.path(), "init -server=s1=127.0.0.1");
     assert!(
@@ -36,7 +37,7 @@ fn without_systemd_setup_names_the_agent_command() {
 }
 
 #[test]
-fn invalid_input_is_refused() {
+fn setup_rejects_invalid_input() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("cut.token"), "weft-join-1.AAAA").unwrap();
     let cases = [

@@ -11,7 +11,7 @@ fn report(w: &World, agent: usize, token: &str) -> (Option<i32>, Value) {
     (output.status.code(), report)
 }
 
-/// The cells of the table row that begins with `first`.
+/// Runs a command and returns the cells of the table row that starts with `first`.
 fn table_row(w: &World, arguments: &[&str], first: &str) -> Vec<String> {
     let text = output_text(&w.cli(1, arguments));
     let mut rows = text.lines().map(|line| {
@@ -24,7 +24,7 @@ fn table_row(w: &World, arguments: &[&str], first: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_server_shows_the_services_and_the_traffic_of_other_nodes() {
+fn status_includes_services_and_traffic_of_other_nodes() {
     let w = World::servers(1).clients(1).start();
     let client = w.at(11);
     intend(&client, "web", "db", "allow");
@@ -94,7 +94,7 @@ fn a_server_shows_the_services_and_the_traffic_of_other_nodes() {
 }
 
 #[test]
-fn the_status_follows_the_quorum() {
+fn status_reflects_quorum_health() {
     let mut w = World::servers(3).start();
     let token = w.token().to_owned();
     w.until("a healthy cluster", || {
@@ -126,7 +126,7 @@ fn the_status_follows_the_quorum() {
 }
 
 #[test]
-fn a_token_that_may_not_read_everything_never_sees_a_healthy_cluster() {
+fn status_is_never_healthy_when_token_lacks_read_access() {
     let w = acl::denying(1).start();
     let narrow = acl::token(&w.at(1), r#"node_prefix "" { policy = "read" }"#);
     for token in ["", &narrow.secret] {
@@ -144,7 +144,7 @@ fn a_token_that_may_not_read_everything_never_sees_a_healthy_cluster() {
 }
 
 #[test]
-fn a_misspelt_namespace_is_not_shown_as_empty() {
+fn misspelt_namespace_returns_error_instead_of_empty_result() {
     let w = World::dev().start();
     w.at(1)
         .put("/v1/namespace", json!({"Name": "shop"}).to_string())
@@ -159,7 +159,7 @@ fn a_misspelt_namespace_is_not_shown_as_empty() {
 }
 
 #[test]
-fn the_findings_of_another_datacenter_are_unknown() {
+fn status_reports_findings_of_remote_datacenter_as_unknown() {
     let own = World::plain(1).start();
     let other = World::plain(1).in_datacenter("dc2").start();
     let joined = own.cli(1, &["join", "-wan", &other.address(1)]);

@@ -1,6 +1,7 @@
-//! Clients of three servers record what they see while servers are killed, paused and cut off: all of it is linearizable.
+//! Records client histories against three servers that are being killed, paused and partitioned, and checks that the
+//! histories are linearizable.
 //!
-//! The long form is `weft-chaos`, with many histories and more faults.
+//! `weft-chaos` is the long-running version, with many histories and more fault types.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ fn record_and_check_one_history() {
     let plan = ChaosPlan {
         weft: weft().into(),
         servers: 3,
-        // One history.
+        // A length of zero runs exactly one history.
         length: Duration::ZERO,
         history: Duration::from_secs(15),
         fault_lengths: FaultLengths {

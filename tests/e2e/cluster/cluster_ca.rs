@@ -1,4 +1,4 @@
-//! The CA of servers and agents changes while the cluster runs, and its key stays with the operator.
+//! Tests rotating the CA for servers and agents in a running cluster, while only the operator has the CA key.
 
 use std::path::Path;
 
@@ -6,11 +6,11 @@ use weft_harness::{World, output_text};
 
 use super::outages::while_writing;
 
-/// As on servers whose certificates were created manually.
+/// Disables the join token signer, as on servers with manually created certificates.
 const WITHOUT_JOIN_TOKEN_SIGNER: &str = r#"-hcl=join_tokens { cert_file = "" key_file = "" }"#;
 const CAN_RENEW: &str = "weft_tls_server_can_renew";
 
-/// The output of `weft tls ca` in a folder; an error if the command fails.
+/// Runs `weft tls ca` in `folder` and returns its output, as an `Err` if the command fails.
 fn tls_ca(w: &World, folder: &Path, arguments: &[&str]) -> Result<String, String> {
     std::fs::create_dir_all(folder).unwrap();
     let mut command = w.cli_command(1, w.token(), &[&["tls", "ca"], arguments].concat());
@@ -23,7 +23,7 @@ fn tls_ca(w: &World, folder: &Path, arguments: &[&str]) -> Result<String, String
 }
 
 #[test]
-fn one_command_lets_the_servers_of_an_earlier_set_up_renew() {
+fn ca_signer_command_enables_renewal_on_existing_servers() {
     let w = World::servers(3).start();
     for n in w.names() {
         assert_eq!(w.at(n).metric(CAN_RENEW), Some(1.0));
@@ -48,7 +48,7 @@ fn one_command_lets_the_servers_of_an_earlier_set_up_renew() {
 }
 
 #[test]
-fn machine_joins_at_any_server_as_soon_as_the_signer_is_set() {
+fn machine_can_join_any_server_once_signer_is_set() {
     let mut w = World::servers(3).with(WITHOUT_JOIN_TOKEN_SIGNER).start();
     for n in w.names() {
         std::fs::remove_file(w.config_dir(n).join("server-signer-key.pem")).unwrap();
@@ -59,7 +59,7 @@ fn machine_joins_at_any_server_as_soon_as_the_signer_is_set() {
     let refusal = output_text(&w.cli(2, &create));
     assert!(refusal.contains("cannot issue certificates"), "{refusal}");
 
-    // One server takes the signer, the second creates the token, and the third redeems it.
+    // The first server receives the signer, the second creates the token, and the third redeems it.
     tls_ca(&w, w.files().folder(), &["signer"]).unwrap();
     let created = w.cli(2, &create);
     assert!(created.status.success(), "{}", output_text(&created));
@@ -74,7 +74,7 @@ fn machine_joins_at_any_server_as_soon_as_the_signer_is_set() {
 }
 
 #[test]
-fn a_new_ca_fails_no_write_and_admits_new_and_restarted_machines() {
+fn ca_replacement_keeps_writes_joins_and_restarts_working() {
     let mut w = World::servers(3).clients(1).start();
     let folder = w.path("new-ca");
     tls_ca(&w, &folder, &["create"]).unwrap();
@@ -101,7 +101,7 @@ fn a_new_ca_fails_no_write_and_admits_new_and_restarted_machines() {
 }
 
 #[test]
-fn a_new_ca_locks_a_lost_server_out() {
+fn ca_replacement_locks_out_stolen_server() {
     let mut w = World::servers(3).start();
     let folder = w.path("new-ca");
     tls_ca(&w, &folder, &["create"]).unwrap();
@@ -123,7 +123,7 @@ fn a_new_ca_locks_a_lost_server_out() {
     wait_for_one_root(&w);
     w.at(1).kv_put("secret", "42");
 
-    // The thief can get the new CA's certificate, which is public.
+    // Let the stolen server trust the new CA, since the CA certificate is public.
     let trusted = w.config_dir(3).join("consul-agent-ca.pem");
     let both =
         [&trusted, &folder.join("consul-agent-ca.pem")].map(|file| std::fs::read(file).unwrap());
@@ -141,7 +141,7 @@ fn a_new_ca_locks_a_lost_server_out() {
 }
 
 #[test]
-fn a_replacement_waits_for_a_machine_that_is_off_and_refuses_mistakes() {
+fn ca_replacement_waits_for_offline_machine_and_rejects_invalid_steps() {
     let mut w = World::servers(1).clients(1).start();
     let folder = w.path("new-ca");
     tls_ca(&w, &folder, &["create"]).unwrap();

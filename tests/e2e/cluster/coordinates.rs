@@ -1,4 +1,4 @@
-//! Network coordinates: every node gets one, the time between two can be told, and the nearest comes first.
+//! Tests network coordinates: computation for every node, RTT estimates, and sorting by distance.
 
 use serde_json::Value;
 use weft_harness::{World, output_text};
@@ -15,9 +15,9 @@ fn names(rows: &Value) -> Vec<String> {
 }
 
 #[test]
-fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
+fn nodes_compute_coordinates_and_results_sort_by_distance() {
     let mut w = World::servers(3).start();
-    // Once each has measured the others, its own error has come down.
+    // A node's error estimate drops below the initial 1.5 once it has measured its peers.
     w.until("a coordinate of each node", || {
         let rows = coordinates(&w, 1);
         let sure = |row: &Value| row["Coord"]["Error"].as_f64().unwrap() < 1.5;
@@ -51,7 +51,7 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
     assert!(!unknown.status.success());
     assert!(output_text(&unknown).contains("Could not find a coordinate for node \"nobody\""));
 
-    // A node without an agent, reported as lying far away, comes last, and the one asked first.
+    // With `near=_agent`, the queried node sorts first and an external node with a distant coordinate sorts last.
     let index = w.at(1).get("/v1/catalog/nodes").unwrap().ok().index();
     w.at(3)
         .put(
@@ -82,7 +82,7 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
         "coordinates move no index but their own"
     );
 
-    // They outlive their server and go with their node.
+    // Coordinates survive a server restart and are deleted together with their node.
     w.stop(2);
     w.restart(2);
     let place = w
@@ -103,13 +103,13 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
 }
 
 #[test]
-fn an_agent_with_disabled_coordinates_reports_none() {
+fn agent_with_coordinates_disabled_does_not_report_coordinate() {
     let w = World::servers(1)
         .with("-hcl=disable_coordinates = true")
         .start();
     let reported = r#"{"Node":"s1","Coord":{"Vec":[1,0,0,0,0,0,0,0],"Error":0.1,"Height":0.001}}"#;
     w.at(1).put("/v1/coordinate/update", reported).unwrap().ok();
-    // By the time this report is written, the server's own would have been, too.
+    // If the server reported its own coordinate, it would have been written by the time this update is.
     let rows = w.until("the report", || {
         Some(coordinates(&w, 1)).filter(|rows| !rows.is_empty())
     });

@@ -1,4 +1,4 @@
-//! A data directory that was copied to another machine: the copy refuses to start, and says why.
+//! Tests that an agent with a data directory copied from another machine refuses to start and reports the reason.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(done.unwrap().success());
 }
 
-/// A copy of node `of`'s data, as `n` at another address, ends by itself.
+/// Starts node `n` at a different address with a copy of node `of`'s data, and asserts that it exits with an error.
 #[track_caller]
 fn refused(w: &mut World, of: usize, n: usize) {
     let to = w.path(&format!("copy-{n}"));
@@ -34,7 +34,7 @@ fn refused(w: &mut World, of: usize, n: usize) {
 }
 
 #[test]
-fn a_copy_of_a_server_refuses_to_start_and_the_cluster_does_not_notice() {
+fn copied_server_fails_to_start_without_disrupting_cluster() {
     let mut w = World::plain(3).start();
     let load = Load::start(&w, 2);
     let writes = load.acknowledged();
@@ -55,7 +55,7 @@ fn a_copy_of_a_server_refuses_to_start_and_the_cluster_does_not_notice() {
 }
 
 #[test]
-fn a_server_whose_original_is_dead_moves_and_keeps_what_comes_back_out() {
+fn moved_server_replaces_dead_original_and_blocks_its_restart() {
     let mut w = World::plain(3).start();
     w.at(1).kv_put("color", "red");
     let of = w.follower();
@@ -74,7 +74,7 @@ fn a_server_whose_original_is_dead_moves_and_keeps_what_comes_back_out() {
         let is_there = servers.iter().any(|one| one["Address"] == there.as_str());
         (is_there && servers.len() == 3).then_some(())
     });
-    // Now the former one is the copy.
+    // The original server is now treated as the copy.
     let (status, printed) = w.run_to_end(of);
     assert_eq!(status.code(), Some(78), "{printed}");
     assert!(printed.contains(&w.address(7)), "{printed}");
@@ -82,7 +82,7 @@ fn a_server_whose_original_is_dead_moves_and_keeps_what_comes_back_out() {
 }
 
 #[test]
-fn a_copy_of_an_agent_refuses_to_start() {
+fn copied_client_agent_fails_to_start() {
     let mut w = World::plain(1).clients(1).start();
     let service = r#"{"Name": "web", "Port": 80}"#;
     w.at(11)
@@ -98,7 +98,7 @@ fn a_copy_of_an_agent_refuses_to_start() {
 }
 
 #[test]
-fn of_two_that_start_at_one_moment_one_ends() {
+fn one_copy_exits_when_both_copies_start_concurrently() {
     let mut w = World::plain(3).start();
     w.at(1).kv_put("color", "red");
     let of = w.follower();
@@ -118,7 +118,7 @@ fn of_two_that_start_at_one_moment_one_ends() {
         assert!(w.now() - begun < weft_harness::TIME_LIMIT, "both stay");
         std::thread::sleep(std::time::Duration::from_millis(50));
     };
-    // Before it said a word, or as soon as the two met.
+    // The exit code depends on whether the conflict is detected during startup or later, when the two copies meet.
     assert!([Some(78), Some(70)].contains(&code), "{code:?}");
     assert!(w.log(ended).contains("is a copy"), "{}", w.log(ended));
     let stays = if ended == of { 7 } else { of };

@@ -1,4 +1,4 @@
-//! What was acknowledged survives kill -9, frozen leaders and the whole cluster going down.
+//! Tests that acknowledged writes survive `kill -9`, paused leaders and a crash of the whole cluster.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use weft_harness::load::Load;
 use weft_harness::{World, times};
 
 #[test]
-fn acknowledged_writes_survive_losing_the_leader() {
+fn acknowledged_writes_survive_repeated_leader_kills() {
     let mut w = World::servers(3).start();
     let load = Load::start(&w, 4);
     for kill in 1..=times(3, 50) {
@@ -30,7 +30,7 @@ fn acknowledged_writes_survive_losing_the_leader() {
 }
 
 #[test]
-fn a_leader_that_was_frozen_never_answers_with_old_data() {
+fn paused_leader_does_not_serve_stale_reads_after_resuming() {
     let w = World::servers(3).start();
     let load = Load::start(&w, 4);
     for _ in 0..times(1, 5) {
@@ -42,7 +42,7 @@ fn a_leader_that_was_frozen_never_answers_with_old_data() {
         let leader = w.leader();
         w.pause(leader);
         std::thread::sleep(Duration::from_secs(u64::from(times(2, 5))));
-        // The others go on by themselves, however long it stays frozen.
+        // The remaining servers must make progress while the old leader is still paused.
         let writes = load.acknowledged();
         let reads = load.reads();
         w.until("writes and reads without the frozen leader", || {
@@ -55,7 +55,7 @@ fn a_leader_that_was_frozen_never_answers_with_old_data() {
 }
 
 #[test]
-fn the_whole_cluster_may_die_at_once() {
+fn acknowledged_writes_survive_crash_of_all_servers() {
     let mut w = World::servers(3).start();
     let load = Load::start(&w, 3);
     for _ in 0..times(2, 10) {
@@ -75,7 +75,7 @@ fn the_whole_cluster_may_die_at_once() {
 }
 
 #[test]
-fn servers_with_new_addresses_form_the_same_cluster() {
+fn cluster_recovers_after_all_server_addresses_change() {
     let mut w = World::servers(3).start();
     w.at(w.follower()).kv_put("color", "red");
     let ids = raft_ids(&w);
@@ -110,7 +110,7 @@ fn servers_with_new_addresses_form_the_same_cluster() {
 }
 
 #[test]
-fn a_server_that_lost_its_disk_comes_back_as_a_learner_and_becomes_a_voter() {
+fn server_with_lost_disk_rejoins_as_learner_then_becomes_voter() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let before = raft_ids(&w);
@@ -127,9 +127,9 @@ fn a_server_that_lost_its_disk_comes_back_as_a_learner_and_becomes_a_voter() {
             && now[&format!("s{lost}")].0 != before[&format!("s{lost}")].0)
             .then_some(())
     });
-    // A write behind the change says that the change is on a quorum's disks.
+    // A committed write after the membership change proves that a quorum has persisted the change.
     w.at(w.leader()).kv_put("voters", "three");
-    // It counts again: the cluster goes on without another server.
+    // The rejoined server counts towards quorum again, so the cluster survives the loss of another server.
     let other = w.names().into_iter().find(|n| *n != lost).unwrap();
     w.kill(other);
     w.settle();
@@ -137,7 +137,7 @@ fn a_server_that_lost_its_disk_comes_back_as_a_learner_and_becomes_a_voter() {
     w.at(lost).kv_put("size", "small");
 }
 
-/// Each server's Raft id, and whether it votes.
+/// Returns each server's Raft ID and voter status, keyed by node name.
 fn raft_ids(w: &World) -> std::collections::BTreeMap<String, (String, bool)> {
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let servers = w.raft_servers(w.leader());

@@ -1,4 +1,5 @@
-//! A server that is cut off, from all others or from one of them, or frozen: answers go on, at it and at its agents.
+//! Tests that requests keep succeeding while a server is fully or partially partitioned, or paused, both at that server
+//! and at the agents that use it.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,20 +10,20 @@ use weft_harness::{Api, World, check_duration, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 const AGENT: usize = 11;
-/// What the guide promises for a follower that is cut off from its leader alone.
+/// Documented recovery time for a follower that is partitioned from only the leader.
 const PROMISED: Duration = Duration::from_secs(2);
-/// Far less than it took while a call waited for the server that was cut off.
+/// Upper bound for failover. Much shorter than the time a request would block on a partitioned server.
 const SOON: Duration = Duration::from_secs(6);
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn answers_arrive_although_a_server_is_cut_off() {
+fn requests_succeed_while_server_is_partitioned() {
     in_own_network(cut_off_servers);
 }
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn an_agent_uses_a_server_that_only_gossip_cannot_reach() {
+fn agent_keeps_using_server_when_only_gossip_is_blocked() {
     in_own_network(|| {
         let world = World::servers(1).clients(1);
         let mut world = world.on_machines(Network::first()).start();
@@ -102,7 +103,7 @@ fn a_follower_reaches_its_leader_through_the_third(world: &World) {
     let is_third = |server: &usize| ![leader, follower].contains(server);
     let third = SERVERS.into_iter().find(is_third).unwrap();
     for (end, role) in [(follower, "follower"), (leader, "leader")] {
-        // A connection stays on its detour when the direct route works again.
+        // A relayed connection keeps using the relay even after the direct route recovers.
         separate(world, leader, follower, true);
         first(world, follower, write);
         separate(world, leader, follower, false);
@@ -122,11 +123,11 @@ enum Cut {
     Frozen,
 }
 
-/// The agent's calls go to the leader, which is cut off; reads and writes must go on at once.
+/// Partitions or pauses the leader while the agent is using it. Reads and writes must fail over promptly.
 fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
     let leader = lead_the_agent(world);
     let others = SERVERS.into_iter().filter(|s| *s != leader);
-    // It asks for changes there, too.
+    // Also keep a blocking query open on that server.
     let agent = world.at(AGENT).within(Duration::from_secs(110));
     let waiting = std::thread::spawn(move || {
         let index = agent.get("/v1/kv/news").unwrap().index();
@@ -166,7 +167,7 @@ fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
     world.wait_all_alive();
 }
 
-/// How long it takes until `probe` succeeds at an agent.
+/// Returns the time it takes until `probe` succeeds against agent `n`.
 fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duration {
     let api = world.at(n).within(SOON);
     let begun = world.now();
@@ -174,7 +175,7 @@ fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duratio
     world.now().saturating_sub(begun)
 }
 
-/// Makes the server that the agent asks the leader, and names it.
+/// Transfers leadership to the server that the agent currently uses, and returns that server's number.
 fn lead_the_agent(world: &World) -> usize {
     world.until("the agent's server to lead", || {
         let about = world.at(AGENT).get("/v1/agent/self").ok()?.json();
@@ -200,7 +201,7 @@ fn term(world: &World, server: usize) -> String {
     about["Stats"]["raft"]["term"].as_str().unwrap().to_owned()
 }
 
-/// Drops the packets between two servers, or delivers them again.
+/// Blocks or restores traffic between two servers.
 fn separate(world: &World, one: usize, other: usize, is_separated: bool) {
     let other = world.machine(other);
     world.machine(one).set_separated(&other, is_separated);

@@ -1,23 +1,23 @@
-//! Lock-delays, session TTLs and join tokens over changes of the leader: each lasts at least as long as it says, also
-//! when a server that was restarted after a quiet spell leads in between.
+//! Tests that lock-delays, session TTLs and join tokens last at least their configured duration across leader changes,
+//! even if an interim leader was restarted after an idle period.
 //!
-//! Clocks appear only one way: nothing may happen *earlier* than promised, counted from before the request.
+//! Only lower bounds are asserted: nothing may expire *earlier* than configured, measured from before the request.
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use weft_harness::{Api, World, times};
 
-/// Restarted in each round, after nothing was written for [`QUIET`].
+/// The server that is restarted in each round, after no writes for [`QUIET`].
 const RESTARTED: usize = 1;
-/// Never restarted.
+/// The server that is never restarted.
 const STEADY: usize = 2;
 const QUIET: Duration = Duration::from_secs(6);
-/// Nothing is written by itself in a cluster that learns no coordinates.
+/// Disables coordinate updates, so that an idle cluster makes no background writes.
 const NO_COORDINATES: &str = "disable_coordinates = true";
 
 #[test]
-fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
+fn lock_delays_and_ttls_do_not_expire_early_after_leader_restart() {
     let delay = Duration::from_secs(7);
     let ttl = Duration::from_secs(4);
     let mut w = World::servers(3)
@@ -27,7 +27,7 @@ fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
     for round in 1..=times(2, 20) {
         restart_after_a_quiet_spell(&mut w);
         let at = w.at(RESTARTED);
-        // No node checks: nothing but time is to end them.
+        // Disable node checks, so that the sessions cannot be invalidated by a health check.
         let holder = session(&at, r#"{"LockDelay":"7s","NodeChecks":[]}"#);
         let rival = session(&at, r#"{"LockDelay":"0s","NodeChecks":[]}"#);
         assert!(acquire(&at, "lock", &holder));
@@ -58,7 +58,7 @@ fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
 }
 
 #[test]
-fn a_join_token_lasts_for_its_time_under_every_leader() {
+fn join_token_does_not_expire_early_after_leader_change() {
     let ttl = Duration::from_secs(10);
     let mut w = World::servers(3)
         .with(format!("-hcl={NO_COORDINATES}"))
@@ -95,7 +95,7 @@ fn a_join_token_lasts_for_its_time_under_every_leader() {
     assert!(joined || took >= ttl, "refused after {took:?}");
 }
 
-/// Ends with [`RESTARTED`] as the leader, and nothing written since before it was restarted.
+/// Leaves the cluster idle, then restarts [`RESTARTED`] and makes it the leader without writing anything.
 fn restart_after_a_quiet_spell(w: &mut World) {
     if w.leader() == RESTARTED {
         lead(w, STEADY);
@@ -106,7 +106,7 @@ fn restart_after_a_quiet_spell(w: &mut World) {
     lead(w, RESTARTED);
 }
 
-/// Hands leadership to server `n`.
+/// Transfers leadership to server `n`.
 fn lead(w: &World, n: usize) {
     let name = w.node(n);
     w.until(&format!("{name} to lead"), || {
@@ -118,7 +118,7 @@ fn lead(w: &World, n: usize) {
         let servers = at.get("/v1/operator/raft/configuration").ok()?.json();
         let servers = servers["Servers"].as_array()?;
         let id = servers.iter().find(|server| server["Node"] == *name)?["ID"].as_str()?;
-        // Whether it was done shows in who leads.
+        // Ignore the response, because the next iteration checks which server is the leader.
         let path = format!("/v1/operator/raft/transfer-leader?id={id}");
         let _ = at.request("POST", &path, b"");
         None

@@ -1,6 +1,7 @@
-//! A full disk: writes are refused with a clear text, reads go on, and room makes writes go on.
+//! Tests behavior on a full disk: writes are rejected with a clear error, reads still work, and writes resume once
+//! space is freed.
 //!
-//! Mounts a small ext4 on a loop device, which only root may do.
+//! Requires root, because it mounts a small ext4 file system on a loop device.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +13,7 @@ const MIB: u64 = 1 << 20;
 
 #[test]
 #[ignore = "needs root, to mount a disk"]
-fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
+fn nearly_full_disk_rejects_writes_and_serves_reads() {
     let mut w = World::servers(1);
     let disk = SmallDisk::mount(&w.path("disk"), 512 * MIB);
     w.keep_data_in(1, &disk.at.join("s1"));
@@ -72,7 +73,7 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
 
 #[test]
 #[ignore = "needs root, to mount a disk"]
-fn a_leader_with_a_nearly_full_disk_gives_way() {
+fn leader_with_nearly_full_disk_transfers_leadership() {
     let mut w = World::servers(3);
     let disk = SmallDisk::mount(&w.path("disk"), 512 * MIB);
     let dir = disk.at.clone();
@@ -108,7 +109,7 @@ fn a_leader_with_a_nearly_full_disk_gives_way() {
 
 #[test]
 #[ignore = "needs root, to mount a disk"]
-fn a_server_waits_for_room_for_its_next_log_segment() {
+fn server_waits_for_disk_space_for_next_log_segment() {
     let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
     let disk = SmallDisk::mount(&w.path("disk"), 64 * MIB);
     w.keep_data_in(1, &disk.at.join("s1"));
@@ -120,7 +121,7 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
     };
     let at = w.world.at(1);
     at.kv_put("color", "red");
-    // Deletions are accepted on a full disk, and long names fill the segment soon.
+    // Deletions are accepted even on a full disk, and long keys fill the segment quickly.
     let keys: Vec<_> = (0..150)
         .map(|n| format!("{n}{}", "k".repeat(30_000)))
         .collect();
@@ -152,7 +153,7 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
     });
     assert!(w.world.log(1).contains("raft log has disk space again"));
 
-    // The wait does not delay a shutdown.
+    // Waiting for disk space must not delay shutdown.
     fill_segment(&w.world, 2);
     let status = w.world.stop(1);
     assert!(status.success(), "{status}\n{}", w.world.log(1));
@@ -164,7 +165,7 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
 
 #[test]
 #[ignore = "needs root, to mount a disk"]
-fn a_client_agent_starts_on_a_full_disk() {
+fn client_agent_starts_on_full_disk() {
     let mut w = World::servers(1).clients(1);
     let disk = SmallDisk::mount(&w.path("disk"), 16 * MIB);
     w.keep_data_in(11, &disk.at.join("c11"));
@@ -183,13 +184,13 @@ fn a_client_agent_starts_on_a_full_disk() {
     w.world.at(11).kv_put("color", "red");
 }
 
-/// Drops the world, and so its processes, before the disk they use.
+/// Ensures that the `World`, and thus its processes, is dropped before the disk is unmounted.
 struct Guarded {
     world: World,
     _disk: SmallDisk,
 }
 
-/// Leaves `percent` of the file system free.
+/// Fills the file system with a ballast file until only `percent` percent is free.
 fn fill(dir: &Path, ballast: &Path, percent: u64) {
     let fs = rustix::fs::statvfs(dir).unwrap();
     let free = fs.f_bavail * fs.f_frsize;
@@ -203,7 +204,7 @@ fn fill(dir: &Path, ballast: &Path, percent: u64) {
     .unwrap();
 }
 
-/// An ext4 of its own.
+/// A small dedicated ext4 file system that is unmounted on drop.
 struct SmallDisk {
     at: PathBuf,
 }
@@ -222,7 +223,7 @@ impl SmallDisk {
             .unwrap();
         let image = image.to_str().unwrap();
         let mount = at.to_str().unwrap();
-        // No blocks set aside for root: what is free is free for the server.
+        // Reserve no blocks for root, so that all free space is available to the server.
         run("mkfs.ext4", &["-q", "-F", "-m", "0", image]).unwrap();
         if let Err(why) = run("mount", &["-o", "loop", image, mount]) {
             cannot_run(format!("may not mount here: {why}"));
@@ -240,7 +241,7 @@ impl Drop for SmallDisk {
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    // Root's tools live in sbin, which a user's PATH may lack.
+    // Admin tools are in `sbin`, which may be missing from a regular user's `PATH`.
     let path = format!(
         "{}:/usr/sbin:/sbin",
         std::env::var("PATH").unwrap_or_default()

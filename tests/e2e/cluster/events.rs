@@ -1,9 +1,9 @@
-//! User events: fired at one server, heard by all it is for, once.
+//! Tests that a user event fired on one server is delivered exactly once to every targeted node.
 
 use serde_json::Value;
 use weft_harness::{World, output_text};
 
-/// The payloads of the events of this name that server `n` heard, as base64.
+/// Returns the events named `name` that server `n` has received.
 fn received_events(w: &World, n: usize, name: &str) -> Vec<Value> {
     let path = format!("/v1/event/list?name={name}");
     let listed = w.at(n).get(&path).unwrap().ok().json();
@@ -17,7 +17,7 @@ fn until_received(w: &World, n: usize, name: &str, count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
+fn event_is_delivered_to_all_matching_nodes() {
     let w = World::servers(3).start();
     w.at(2)
         .put(
@@ -27,7 +27,7 @@ fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
         .unwrap()
         .ok();
 
-    // To everybody, by the command line; a list that waits is woken.
+    // Fire an event at all nodes through the CLI. It must wake a blocking query on the event list.
     let before = w.at(3).get("/v1/event/list").unwrap().ok();
     assert_eq!(before.index(), 1);
     let waiting = {
@@ -47,7 +47,7 @@ fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
         assert!(events[0]["LTime"].as_u64() > Some(0));
     }
 
-    // To some: by node, by service, by tag.
+    // Fire events filtered by node, by service and by tag.
     let fire = |path: &str| w.at(1).put(path, "x").unwrap().ok();
     fire("/v1/event/fire/by-node?node=^s[13]$");
     fire("/v1/event/fire/by-service?service=^web$");
@@ -72,7 +72,7 @@ fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
     });
     assert!(identity("by-other-tag").is_empty());
 
-    // Heard once, although every exchange of full states tells of it again.
+    // The event is recorded only once, although every full state sync includes it again.
     assert_eq!(received_events(&w, 2, "deploy").len(), 1);
     let metrics = w
         .at(2)
@@ -87,7 +87,7 @@ fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
 }
 
 #[test]
-fn a_server_that_joins_later_gets_only_later_events() {
+fn newly_joined_server_does_not_receive_earlier_events() {
     let mut w = World::servers(3).start();
     w.at(1).put("/v1/event/fire/before", "").unwrap().ok();
     for n in w.names() {
@@ -107,7 +107,7 @@ fn a_server_that_joins_later_gets_only_later_events() {
 }
 
 #[test]
-fn an_event_that_cannot_be_carried_is_refused_with_the_reason() {
+fn oversized_or_invalid_event_is_rejected_with_reason() {
     let w = World::servers(1).start();
     let large = w
         .at(1)

@@ -1,4 +1,4 @@
-//! Garbage on every port, and connections that say nothing: nothing hangs, nothing crashes.
+//! Sends random bytes to every port and holds idle connections open. No node may hang or crash.
 
 use std::io::Write as _;
 use std::net::{TcpStream, UdpSocket};
@@ -8,11 +8,11 @@ use weft_harness::World;
 use weft_harness::dns::{self, SRV};
 
 const PORTS: [u16; 4] = [8300, 8301, 8500, 8600];
-/// Silent connections to each port at once; below the bounds on connections of one address.
+/// Number of concurrent idle connections per port. Below the per-address connection limits.
 const SILENT: usize = 30;
 const PACKETS: usize = 2_000;
 
-/// Bytes that differ from call to call, the same in every run.
+/// Returns deterministic pseudo-random bytes (xorshift).
 fn noise(state: &mut u64, length: usize) -> Vec<u8> {
     let mut next = || {
         *state ^= *state << 13;
@@ -28,7 +28,7 @@ fn by_udp(address: &str, state: &mut u64) {
     for n in 0..PACKETS {
         let bytes = noise(state, 1 + n % 1_400);
         for port in [8301, 8600] {
-            // A full buffer refuses; that is the kernel's affair.
+            // Ignore send errors, which occur when the kernel's buffer is full.
             let _ = socket.send_to(&bytes, (address, port));
         }
     }
@@ -38,7 +38,7 @@ fn by_tcp(address: &str, state: &mut u64) {
     for n in 0..40 {
         let bytes = noise(state, 1 + n * 97);
         for port in PORTS {
-            // One that is refused, or closed early, is answered as it should be.
+            // The server may legitimately refuse the connection or close it early.
             let Ok(mut stream) = TcpStream::connect((address, port)) else {
                 continue;
             };
@@ -57,7 +57,7 @@ fn silent(address: &str) -> Vec<TcpStream> {
 }
 
 #[test]
-fn a_pool_under_garbage_goes_on() {
+fn cluster_keeps_working_when_flooded_with_garbage() {
     let mut w = World::servers(3).clients(1).start();
     w.at(1).kv_put("color", "red");
     let held: Vec<_> = w
@@ -76,7 +76,7 @@ fn a_pool_under_garbage_goes_on() {
             });
         }
     });
-    // Beside the silent ones, which still hold their places.
+    // Requests must succeed while the idle connections are still open.
     for n in w.names() {
         let key = format!("after-{n}");
         w.until("a write", || {
@@ -86,7 +86,7 @@ fn a_pool_under_garbage_goes_on() {
         w.until("an answer by DNS", || {
             let question = dns::question(7, "consul.service.consul.", SRV, None);
             let answer = dns::packet_by_udp(&w.address(n), &question, Duration::from_secs(2))?;
-            // Its code, and how many answers it holds.
+            // Check the response code and the answer count in the DNS header.
             (answer[3] & 0x0f == 0 && answer[7] == 3).then_some(())
         });
         w.until("all four to be alive", || {
@@ -98,9 +98,9 @@ fn a_pool_under_garbage_goes_on() {
         assert!(!log.contains("panicked"), "{log}");
     }
     drop(held);
-    // Nobody was thrown out of anything by it.
+    // No server was removed from the Raft configuration.
     assert_eq!(w.raft_servers(1).len(), 3);
-    // What came in is bounded in the log too: a line for each packet would fill a disk.
+    // Logging must be rate-limited, because one line per packet could fill the disk.
     for n in w.names() {
         let lines = w.log(n).lines().count();
         assert!(lines < PACKETS, "{lines} lines of node {n}");

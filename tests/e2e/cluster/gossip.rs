@@ -1,4 +1,4 @@
-//! The pool's keys and names: rotation while it works, accounts of members, two nodes of one name.
+//! Tests gossip key rotation under traffic, explanations of member status, and node name conflicts.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -52,7 +52,7 @@ fn keys_are_rotated_under_traffic() {
     assert_eq!(listed[0]["PrimaryKeys"], serde_json::json!({ NEW: 3 }));
     assert_eq!(listed[0]["NumNodes"], 3);
 
-    // What the file says goes before the old key on the command line.
+    // After a restart, the keyring file takes precedence over the old key on the command line.
     let file = w.data_dir(2).join("serf/local.keyring");
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -70,7 +70,7 @@ fn keys_are_rotated_under_traffic() {
 }
 
 #[test]
-fn members_show_the_reason_of_their_status() {
+fn members_endpoint_explains_member_status() {
     let mut w = World::servers(3).start();
     let gone = w.follower();
     let through = w.leader();
@@ -90,7 +90,7 @@ fn members_show_the_reason_of_their_status() {
     });
     assert_eq!(account(&w)["Why"]["Suspected"], false);
     w.kill(gone);
-    // News of the suspicion may be ahead of the news of who has it.
+    // The suspicion may be gossiped before the name of the node that raised it.
     w.until("it to be suspected by somebody", || {
         let account = account(&w);
         let accusers = account["Why"]["AccusedBy"].as_array().unwrap();
@@ -99,7 +99,7 @@ fn members_show_the_reason_of_their_status() {
     w.until("it to have failed", || {
         (account(&w)["Status"] == 4).then_some(())
     });
-    // Who found it dead is still told.
+    // The output still names the node that detected the failure.
     let shown = w.cli(through, &["members", "-why"]);
     assert!(
         output_text(&shown).contains("by s"),
@@ -109,7 +109,7 @@ fn members_show_the_reason_of_their_status() {
 }
 
 #[test]
-fn of_two_nodes_with_one_name_the_later_one_exits_with_the_reason() {
+fn second_node_with_duplicate_name_exits_with_reason() {
     let mut w = World::plain(3).start();
     w.add_client(11);
     w.argument(11, "-node=s2");

@@ -1,6 +1,7 @@
-//! A caller that cannot prove who it is stays outside, and whoever runs the service reads why.
+//! Tests that a caller without a valid certificate is rejected, and that the reason is reported to the service's
+//! operator.
 //!
-//! The root is one that the operator gave by the configuration file, so certificates can be made that no CA should sign.
+//! The root CA is supplied in the config file, so that the test can sign certificates that no real CA would issue.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -18,7 +19,8 @@ use weft_proto::clock::{Clock as _, SystemClock};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Valid from five minutes ago until `lifetime` from now, by a clock that is ahead by `ahead`, or behind.
+/// Sets the validity period from five minutes ago until `lifetime` from now, using a clock that is `ahead` minutes fast
+/// (slow if negative).
 fn dated(params: &mut CertificateParams, lifetime: Duration, ahead: i32) {
     let now = Duration::from_millis(SystemClock::new().wall().get());
     let off = MINUTE * ahead.unsigned_abs();
@@ -50,7 +52,7 @@ fn uris(of: &[&str]) -> Vec<SanType> {
 }
 
 #[test]
-fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
+fn peer_without_valid_certificate_is_rejected_with_reason() {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     dated(&mut params, MINUTE * 60 * 24 * 100, 0);
@@ -95,7 +97,7 @@ fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
         key: String::new(),
     };
     let cases = [
-        // Five of the ten minutes are forgiven: certificates begin before they are made.
+        // Certificates are backdated by five minutes, so a skew of ten minutes leaves this certificate not yet valid.
         (
             "identity.not_yet_valid",
             with_web(&|params| dated(params, MINUTE * 60, 10)),
@@ -121,7 +123,7 @@ fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
     for (reason, leaf) in &cases {
         assert!(peer.ask(&proxy, leaf).is_err(), "{reason}");
     }
-    // A program that knows nothing of TLS.
+    // Connect with plaintext HTTP instead of TLS.
     let mut plain = TcpStream::connect(&proxy).unwrap();
     plain.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     let _ = plain.read_to_end(&mut Vec::new());
@@ -145,6 +147,6 @@ fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
         assert!(w.log(1).contains(reason), "{reason} in the log");
     }
     assert!(w.log(1).contains("compare the clocks of both machines"));
-    // Nobody else was disturbed.
+    // A caller with a valid certificate is unaffected.
     peer.ask(&proxy, &good()).unwrap();
 }

@@ -1,13 +1,14 @@
-//! Blocking queries whose index is not of this cluster, or is of a moment that a server has yet to reach.
+//! Tests blocking queries with an index from another cluster, or with an index that a lagging server has not reached
+//! yet.
 
 use std::time::Duration;
 
 use weft_harness::{Api, World};
 
-/// A wait that no test sits through.
+/// A wait time longer than any test timeout.
 const LONG: &str = "wait=9m";
 
-/// Index and body of a read.
+/// Sends a GET request and returns the response's index and body.
 fn read(at: &Api, path: &str) -> (u64, String) {
     let reply = at.within(Duration::from_secs(60)).get(path).unwrap().ok();
     let index = reply.header("x-consul-index").unwrap().parse().unwrap();
@@ -15,7 +16,7 @@ fn read(at: &Api, path: &str) -> (u64, String) {
 }
 
 #[test]
-fn an_index_from_elsewhere_begins_with_what_is_there() {
+fn blocking_query_with_foreign_index_returns_immediately() {
     let w = World::servers(3).clients(1).start();
     w.at(1).kv_put("color", "red");
     let service = r#"{"Name": "web", "Port": 80}"#;
@@ -38,7 +39,7 @@ fn an_index_from_elsewhere_begins_with_what_is_there() {
             there(n, path);
             let (index, body) = read(&at, &format!("{path}&index=900000&{LONG}"));
             assert!(index < 900_000 && body.contains("\"web\""), "{n} {path}");
-            // With that index the next one waits.
+            // A query with the returned index blocks normally.
             let (next, _) = read(&at, &format!("{path}&index={index}&wait=100ms"));
             assert!(next >= index, "{n} {path}");
         }
@@ -46,7 +47,7 @@ fn an_index_from_elsewhere_begins_with_what_is_there() {
 }
 
 #[test]
-fn a_server_that_is_behind_a_true_index_catches_up_first() {
+fn lagging_server_catches_up_to_requested_index_before_responding() {
     let w = World::servers(3).start();
     let behind = w.follower();
     let ahead = w.leader();
@@ -59,7 +60,7 @@ fn a_server_that_is_behind_a_true_index_catches_up_first() {
         let (index, last) = read(&w.at(ahead), "/v1/kv/color?raw");
         w.resume(behind);
         let path = format!("/v1/kv/color?raw&stale&index={index}&wait=1s");
-        // Nothing older is answered, though it is all that the server had when it was asked.
+        // The server must not return the older data that it had when the request arrived.
         assert_eq!(read(&w.at(behind), &path), (index, last));
     }
 }

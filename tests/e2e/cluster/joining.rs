@@ -1,5 +1,5 @@
-//! A new machine comes with a token: it gets its certificate, and with it everything else; once, in time, under its
-//! own name.
+//! Tests join tokens. A new machine exchanges a token for its certificate and all other settings. A token is valid only
+//! once, before it expires, and for its node name.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -33,7 +33,7 @@ impl Machine {
         }
     }
 
-    /// One command and one token.
+    /// Starts the agent with only a data directory, its addresses and `arguments`.
     fn start(&mut self, arguments: &[&str]) {
         let mut command = Command::new(weft());
         command
@@ -60,7 +60,7 @@ impl Machine {
         self.dir.join("data/identity")
     }
 
-    /// Runs until it gives up by itself, and answers what it said.
+    /// Runs the agent until it exits with an error, and returns its log output.
     fn refused(&mut self, w: &World, arguments: &[&str]) -> String {
         let before = self.log().len();
         self.start(arguments);
@@ -109,7 +109,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_machine_with_a_token_joins_by_one_command_and_stays_without_it() {
+fn machine_joins_with_token_and_restarts_without_token() {
     let mut w = World::servers(3).start();
     let mut web = Machine::new(&mut w, 4, "web-1");
     let made = token(&w, "web-1", "10m");
@@ -119,19 +119,19 @@ fn a_machine_with_a_token_joins_by_one_command_and_stays_without_it() {
     for file in ["agent-key.pem", "enrolled.json"] {
         assert_eq!(mode(&web.identity().join(file)), 0o600, "{file}");
     }
-    // It does what an agent does: over mTLS, through the servers.
+    // The new agent forwards requests to the servers over mTLS.
     web.api.kv_put("color", "red");
     assert_eq!(w.at(3).kv_get("color", "").as_deref(), Some("red"));
     let listed = w.at(1).get("/v1/operator/join-tokens").unwrap().ok().json();
     assert_eq!(listed[0]["Status"], "used", "{listed}");
     assert!(!listed.to_string().contains(&text(&made, "Token")));
-    // A restart needs no token, and a token that was used is no harm to who used it.
+    // The agent restarts without a token, even though its join token is used up.
     web.process = None;
     web.start(&[]);
     w.until("the node to answer again", || {
         web.api.get("/v1/kv/color").ok().filter(|r| r.status == 200)
     });
-    // The token is worth nothing on another machine, be it under the same name.
+    // The used token is rejected on another machine, even with the same node name.
     let mut thief = Machine::new(&mut w, 5, "thief");
     let stolen = thief.token_file(&text(&made, "Token"));
     let printed = thief.refused(&w, &[&stolen]);
@@ -140,7 +140,7 @@ fn a_machine_with_a_token_joins_by_one_command_and_stays_without_it() {
 }
 
 #[test]
-fn tokens_of_no_use_are_refused_with_the_reason() {
+fn invalid_join_tokens_are_rejected_with_reason() {
     let mut w = World::servers(3).start();
     let mut db = Machine::new(&mut w, 4, "db-1");
     let open = token(&w, "db-1", "10m");
@@ -161,7 +161,7 @@ fn tokens_of_no_use_are_refused_with_the_reason() {
     std::thread::sleep(Duration::from_millis(1_500));
     let printed = db.refused(&w, &[&format!("-join-token={}", text(&short, "Token"))]);
     assert!(printed.contains("has expired"), "{printed}");
-    // What was refused has cost the good token nothing.
+    // The rejected attempts did not consume the valid token.
     db.start(&[&open]);
     passing(&w, "db-1");
     let bad = json!({"Node": "a b"}).to_string();
@@ -170,7 +170,7 @@ fn tokens_of_no_use_are_refused_with_the_reason() {
 }
 
 #[test]
-fn certificates_are_renewed_before_they_run_out() {
+fn certificates_are_renewed_before_expiry() {
     let short = "-hcl=join_tokens { certificate_ttl = \"20s\" }";
     let mut w = World::servers(3).with(short).start();
     let mut web = Machine::new(&mut w, 4, "web-1");
@@ -179,7 +179,7 @@ fn certificates_are_renewed_before_they_run_out() {
     passing(&w, "web-1");
     let certificate = web.identity().join("agent.pem");
     let first = std::fs::read_to_string(&certificate).unwrap();
-    // Due between a third and a half of its life.
+    // Renewal is due after between one third and one half of the certificate's lifetime.
     w.until("another certificate", || {
         let now = std::fs::read_to_string(&certificate).ok()?;
         (now != first && now.contains("BEGIN CERTIFICATE")).then_some(())
@@ -188,7 +188,7 @@ fn certificates_are_renewed_before_they_run_out() {
     assert_eq!(w.at(3).kv_get("color", "").as_deref(), Some("blue"));
 }
 
-/// Returns the flag with which an agent uses a new token.
+/// Creates a join token and returns it as a `-join-token` flag for the agent.
 fn create_token(w: &World, flags: &[&str]) -> String {
     let output = w.cli(1, &[&["join-token", "create"], flags].concat());
     assert!(output.status.success(), "{}", output_text(&output));
@@ -210,7 +210,7 @@ fn wait_for_instance(w: &World, service: &str) {
 const RUNS_WEB: &str = r#"-hcl=service { name = "web" }"#;
 
 #[test]
-fn machines_of_a_group_share_a_token_and_reuse_the_name_of_a_terminated_one() {
+fn group_token_allows_reusing_name_of_terminated_machine() {
     let mut w = World::servers(1).start();
     let token = create_token(&w, &["-node-prefix=ip-", "-uses=2", "-service=web"]);
     let mut first = Machine::new(&mut w, 4, "first");
@@ -261,11 +261,11 @@ fn machines_of_a_group_share_a_token_and_reuse_the_name_of_a_terminated_one() {
 }
 
 #[test]
-fn a_machine_returns_with_an_expired_certificate_and_without_its_acl_token() {
+fn machine_rejoins_after_certificate_expiry_and_acl_token_removal() {
     let mut w = World::servers(1)
         .with(r#"-hcl=join_tokens { certificate_ttl = "10s" }"#)
         .start();
-    // A restore removes the node and its token, as the cleanup does after ten minutes.
+    // Use a snapshot restore to remove the node and its token, as the periodic cleanup would after ten minutes.
     let archive = w.path("empty.snap").display().to_string();
     assert!(w.cli(1, &["snapshot", "save", &archive]).status.success());
     let token = create_token(&w, &["-node=web-1", "-service=web"]);
@@ -291,7 +291,7 @@ fn a_machine_returns_with_an_expired_certificate_and_without_its_acl_token() {
 }
 
 #[test]
-fn one_command_gives_a_running_machine_its_first_service() {
+fn machine_services_command_grants_services_to_running_machine() {
     let mut w = World::servers(1).start();
     let mut web = Machine::new(&mut w, 4, "web-1");
     web.start(&[&create_token(&w, &["-node=web-1"]), RUNS_WEB]);
@@ -324,7 +324,7 @@ fn copy_data(from: &Machine, to: &Machine) {
 }
 
 #[test]
-fn clone_joins_with_its_own_identity_or_does_not_start() {
+fn cloned_machine_gets_new_identity_or_fails_to_start() {
     let mut w = World::servers(1).start();
     let token = create_token(&w, &["-node-prefix=web-", "-uses=9", "-service=web"]);
     let mut image = Machine::new(&mut w, 4, "image");
@@ -359,12 +359,12 @@ fn clone_joins_with_its_own_identity_or_does_not_start() {
 }
 
 #[test]
-fn certificate_is_refused_under_another_node_name() {
+fn certificate_is_rejected_under_different_node_name() {
     let mut w = World::servers(1).start();
     let mut web = Machine::new(&mut w, 4, "web-1");
     web.start(&[&create_token(&w, &["-node=web-1"])]);
     passing(&w, "web-1");
-    // As configuration files, the identity is not checked at the start of the agent.
+    // Pass the identity as a config file, which skips the agent's own identity check at startup.
     let mut other = Machine::new(&mut w, 5, "other");
     let settings = format!(
         "-config-file={}",
@@ -375,7 +375,7 @@ fn certificate_is_refused_under_another_node_name() {
 }
 
 #[test]
-fn group_token_works_after_all_servers_are_lost_until_the_ca_is_replaced() {
+fn group_token_survives_disaster_recovery_but_not_ca_replacement() {
     let mut w = World::servers(1).start();
     let group = create_token(&w, &["-node-prefix=web-", "-uses=9"]);
     let single = create_token(&w, &["-node=db-1"]);
@@ -420,7 +420,7 @@ fn group_token_works_after_all_servers_are_lost_until_the_ca_is_replaced() {
 }
 
 #[test]
-fn only_a_token_that_names_a_namespace_lets_its_machines_read_it() {
+fn machine_can_read_namespace_only_if_join_token_grants_it() {
     let mut w = World::servers(1).start();
     let misspelled = w.cli(
         1,

@@ -1,4 +1,5 @@
-//! `weft lock`: one at a time or n of them, whose child hears signals and ends when the lock is lost.
+//! Tests `weft lock` as a mutex and as a semaphore, including signal forwarding and terminating the child when the lock
+//! is lost.
 
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use weft_harness::fake::FakeAgent;
 use weft_harness::{World, output_text, weft};
 
-/// `weft lock …` at server 1, in the world's directory.
+/// Spawns `weft lock` against server 1, in the test directory.
 fn lock(w: &World, arguments: &[&str]) -> Child {
     let mut command = Command::new(weft());
     command
@@ -25,7 +26,7 @@ fn lock(w: &World, arguments: &[&str]) -> Child {
     command.spawn().unwrap()
 }
 
-/// Waits until the file `name` has this text.
+/// Waits until the file `name` contains `text`.
 fn wait_for(w: &World, name: &str, text: &str) {
     w.until(&format!("{text:?} in {name}"), || {
         let read = std::fs::read_to_string(w.path(name)).unwrap_or_default();
@@ -39,7 +40,7 @@ fn end(w: &World, child: &mut Child) -> (i32, String) {
     (status.code().unwrap(), stderr)
 }
 
-/// The keys under a prefix.
+/// Returns the keys under `prefix`.
 fn keys(w: &World, prefix: &str) -> Vec<Value> {
     let reply = w.at(1).get(&format!("/v1/kv/{prefix}?keys")).unwrap();
     if reply.status == 404 {
@@ -50,7 +51,7 @@ fn keys(w: &World, prefix: &str) -> Vec<Value> {
 }
 
 #[test]
-fn one_at_a_time_and_nothing_is_left_behind() {
+fn lock_is_exclusive_and_cleans_up_after_release() {
     let w = World::plain(1).start();
     let first = "echo in >>order; while [ ! -e go ]; do sleep 0.05; done; echo out >>order";
     let mut holder = lock(&w, &["job", first]);
@@ -74,14 +75,14 @@ fn one_at_a_time_and_nothing_is_left_behind() {
         "[]"
     );
 
-    // Somebody else's key is not taken for a lock.
+    // An existing key that is not a lock must not be used as a lock.
     w.at(1).kv_put("taken/.lock", "mine");
     let taken = w.cli(1, &["lock", "taken", "true"]);
     assert_eq!(taken.status.code(), Some(6), "{}", output_text(&taken));
 }
 
 #[test]
-fn a_semaphore_has_as_many_places_as_it_was_made_with() {
+fn semaphore_enforces_limit_set_at_creation() {
     let w = World::plain(1).start();
     let hold = |name: &str| {
         let line = format!("echo {name} >>in; while [ ! -e go ]; do sleep 0.05; done");
@@ -107,7 +108,7 @@ fn a_semaphore_has_as_many_places_as_it_was_made_with() {
 }
 
 #[test]
-fn a_child_gets_signals_and_ends_when_the_lock_is_lost() {
+fn child_receives_signals_and_is_terminated_when_lock_is_lost() {
     let w = World::plain(1).start();
     let child = "trap 'echo hup >>seen' HUP; trap 'echo term >>seen; exit 7' TERM; echo up >>seen; \
                  while :; do sleep 0.05; done";
@@ -130,7 +131,7 @@ fn a_child_gets_signals_and_ends_when_the_lock_is_lost() {
         "it was given back at once"
     );
 
-    // Its session is destroyed by somebody else.
+    // Destroy the holder's session externally.
     let mut holder = lock(&w, &["other", "echo on >>lost; exec sleep 1000"]);
     wait_for(&w, "lost", "on");
     let sessions = w.at(1).get("/v1/session/list").unwrap().ok().json();
@@ -143,7 +144,7 @@ fn a_child_gets_signals_and_ends_when_the_lock_is_lost() {
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("Lock lost"), "{stderr}");
 
-    // Before it is won there is no child to wait for.
+    // A contender that is still waiting for the lock has no child, so a signal makes it exit immediately.
     let mut holder = lock(&w, &["job", "echo held >>seen; exec sleep 1000"]);
     wait_for(&w, "seen", "held");
     let mut waiting = lock(&w, &["job", "true"]);
@@ -159,7 +160,7 @@ fn a_child_gets_signals_and_ends_when_the_lock_is_lost() {
 }
 
 #[test]
-fn a_child_gets_our_input_and_its_arguments_unchanged() {
+fn child_receives_stdin_and_arguments_unchanged() {
     let w = World::plain(1).start();
     let mut child = Command::new(weft())
         .args([
@@ -195,9 +196,9 @@ fn a_child_gets_our_input_and_its_arguments_unchanged() {
 }
 
 #[test]
-fn a_lock_is_lost_when_its_session_cannot_be_renewed() {
+fn lock_is_lost_when_session_renewal_fails() {
     let w = World::plain(1).start();
-    // Watches that fail are not what counts here.
+    // Use a very high `-monitor-retry`, so that a failing watch cannot be the cause of losing the lock.
     let line = "echo on >>held; exec sleep 1000";
     let mut holder = lock(&w, &["-monitor-retry=1000000", "job", line]);
     wait_for(&w, "held", "on");
@@ -208,7 +209,7 @@ fn a_lock_is_lost_when_its_session_cannot_be_renewed() {
     assert!(stderr.contains("Lock lost"), "{stderr}");
 }
 
-/// An agent with whom a lock is won. It renews its session, and answers nothing that comes later.
+/// Starts a fake agent that grants the lock and renews the session, but never responds to any other request.
 fn silent_once_held() -> FakeAgent {
     let held = AtomicBool::new(false);
     FakeAgent::start(move |request| {
@@ -230,7 +231,7 @@ fn silent_once_held() -> FakeAgent {
 }
 
 #[test]
-fn a_lock_is_lost_when_its_watch_is_not_answered() {
+fn lock_is_lost_when_watch_gets_no_response() {
     let w = World::plain(0);
     let agent = silent_once_held();
     let address = format!("-http-addr={}", agent.address());
@@ -260,7 +261,7 @@ fn a_lock_is_lost_when_its_watch_is_not_answered() {
 }
 
 #[test]
-fn an_agent_that_hangs_does_not_hold_up_the_end() {
+fn lock_cleanup_times_out_when_agent_hangs() {
     let w = World::plain(0);
     let agent = silent_once_held();
     let address = format!("-http-addr={}", agent.address());
@@ -276,7 +277,7 @@ fn an_agent_that_hangs_does_not_hold_up_the_end() {
 
 #[test]
 #[ignore = "needs script of util-linux"]
-fn a_child_at_our_terminal_gets_each_ctrl_c_once() {
+fn child_on_same_terminal_receives_each_ctrl_c_once() {
     let w = World::plain(1).start();
     let child = "trap \"echo int >>seen\" INT; echo up >>seen; while [ ! -e go ]; do :; done";
     let address = format!("{}:8500", w.address(1));
@@ -301,7 +302,7 @@ fn a_child_at_our_terminal_gets_each_ctrl_c_once() {
     for nth in 1..=5 {
         keys.write_all(b"\x03").unwrap();
         w.until("the signal", || (received() >= nth).then_some(()));
-        // Time for another one, which must not come.
+        // Wait to confirm that no duplicate signal arrives.
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(received(), nth);
     }

@@ -1,7 +1,7 @@
-//! Three servers and five agents, each on a machine of its own: joining by token, losses, partitions, a time without
-//! servers, new keys, a new server.
+//! Runs three servers and five agents, each on its own simulated machine. Covers joining with tokens, node failures,
+//! partitions, an outage of all servers, key rotation and server replacement.
 //!
-//! `WEFT_LONG=1` keeps the servers away for a whole minute.
+//! `WEFT_LONG=1` extends the server outage to a full minute.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -20,7 +20,7 @@ const CACHED: &str = "/v1/health/service/web?cached";
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_pool_of_machines_survives_all_faults() {
+fn multi_machine_cluster_survives_sequence_of_faults() {
     in_own_network(fail_and_return);
 }
 
@@ -56,7 +56,7 @@ impl DerefMut for Pool {
     }
 }
 
-/// Steps of the story.
+/// Steps of the test scenario.
 impl Pool {
     fn services_are_found_everywhere(&self) {
         for agent in [11, 12] {
@@ -148,9 +148,10 @@ impl Pool {
 
     fn all_servers_are_gone_for_a_while(&mut self) {
         let mut rises = Vec::new();
-        // Two that stand for election at once may split their votes: chance, and rare.
+        // Allow up to three attempts, because simultaneous candidates occasionally split the vote.
         for _ in 0..3 {
-            // Whoever was started since asks for the first time: what nobody asked for is not kept.
+            // Warm the views first: agents cache only what has been requested, and some agents were started since the
+            // last request.
             self.views_are_served();
             let before = self.term();
             self.without_servers();
@@ -239,7 +240,7 @@ impl Pool {
                 .eq(members.iter().map(|n| self.node(*n)))
                 .then_some(())
         });
-        // First one more, then one less: a third failure was never nearer than before.
+        // The new voter must be added before the old voter is removed, so that fault tolerance never decreases.
         for voters in &seen {
             assert!(voters.len() >= 3, "{seen:?}");
         }
@@ -259,7 +260,7 @@ impl Pool {
     }
 }
 
-/// What the steps are made of.
+/// Helpers for the scenario steps.
 impl Pool {
     fn term(&self) -> u64 {
         let leader = self.confirmed_leader(&SERVERS);
@@ -268,8 +269,8 @@ impl Pool {
         term.parse().unwrap()
     }
 
-    /// A server without a quorum refuses a write, and says why; the key that it refused. What it had passed on to a
-    /// leader before it noticed has an unknown outcome, and says so.
+    /// Writes to a server without quorum until it rejects a write with `raft.no_leader`, and returns the rejected key.
+    /// Writes forwarded before the server noticed the loss of its leader may fail with `raft.outcome_unknown`.
     fn refuses(&self, name: usize) -> String {
         let mut tries = 0;
         self.until(&format!("{name} to refuse"), || {
@@ -300,7 +301,7 @@ impl Pool {
         found(self.machine(n), &self.at(n))
     }
 
-    /// What was refused was not done.
+    /// Asserts that the rejected write to `key` was not applied.
     fn is_nowhere(&self, key: &str) {
         let path = format!("/v1/kv/{key}?consistent");
         let status = self.until("an answer about a key", || {
@@ -311,7 +312,7 @@ impl Pool {
     }
 }
 
-/// Instances of `web` by DNS and by a cached read, on one machine.
+/// Returns the number of `web` instances that one machine sees through DNS and through a cached HTTP read.
 fn found(machine: Machine, api: &Api) -> (usize, usize) {
     let names = machine.run(|| dns::udp("127.0.0.1", "web.service.consul.", A, None));
     let rows = api.get(CACHED).ok().filter(|reply| reply.status == 200);
@@ -337,7 +338,7 @@ fn voters(api: &Api) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// Writes keys at an agent all the time, and remembers which were acknowledged.
+/// Continuously writes keys through an agent and records which writes were acknowledged.
 struct Writer {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -362,7 +363,7 @@ impl Writer {
                     done.push(n);
                     count.fetch_add(1, Ordering::SeqCst);
                 }
-                // Traffic, not load.
+                // Throttle the writes: the test needs steady traffic, not high load.
                 std::thread::sleep(Duration::from_millis(10));
             }
             done
@@ -374,7 +375,7 @@ impl Writer {
         }
     }
 
-    /// Waits until `more` writes are acknowledged from now on.
+    /// Waits until `more` additional writes have been acknowledged.
     fn goes_on(&self, pool: &Pool, more: u64) {
         let now = self.acknowledged.load(Ordering::SeqCst);
         pool.until("writes to go on", || {
@@ -382,7 +383,7 @@ impl Writer {
         });
     }
 
-    /// Everything acknowledged is there.
+    /// Stops writing and asserts that every acknowledged key exists.
     fn finish(self, pool: &Pool) {
         self.stop.store(true, Ordering::SeqCst);
         let acknowledged = self.thread.join().unwrap();
@@ -406,7 +407,7 @@ impl Writer {
     }
 }
 
-/// Asks an agent all the time by DNS and HTTP; every answer must be whole.
+/// Continuously queries an agent over DNS and HTTP. Every response must contain all instances.
 struct Reader {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<(u64, Vec<String>)>,

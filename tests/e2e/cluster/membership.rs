@@ -1,11 +1,11 @@
-//! Servers that leave, die, come back, are removed, or hand leadership on.
+//! Tests servers leaving, crashing, rejoining, being removed and transferring leadership.
 
 use std::collections::BTreeMap;
 
 use weft_harness::{World, output_text};
 
 #[test]
-fn a_follower_that_leaves_is_no_longer_counted() {
+fn leaving_follower_is_removed_from_raft_and_catalog() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let gone = w.follower();
@@ -42,14 +42,14 @@ fn a_follower_that_leaves_is_no_longer_counted() {
             .then_some(())
     });
     w.at(w.leader()).kv_put("color", "blue");
-    // It may come back, with its old data or its old name.
+    // The server can rejoin with its old data and name.
     w.restart(gone);
     assert_eq!(w.at(gone).kv_get("color", "").as_deref(), Some("blue"));
     w.until("three voters", || (voters(&w).len() == 3).then_some(()));
 }
 
 #[test]
-fn a_read_replica_serves_clients_and_never_votes() {
+fn read_replica_serves_clients_and_is_never_promoted() {
     let fast = "-hcl=autopilot { server_stabilization_time = \"100ms\" }";
     let mut w = World::servers(3).with(fast).start();
     w.at(1).kv_put("color", "red");
@@ -61,7 +61,7 @@ fn a_read_replica_serves_clients_and_never_votes() {
     }
     w.at(4).kv_put("color", "blue");
     assert_eq!(w.at(4).kv_get("color", "stale").as_deref(), Some("blue"));
-    // The replica has kept up for longer than the next server: its turn would have come first.
+    // The replica has been stable for longer than the next server, so it would be promoted first if it were eligible.
     w.add(5);
     w.restart(5);
     w.until("the next server to vote", || {
@@ -74,7 +74,7 @@ fn a_read_replica_serves_clients_and_never_votes() {
 }
 
 #[test]
-fn the_leader_may_leave_too() {
+fn cluster_stays_available_after_leader_leaves() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let gone = w.leader();
@@ -89,7 +89,7 @@ fn the_leader_may_leave_too() {
 }
 
 #[test]
-fn leadership_goes_where_the_operator_wants_it() {
+fn leadership_is_transferred_to_requested_server() {
     let w = World::servers(3).start();
     for _ in 0..3 {
         let to = w.follower();
@@ -108,7 +108,7 @@ fn leadership_goes_where_the_operator_wants_it() {
 }
 
 #[test]
-fn a_dead_server_can_be_removed_and_replaced() {
+fn dead_server_can_be_removed_and_replaced() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let dead = w.follower();
@@ -140,7 +140,7 @@ fn a_dead_server_can_be_removed_and_replaced() {
 }
 
 #[test]
-fn a_dead_server_turns_critical_and_its_return_passing() {
+fn serf_health_turns_critical_on_crash_and_passes_after_restart() {
     let mut w = World::servers(3).start();
     let victim = w.follower();
     let watching = w.names().into_iter().find(|n| *n != victim).unwrap();
@@ -188,7 +188,7 @@ fn a_dead_server_turns_critical_and_its_return_passing() {
     );
 }
 
-/// Name and Raft id of each voter.
+/// Returns the Raft ID of each voter, keyed by node name.
 fn voters(w: &World) -> BTreeMap<String, String> {
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let servers = w.raft_servers(w.leader());
@@ -200,7 +200,7 @@ fn voters(w: &World) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_second_server_of_the_same_name_evicts_no_other() {
+fn server_with_duplicate_name_does_not_evict_existing_server() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let before = voters(&w);
@@ -217,7 +217,7 @@ fn a_second_server_of_the_same_name_evicts_no_other() {
 }
 
 #[test]
-fn autopilot_reports_the_health_of_the_servers() {
+fn autopilot_reports_server_health() {
     let mut w = World::servers(3).start();
     let health = |w: &World| {
         let reply = w.at(w.leader()).get("/v1/operator/autopilot/health").ok()?;

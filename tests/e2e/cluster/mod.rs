@@ -1,4 +1,4 @@
-//! Servers: replication, membership, faults, backups.
+//! Server cluster tests: replication, membership, faults and backups.
 
 mod chaos;
 mod cluster_ca;

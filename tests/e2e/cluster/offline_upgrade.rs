@@ -1,6 +1,8 @@
-//! A client agent that is upgraded while no server can be reached continues with the data of the earlier release.
+//! Tests that a client agent that is upgraded while no server is reachable keeps serving from the data of the earlier
+//! release.
 //!
-//! The leaf certificates in `tests/data` have expired. Calls within one node do not depend on them, so the tests make those.
+//! The leaf certificates in `tests/data` have expired, so these tests only make calls within one node, which do not
+//! need them.
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
@@ -16,10 +18,11 @@ const AGENT: usize = 11;
 const API_GATEWAY: &str = "10.77.0.11:8081";
 const INGRESS_GATEWAY: &str = "10.77.0.11:8082";
 const TERMINATING_GATEWAY: &str = "10.77.0.11:8444";
-/// Where `web` calls itself. No intention names that call.
+/// Address of the upstream from `web` to itself. No intention explicitly matches this call.
 const WEB_TO_WEB: &str = "127.0.0.1:9180";
 
-/// Adds a proxy of `web` with that upstream. The data has the certificate and the views that it needs.
+/// Adds a proxy for `web` with the `WEB_TO_WEB` upstream. The stored data already contains the certificate and views
+/// for this proxy.
 const CALLING_PROXY: &str = r#"-hcl=service {
   name = "web-caller" kind = "connect-proxy" port = 21100
   proxy {
@@ -33,16 +36,17 @@ const ALLOW_BY_DEFAULT: &str = r#"-hcl=default_intention_policy = "allow""#;
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn an_agent_of_format_4_serves_the_mesh_without_servers() {
-    // That release did not store the permissions of tokens, so its DNS needed this policy too.
+fn format_4_agent_serves_mesh_without_servers() {
+    // The format 4 release did not persist token permissions, so DNS required this down policy there too.
     let token_setting = || r#"-hcl=acl { down_policy = "allow" }"#.to_owned();
     in_own_network(|| serve_data_without_namespaces("v4", token_setting));
 }
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn an_agent_of_format_5_serves_the_mesh_without_servers() {
-    // The agent has the stored permissions of this token, but not those of its own: it never got a DNS query.
+fn format_5_agent_serves_mesh_without_servers() {
+    // Use this token for DNS, because its permissions are in the stored data. The permissions of the agent's own token
+    // are not, since the agent never received a DNS query.
     let token_setting = || {
         let token = production_token("s1");
         format!("-hcl=acl {{ tokens {{ dns = \"{token}\" }} }}")
@@ -52,7 +56,7 @@ fn an_agent_of_format_5_serves_the_mesh_without_servers() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn an_agent_of_format_6_serves_the_mesh_without_servers() {
+fn format_6_agent_serves_mesh_without_servers() {
     in_own_network(|| {
         let (mut w, _web) = start_agent_alone("v6");
         let _db = w.on(AGENT, || Application::start("db", "127.0.0.1:8090"));
@@ -70,7 +74,7 @@ fn an_agent_of_format_6_serves_the_mesh_without_servers() {
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn lost_intentions_of_format_6_are_not_replaced_by_the_migration() {
+fn migration_does_not_recreate_missing_format_6_intentions() {
     in_own_network(|| {
         let mut w = unpack_agent("v6");
         let views = std::fs::read_dir(w.data_dir(AGENT).join("views")).unwrap();
@@ -86,14 +90,15 @@ fn lost_intentions_of_format_6_are_not_replaced_by_the_migration() {
     });
 }
 
-/// `token_setting` returns the argument with which the agent knows the permissions of DNS queries and of the test.
+/// Runs the offline checks for a format that predates namespaces. `token_setting` returns the agent flag that lets the
+/// agent authorize DNS queries and the test's requests offline.
 fn serve_data_without_namespaces(format: &str, token_setting: impl FnOnce() -> String) {
     let (mut w, _web) = start_agent_alone(format);
     expect_gateways_to_reach_web(&w);
     expect_response(&w, WEB_TO_WEB, 403, "intention.default_deny");
     assert_eq!(query(&w, "web.service.consul").rcode, SERVFAIL);
 
-    // The second start finds the migrated views.
+    // On the second start, the agent loads the already migrated views.
     w.argument(AGENT, token_setting());
     restart_with(&mut w, ALLOW_BY_DEFAULT);
     expect_start_without_waiting_for_views(&w);
@@ -104,7 +109,7 @@ fn serve_data_without_namespaces(format: &str, token_setting: impl FnOnce() -> S
         w.on(AGENT, || TcpStream::connect(TERMINATING_GATEWAY)).ok()
     });
 
-    // Once a server is back, its intentions for all namespaces apply.
+    // Once a server is reachable again, its intentions for all namespaces apply.
     w.restart(1);
     for command in [
         "operator upgrade finalize",
@@ -119,7 +124,7 @@ fn serve_data_without_namespaces(format: &str, token_setting: impl FnOnce() -> S
     });
 }
 
-/// Starts only the client agent of the production cluster, and the application of `web`.
+/// Starts the production cluster's client agent, without servers, and the `web` application.
 fn start_agent_alone(format: &str) -> (World, Application) {
     let mut w = unpack_agent(format);
     let web = w.on(AGENT, || Application::start("web", "127.0.0.1:8080"));
@@ -132,7 +137,7 @@ fn unpack_agent(format: &str) -> World {
     unpack_production(format);
     let mut w = production_machines(World::plain(1).clients(1), network, "s1");
     w.argument(AGENT, CALLING_PROXY);
-    // The stored views get older with every run, and DNS would refuse them after ten years.
+    // Raise `max_stale`, because the stored views keep aging and DNS would reject them after ten years.
     w.argument(AGENT, r#"-hcl=dns_config { max_stale = "876000h" }"#);
     w
 }
@@ -143,7 +148,8 @@ fn restart_with(w: &mut World, argument: &str) {
     w.launch(AGENT);
 }
 
-/// A proxy that lacks a view starts too, but only after it has waited for the servers.
+/// Asserts that the gateway reaches `web` without reporting `proxy.warming`. A proxy with a missing view would also
+/// start, but only after waiting for the servers.
 fn expect_start_without_waiting_for_views(w: &World) {
     w.wait_serving(AGENT);
     w.until("the gateway to reach web", || {
@@ -159,7 +165,8 @@ fn expect_gateways_to_reach_web(w: &World) {
     expect_response(w, INGRESS_GATEWAY, 200, "web");
 }
 
-/// The proxies start one after the other, and callers get 503 until then. The first other response must be the expected one.
+/// Asserts the status and content of the first response that is not a 503. Callers receive 503 while the proxies are
+/// still starting.
 #[track_caller]
 fn expect_response(w: &World, address: &str, status: u16, text: &str) {
     let response = w.until(&format!("a response at {address}"), || {
@@ -171,9 +178,10 @@ fn expect_response(w: &World, address: &str, status: u16, text: &str) {
     );
 }
 
-/// The whole response, whose headers have the reason id of a refusal.
+/// Sends a request and returns the raw response, including the headers, which contain the reason ID if the call is
+/// denied.
 fn call(w: &World, address: &str) -> Option<String> {
-    // The ingress gateway selects the service by the host.
+    // The ingress gateway routes by the `Host` header.
     let request = "GET / HTTP/1.1\r\nHost: web.ingress.consul\r\nConnection: close\r\n\r\n";
     let address = address.parse().unwrap();
     let mut stream = w.on(AGENT, || http::connect(address, TIME_LIMIT)).ok()?;

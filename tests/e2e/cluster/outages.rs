@@ -1,4 +1,4 @@
-//! Short pauses and planned work cost no lock, no write and no name in DNS.
+//! Tests that short pauses and planned maintenance do not cause lost locks, failed writes or missing DNS records.
 
 use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 use weft_harness::{Api, World, check_duration, dns, output_text};
 
-/// Does `work` while three clients write all the time. No write may fail.
+/// Runs `work` while three clients write continuously. No write may fail.
 pub(super) fn while_writing(api: &Api, work: impl FnOnce()) {
     thread::scope(|scope| {
-        // Dropping these ends the writers, also after a panic.
+        // Dropping these senders stops the writers, even if `work` panics.
         let _running = ["a", "b", "c"].map(|key| {
             let (running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -31,7 +31,7 @@ fn resolves_db(w: &World, n: usize) -> bool {
         .is_empty()
 }
 
-/// A server, and a client agent whose `db` passes a check.
+/// Starts a server and a client agent that has a healthy `db` service.
 fn cluster_with_db() -> World {
     let w = World::servers(1).clients(1).start();
     let db = w.at(11).as_service("db");
@@ -44,7 +44,7 @@ fn cluster_with_db() -> World {
 }
 
 #[test]
-fn a_pause_ends_no_lock_and_a_dead_machine_does() {
+fn lock_survives_agent_pause_but_not_agent_crash() {
     let mut w = cluster_with_db();
     let session = w
         .at(11)
@@ -85,7 +85,7 @@ fn a_pause_ends_no_lock_and_a_dead_machine_does() {
 }
 
 #[test]
-fn a_rolling_restart_fails_no_write() {
+fn writes_succeed_during_rolling_restart() {
     let mut w = World::servers(3).clients(1).start();
     while_writing(&w.at(11), || {
         for n in [1, 2, 3] {
@@ -97,7 +97,7 @@ fn a_rolling_restart_fails_no_write() {
 }
 
 #[test]
-fn a_check_keeps_its_status_over_a_restart_but_not_over_a_reboot() {
+fn check_status_survives_agent_restart_but_not_reboot() {
     let mut w = cluster_with_db();
     let agent = w.at(11);
     let status = || agent.try_json("/v1/agent/checks").unwrap()["service:db"]["Status"].clone();
@@ -119,7 +119,7 @@ fn a_check_keeps_its_status_over_a_restart_but_not_over_a_reboot() {
 }
 
 #[test]
-fn agents_keep_their_views_while_a_new_server_waits_for_the_restore() {
+fn agents_keep_views_until_replacement_server_is_restored() {
     let mut w = cluster_with_db();
     let file = w.path("backup.snap");
     let snapshot = |w: &World, verb| {
@@ -152,7 +152,7 @@ fn agents_keep_their_views_while_a_new_server_waits_for_the_restore() {
 }
 
 #[test]
-fn a_server_with_new_names_for_itself_and_its_datacenter_has_them_everywhere() {
+fn renaming_server_and_datacenter_updates_catalog_and_raft() {
     let mut w = World::plain(1).start();
     w.stop(1);
     w.argument(1, "-node=renamed");

@@ -1,11 +1,12 @@
-//! Servers lost for ever: the last one goes on with everything it has, and the cluster grows again around it.
+//! Tests recovery from permanent loss of quorum: the surviving server keeps all its data, and new servers can then join
+//! it.
 
 use std::process::{Command, Output};
 
 use serde_json::Value;
 use weft_harness::{World, output_text, weft};
 
-/// `weft recover` on the files of server `n`.
+/// Runs `weft recover` on the files of server `n`.
 fn recover(w: &World, n: usize, arguments: &[&str]) -> Output {
     Command::new(weft())
         .arg("recover")
@@ -29,7 +30,7 @@ fn refused(output: &Output, reason: &str) -> String {
     printed
 }
 
-/// Name and vote of each member of Raft, as server `n` sees it.
+/// Returns the name and voter status of each Raft member, as reported by server `n`.
 fn peers(w: &World, n: usize) -> Vec<(String, bool)> {
     let configuration = w.at(n).get("/v1/operator/raft/configuration?stale");
     let Ok(reply) = configuration else {
@@ -68,7 +69,7 @@ fn index_of(w: &World, n: usize, key: &str) -> u64 {
 }
 
 #[test]
-fn two_of_three_are_lost_and_nothing_acknowledged_is() {
+fn recovery_from_single_survivor_keeps_acknowledged_writes() {
     let mut w = World::servers(3)
         .with("-hcl=autopilot { server_stabilization_time = \"1s\" }")
         .start();
@@ -82,7 +83,7 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
         "{printed}"
     );
 
-    // One server down is no reason: the two others are a quorum.
+    // With only one server down, recovery is refused because the other two still form a quorum.
     w.kill(1);
     refused(&recover(&w, 1, &["-yes"]), "recover.quorum_alive");
     w.restart(1);
@@ -141,14 +142,14 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
     w.at(1).kv_put("after", "the loss");
     assert_eq!(peers(&w, 1), [("s1".to_owned(), true)]);
 
-    // Two new servers, under the names of the lost.
+    // Start two empty servers with the names of the lost servers.
     for n in [2, 3] {
         w.launch(n);
     }
     all_vote(&w, 1, &["s1", "s2", "s3"]);
     w.settle();
     assert_eq!(w.at(3).kv_get("k7", "").as_deref(), Some("7"));
-    // They count: without s1 the cluster goes on.
+    // The new servers are voters, so the cluster stays available without s1.
     w.kill(1);
     w.at(w.leader()).kv_put("more", "of it");
     w.restart(1);
@@ -156,7 +157,7 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
 }
 
 #[test]
-fn a_lost_server_that_comes_back_with_its_old_data_is_kept_out() {
+fn lost_server_with_old_data_cannot_rejoin_recovered_cluster() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     for n in w.names() {
@@ -165,11 +166,11 @@ fn a_lost_server_that_comes_back_with_its_old_data_is_kept_out() {
     assert!(recover(&w, 1, &["-yes"]).status.success());
     w.restart(1);
     w.at(1).kv_put("color", "blue");
-    // One of the lost: alone it is no quorum, and the recovered cluster does not take it in.
+    // A single lost server has no quorum on its own, and the recovered cluster rejects it.
     let (status, printed) = w.run_to_end(2);
     assert_eq!(status.code(), Some(70), "{printed}");
     assert!(printed.contains("recover.superseded"), "{printed}");
-    // Both, which would be a quorum of the old membership.
+    // Both lost servers must exit too, although together they form a quorum of the old membership.
     w.launch(2);
     w.launch(3);
     for n in [2, 3] {
@@ -178,26 +179,27 @@ fn a_lost_server_that_comes_back_with_its_old_data_is_kept_out() {
     }
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("blue"));
     assert_eq!(peers(&w, 1).len(), 1);
-    // As told: without its raft folder it is a new server.
+    // As the error message suggests, deleting the `raft` folder lets the server join as a new member.
     std::fs::remove_dir_all(w.data_dir(2).join("raft")).unwrap();
     w.restart(2);
     assert_eq!(w.at(2).kv_get("color", "").as_deref(), Some("blue"));
 }
 
 #[test]
-fn a_mistaken_recovery_does_not_end_a_quorum_that_works() {
+fn mistaken_recovery_does_not_shut_down_working_quorum() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     for n in w.names() {
         w.kill(n);
     }
     assert!(recover(&w, 1, &["-yes"]).status.success());
-    // Nothing was lost for ever: the others go on, and s1 comes back with its own history.
+    // The other servers were not actually lost. They form a quorum again, and s1 later restarts with a diverged
+    // history.
     w.launch(2);
     w.launch(3);
     w.settle();
     w.at(2).kv_put("color", "blue");
-    // Long enough to be a cluster that works, not one that has just come back.
+    // Wait long enough for the two servers to count as an established quorum rather than as just restarted.
     std::thread::sleep(std::time::Duration::from_secs(15));
     w.launch(1);
     for n in [2, 3] {
@@ -215,7 +217,7 @@ fn a_mistaken_recovery_does_not_end_a_quorum_that_works() {
 }
 
 #[test]
-fn of_several_survivors_the_one_with_the_newest_log_goes_on() {
+fn recovery_requires_survivor_with_newest_log() {
     let mut w = World::servers(5).start();
     w.at(1).kv_put("color", "red");
     w.until("it on all servers", || {
@@ -249,7 +251,7 @@ fn of_several_survivors_the_one_with_the_newest_log_goes_on() {
 }
 
 #[test]
-fn consuls_peers_file_is_taken_up() {
+fn consul_peers_json_triggers_recovery() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let servers = w.raft_servers(1);
@@ -279,7 +281,8 @@ fn consuls_peers_file_is_taken_up() {
     w.launch(1);
     w.until("s1 to take it up", || (!file(1).exists()).then_some(()));
     w.kill(1);
-    // On s1 the file is there again, as after a power cut before it was gone: it is not another recovery than that of s2.
+    // Recreate the file on s1, as if power had failed before it was deleted. This must count as the same recovery as on
+    // s2.
     for n in [1, 2] {
         std::fs::write(file(n), &list).unwrap();
         w.launch(n);
@@ -294,7 +297,7 @@ fn consuls_peers_file_is_taken_up() {
     );
     w.at(2).kv_put("color", "blue");
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("blue"));
-    // A recovery raises all indexes: as often on one as on the other.
+    // Each recovery bumps all indexes, so equal indexes show that both servers applied the same number of recoveries.
     let changed = |n: usize| {
         let rows = w.at(n).get("/v1/kv/color?stale").unwrap().ok().json();
         rows[0]["ModifyIndex"].as_u64().unwrap()

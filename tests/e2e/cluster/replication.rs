@@ -1,9 +1,9 @@
-//! Three servers, one cluster: forming it, and asking any of its servers.
+//! Tests forming a three-server cluster and sending requests to any of its servers.
 
 use weft_harness::World;
 
 #[test]
-fn three_servers_form_a_cluster_and_each_answers() {
+fn three_servers_form_cluster_and_agree_on_leader() {
     let w = World::servers(3).start();
     let leader = w.leader();
     for n in w.names() {
@@ -45,7 +45,7 @@ fn three_servers_form_a_cluster_and_each_answers() {
 }
 
 #[test]
-fn a_leader_with_a_lease_answers_alone_and_a_replaced_one_never_from_old_state() {
+fn lease_reads_are_served_locally_but_not_by_deposed_leader() {
     let w = World::servers(3)
         .with("-hcl=performance { lease_reads = true }")
         .start();
@@ -74,7 +74,7 @@ fn a_leader_with_a_lease_answers_alone_and_a_replaced_one_never_from_old_state()
 }
 
 #[test]
-fn every_server_takes_writes_and_sees_them_at_once() {
+fn writes_through_any_server_are_immediately_visible() {
     let w = World::servers(3).start();
     for round in 0..20 {
         for n in w.names() {
@@ -90,7 +90,8 @@ fn every_server_takes_writes_and_sees_them_at_once() {
                     );
                 }
             }
-            // Whoever acknowledged a write has applied it, so even its stale reads know.
+            // A server applies a write before acknowledging it, so even a stale read on that server returns the new
+            // value.
             assert_eq!(
                 w.at(n).kv_get(&key, "stale").as_deref(),
                 Some(value.as_str()),
@@ -101,7 +102,7 @@ fn every_server_takes_writes_and_sees_them_at_once() {
 }
 
 #[test]
-fn stale_reads_report_their_age() {
+fn stale_reads_report_last_leader_contact() {
     let w = World::servers(3).start();
     w.at(w.leader()).kv_put("color", "red");
     let follower = w.follower();
@@ -128,7 +129,7 @@ fn stale_reads_report_their_age() {
 }
 
 #[test]
-fn one_server_short_of_a_quorum_answers_only_stale_reads() {
+fn server_without_quorum_serves_only_stale_reads() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     for n in w.names() {
@@ -148,17 +149,18 @@ fn one_server_short_of_a_quorum_answers_only_stale_reads() {
     assert_eq!(refused.status, 500, "{}", refused.text());
     w.launch(2);
     w.settle();
-    // The write was refused or its outcome is not known; it is one of the two and both servers agree.
+    // The failed write may or may not have been applied, but both servers must agree on the value.
     let value = w.at(1).kv_get("color", "").unwrap();
     assert!(value == "red" || value == "blue", "{value}");
     assert_eq!(w.at(2).kv_get("color", ""), Some(value));
 }
 
 #[test]
-fn an_emptied_server_with_bootstrap_joins_the_cluster_it_had() {
+fn wiped_bootstrap_server_rejoins_existing_cluster() {
     let mut w = World::servers(1).start();
     w.at(1).kv_put("color", "red");
-    // Two more join; none of them may form a cluster of its own, although all are told to.
+    // Add two more servers. They must join instead of forming their own cluster, although they are also configured to
+    // bootstrap.
     w.add(2);
     w.restart(2);
     w.add(3);
@@ -178,12 +180,12 @@ fn an_emptied_server_with_bootstrap_joins_the_cluster_it_had() {
 }
 
 #[test]
-fn a_server_with_bootstrap_does_not_take_silence_for_an_answer() {
+fn server_does_not_bootstrap_while_join_address_is_unreachable() {
     let mut w = World::servers(1);
     w.add(2);
     w.launch(1);
     w.until("the reason", || {
-        // The server role logs it before the API listens.
+        // Also wait for startup to finish, because `formation.unsure` is logged before the API is listening.
         let log = w.log(1);
         (log.contains("formation.unsure") && log.contains("the agent is up")).then_some(())
     });
@@ -195,7 +197,7 @@ fn a_server_with_bootstrap_does_not_take_silence_for_an_answer() {
 }
 
 #[test]
-fn settings_allow_stale_discovery_and_unchecked_keys() {
+fn discovery_max_stale_and_disable_kv_key_validation_take_effect() {
     let w = World::servers(1)
         .with("-hcl=discovery_max_stale = \"10s\"")
         .with("-hcl=disable_kv_key_validation = true")

@@ -1,13 +1,14 @@
-//! Sessions: their TTL, the locks they hold, the lock-delay after them, and losing the leader meanwhile.
+//! Tests session TTLs, locks and lock-delays, including across leader failures.
 //!
-//! Nothing may happen earlier than promised, counted from before the request. An upper limit has room for a slow machine.
+//! Nothing may expire earlier than configured, measured from before the request. Upper bounds include slack for slow
+//! machines.
 
 use std::time::Duration;
 
 use weft_harness::{Api, World, times};
 
 #[test]
-fn an_unrenewed_session_releases_its_lock_after_its_ttl_and_the_delay() {
+fn expired_session_releases_lock_after_ttl_and_lock_delay() {
     let ttl = Duration::from_secs(2);
     let delay = Duration::from_secs(3);
     let w = World::servers(3)
@@ -48,7 +49,7 @@ fn an_unrenewed_session_releases_its_lock_after_its_ttl_and_the_delay() {
 }
 
 #[test]
-fn renewing_keeps_a_session_and_behavior_delete_takes_its_keys_along() {
+fn renewal_extends_session_and_expiry_deletes_held_keys() {
     let w = World::servers(1)
         .with("-hcl=session_ttl_min = \"1s\"")
         .start();
@@ -58,7 +59,7 @@ fn renewing_keeps_a_session_and_behavior_delete_takes_its_keys_along() {
     assert!(acquire(&at, "lock", &id));
     let begun = w.now();
     let mut last_renewal = begun;
-    // More than twice the TTL: without renewals the session would have ended.
+    // Keep renewing for more than twice the TTL, by which time an unrenewed session would have expired.
     while w.now() - begun < Duration::from_secs(12) {
         last_renewal = w.now();
         let renewed = at
@@ -87,13 +88,13 @@ fn renewing_keeps_a_session_and_behavior_delete_takes_its_keys_along() {
 }
 
 #[test]
-fn a_lock_survives_losing_the_leader() {
+fn lock_survives_leader_failure() {
     let mut w = World::servers(3)
         .with("-hcl=session_ttl_min = \"1s\"")
         .start();
     let client = w.follower();
     let at = w.at(client);
-    // No node checks: the session is to live by its TTL alone.
+    // Disable node checks, so that only the TTL can invalidate the session.
     let id = session(&at, r#"{"TTL":"10s","LockDelay":"0s","NodeChecks":[]}"#);
     assert!(acquire(&at, "lock", &id));
     for _ in 0..2 {
@@ -115,14 +116,14 @@ fn a_lock_survives_losing_the_leader() {
     }
     let rival = session(&at, r#"{"LockDelay":"0s"}"#);
     assert!(!acquire(&at, "lock", &rival));
-    // And it still ends, under whoever leads now.
+    // The session must still expire under the new leader.
     w.until("the rival to get the lock", || {
         acquire(&at, "lock", &rival).then_some(())
     });
 }
 
 #[test]
-fn a_dead_node_takes_its_sessions_along() {
+fn node_failure_invalidates_its_sessions() {
     let mut w = World::servers(3).start();
     let victim = w.follower();
     let id = session(&w.at(victim), r#"{"LockDelay":"0s"}"#);
@@ -143,7 +144,7 @@ fn a_dead_node_takes_its_sessions_along() {
 }
 
 #[test]
-fn a_session_made_after_an_agent_came_back_without_its_data_stays_valid() {
+fn session_created_after_agent_data_loss_stays_valid() {
     let mut w = World::servers(3).clients(1).start();
     let node_id = |w: &World| {
         let node = w.at(1).get("/v1/catalog/node/c11").unwrap().ok().json();
@@ -157,7 +158,7 @@ fn a_session_made_after_an_agent_came_back_without_its_data_stays_valid() {
         std::fs::remove_dir_all(w.data_dir(11)).unwrap();
         w.restart(11);
         let at = w.at(11);
-        // At first the catalog has the old machine.
+        // At this point the catalog still has the old node ID.
         let after = session(&at, r#"{"LockDelay":"0s"}"#);
         assert!(acquire(&at, "after", &after));
         w.until("the catalog to have the new machine", || {

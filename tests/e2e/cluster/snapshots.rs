@@ -1,4 +1,4 @@
-//! Saving the state to a file, and restoring it into the same cluster, an older and a younger one.
+//! Tests saving a snapshot and restoring it into the same cluster, an older cluster and a younger cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use weft_harness::{Api, World, acl, output_text, times};
 
 #[test]
-fn restoring_brings_back_what_was_saved() {
+fn restore_reverts_to_saved_state() {
     let mut w = World::servers(3).clients(1).start();
     let at = w.at(1);
     at.kv_put("color", "red");
@@ -79,7 +79,7 @@ fn restoring_brings_back_what_was_saved() {
     for watcher in watchers {
         watcher.wait_for(&w, "red");
     }
-    // The restored state is as durable as any other.
+    // The restored state must survive a crash of all nodes.
     for n in w.names() {
         w.kill(n);
     }
@@ -93,7 +93,7 @@ fn restoring_brings_back_what_was_saved() {
 }
 
 #[test]
-fn indexes_never_run_back_between_an_old_and_a_young_cluster() {
+fn indexes_increase_when_restoring_snapshot_from_other_cluster() {
     let old = World::servers(1).start();
     let young = World::servers(3).start();
     for n in 0..300 {
@@ -101,7 +101,7 @@ fn indexes_never_run_back_between_an_old_and_a_young_cluster() {
     }
     old.at(1).kv_put("color", "old");
     young.at(1).kv_put("color", "young");
-    // Watchers have no token, which both clusters allow for this key.
+    // The watchers send no token, so allow anonymous reads of this key in both clusters.
     for at in [old.at(1), young.at(1)] {
         let policy = acl::policy(&at, r#"key "color" { policy = "read" }"#);
         let anonymous = serde_json::json!({"Policies": [{"Name": policy}]});
@@ -113,7 +113,7 @@ fn indexes_never_run_back_between_an_old_and_a_young_cluster() {
     save(&old, 1, &of_old);
     save(&young, 1, &of_young);
 
-    // A snapshot brings the tokens of its cluster, too.
+    // A snapshot also restores the ACL tokens of its source cluster.
     let old_token = old.token().to_owned();
     let young_token = young.token().to_owned();
     for (world, file, token, expected) in [
@@ -133,13 +133,13 @@ fn indexes_never_run_back_between_an_old_and_a_young_cluster() {
         }
     }
     let young = young.with_token(&old_token);
-    // The servers of the young cluster are still those: a snapshot brings state, not members.
+    // The young cluster keeps its three servers, because a snapshot restores state but not Raft membership.
     let servers = young.raft_servers(1);
     assert_eq!(servers.len(), 3, "{servers:?}");
 }
 
 #[test]
-fn a_damaged_archive_is_refused_and_nothing_changes() {
+fn corrupt_snapshot_is_rejected_and_state_is_unchanged() {
     let w = World::servers(1).start();
     for n in 0..50 {
         w.at(1)
@@ -163,7 +163,8 @@ fn a_damaged_archive_is_refused_and_nothing_changes() {
     for eighth in 1..8 {
         let mut bytes = good.clone();
         let at = bytes.len() * eighth / 8;
-        // One bit may be lost on gzip: among the zeros of tar's padding another distance means the same bytes.
+        // Flip four bytes, because a single bit flip may be harmless: within tar's zero padding, a different gzip
+        // back-reference distance yields the same bytes.
         for byte in &mut bytes[at..at + 4] {
             *byte ^= 0xff;
         }
@@ -205,9 +206,9 @@ fn a_damaged_archive_is_refused_and_nothing_changes() {
 }
 
 #[test]
-fn a_restore_whose_leader_dies_is_not_called_failed_when_it_was_done() {
+fn restore_reports_correct_outcome_when_leader_crashes() {
     let mut w = World::servers(3).start();
-    // Some twenty steps through the log.
+    // Write enough data that the restore takes about twenty Raft log entries.
     for n in 0..24 {
         w.at(1).kv_put(&format!("filler/{n}"), vec![b'x'; 400_000]);
     }
@@ -228,7 +229,7 @@ fn a_restore_whose_leader_dies_is_not_called_failed_when_it_was_done() {
         let at = w.at(follower);
         let archive = archive.clone();
         let restoring = std::thread::spawn(move || at.put("/v1/snapshot", &archive).unwrap());
-        // Near the end, where the last step may be done and not answered.
+        // Kill the leader near the end of the restore, when the last step may be committed but not yet acknowledged.
         std::thread::sleep(usual * (17 + round * 2 % 5) / 20);
         w.kill(leader);
         let answer = restoring.join().unwrap();
@@ -246,7 +247,7 @@ fn a_restore_whose_leader_dies_is_not_called_failed_when_it_was_done() {
 }
 
 #[test]
-fn an_archive_is_counted_by_kind_and_by_key() {
+fn snapshot_inspect_counts_records_by_kind_and_key_prefix() {
     let w = World::servers(1).start();
     for n in 0..20 {
         w.at(1).kv_put(&format!("app/web/{n}"), "x".repeat(1000));
@@ -287,7 +288,7 @@ fn an_archive_is_counted_by_kind_and_by_key() {
             .map(|(name, count)| ((*name).to_owned(), *count))
             .collect()
     };
-    // The largest first.
+    // Key prefixes are sorted by size, largest first.
     let keys = |more: &[&str]| counts(&inspect(&[&["-kvdetails"], more].concat()), "StatsKV");
     assert_eq!(
         keys(&[]),
@@ -300,7 +301,7 @@ fn an_archive_is_counted_by_kind_and_by_key() {
 }
 
 #[test]
-fn a_folder_keeps_the_youngest_archives_and_each_was_restored_once() {
+fn snapshot_save_verifies_archives_and_keeps_only_newest() {
     let w = World::servers(1).start();
     w.at(1).kv_put("color", "red");
     let folder = w.path("backups");
@@ -348,7 +349,7 @@ fn a_folder_keeps_the_youngest_archives_and_each_was_restored_once() {
 }
 
 #[test]
-fn an_archive_passes_through_standard_streams_without_a_writable_directory() {
+fn snapshot_commands_use_stdio_without_writable_temp_dir() {
     let w = World::servers(1).start();
     let run = |verb: &str, input: &[u8]| {
         std::fs::write(w.path("input"), input).unwrap();
@@ -385,7 +386,7 @@ fn save(w: &World, n: usize, file: &Path) {
 }
 
 fn restore(w: &World, n: usize, file: &Path) {
-    // The archive may be of another cluster, whose recovery key this one lacks.
+    // Pass `-without-keys`, because the archive may come from a cluster with a different recovery key.
     let restored = w.cli(
         n,
         &[
@@ -398,7 +399,7 @@ fn restore(w: &World, n: usize, file: &Path) {
     assert!(restored.status.success(), "{}", output_text(&restored));
 }
 
-/// Somebody who follows a key with blocking queries, as a Consul client does.
+/// Watches a key with blocking queries, like a Consul client.
 struct Watcher {
     stop: Arc<AtomicBool>,
     seen: Arc<std::sync::Mutex<Vec<(u64, String)>>>,
@@ -406,7 +407,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Returns once it has its first answer, and so waits for the next.
+    /// Starts the watcher. Returns after the initial read, when the watcher is about to block for changes.
     fn start(api: Api, path: &'static str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
@@ -435,7 +436,7 @@ impl Watcher {
         Self { stop, seen, thread }
     }
 
-    /// Waits until the watcher was shown `value`.
+    /// Waits until the watcher has observed `value`.
     fn wait_for(self, w: &World, value: &str) {
         w.until(&format!("the watcher to see {value:?}"), || {
             self.seen
@@ -451,7 +452,7 @@ impl Watcher {
 }
 
 #[test]
-fn small_writes_to_a_large_state_cause_no_snapshot_within_the_interval() {
+fn small_writes_to_large_state_do_not_trigger_snapshot() {
     let w = World::servers(1)
         .with("-hcl=raft_snapshot_threshold = 50")
         .with(r#"-hcl=raft_snapshot_interval = "1h""#)
@@ -473,7 +474,7 @@ fn small_writes_to_a_large_state_cause_no_snapshot_within_the_interval() {
     });
 
     put_small("after");
-    // The server decides five times a second.
+    // The server checks five times per second whether a snapshot is due.
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(snapshot_bytes(), first);
 

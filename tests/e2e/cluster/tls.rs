@@ -1,4 +1,4 @@
-//! Keys and certificates: `weft init` makes a cluster that speaks TLS only, and lets nobody else in.
+//! Tests that `weft init` creates a TLS-only cluster that rejects agents without its keys and certificates.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use weft_harness::profile::ClusterFiles;
 use weft_harness::{World, output_text, weft};
 
 #[test]
-fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
+fn servers_configured_by_weft_init_form_cluster_and_serve_https() {
     let w = World::servers(3).start();
     w.at(2).kv_put("color", "red");
     let keys = w.path("keys");
@@ -58,7 +58,7 @@ fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
 }
 
 #[test]
-fn an_agent_without_the_keys_is_refused_with_the_reason() {
+fn agent_without_cluster_keys_is_rejected_with_reason() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let key = w.files().gossip_key();
@@ -127,7 +127,7 @@ fn an_agent_without_the_keys_is_refused_with_the_reason() {
 }
 
 #[test]
-fn an_agent_without_the_server_role_needs_a_certificate_of_any_kind() {
+fn client_agent_needs_certificate_from_cluster_ca() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let keys = w.path("keys");
@@ -184,13 +184,14 @@ fn an_agent_without_the_server_role_needs_a_certificate_of_any_kind() {
                     "rpc.unreachable",
                     "{what}"
                 );
-                // How far a refusal gets before the connection is gone, chance decides.
+                // Accept several messages, because the error depends on whether the rejection arrives before the
+                // connection closes.
                 let has_reason = |by: &str| expected.split('|').any(|word| by.contains(word));
                 assert!(has_reason(&text), "{what}: {text}");
                 assert!(has_reason(&w.log(n)), "{what}: {}", w.log(n));
             }
         }
     }
-    // What is for servers stays so: such an agent's certificate opens nothing else.
+    // A client agent's certificate must not grant Raft membership.
     assert_eq!(w.raft_servers(1).len(), 3);
 }

@@ -1,4 +1,5 @@
-//! An agent whose clock is wrong gets no certificate, and takes nothing from the others by asking for one.
+//! Tests that an agent with a skewed clock is not issued a certificate, and that its requests do not consume the
+//! signing rate limit.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,7 +12,7 @@ use weft_proto::ids::UnixMillis;
 
 const TEN_DAYS: u64 = 10 * 86_400_000;
 
-/// What an agent sends whose clock says `clock`; the whole answer.
+/// Sends a signing request as an agent with its clock set to `clock`. Returns the raw HTTP response.
 fn sign(server: &str, service: &str, clock: UnixMillis) -> String {
     let csr = create_request("spiffe://weft").unwrap().request;
     let mut stream = TcpStream::connect(format!("{server}:8500")).unwrap();
@@ -27,7 +28,7 @@ fn sign(server: &str, service: &str, clock: UnixMillis) -> String {
 }
 
 #[test]
-fn a_wrong_clock_leaves_the_certificates_of_others_alone() {
+fn csr_with_skewed_clock_is_rejected_without_consuming_rate_limit() {
     let w = World::plain(1).clients(1).start();
     let server = w.address(1);
     let agent = w.at(11);
@@ -48,14 +49,14 @@ fn a_wrong_clock_leaves_the_certificates_of_others_alone() {
             let refused = sign(&server, "web", clock);
             assert!(refused.starts_with("HTTP/1.1 400"), "{refused}");
             assert!(refused.contains("ca.csr.clock"), "{refused}");
-            // Both clocks are named.
+            // The error message includes both the agent's and the server's time.
             let ours = &rfc3339(UnixMillis(now))[..10];
             assert!(
                 refused.contains(&rfc3339(clock)) && refused.contains(ours),
                 "{refused}"
             );
         }
-        // Of the few that are signed in a second, none was used up.
+        // The rejected requests did not count against `CSRMaxPerSecond`.
         assert!(leaf(&format!("after-{wrong}")).is_some());
     }
     let signed = sign(&server, "web", UnixMillis(now + 4 * minute));

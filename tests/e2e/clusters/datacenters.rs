@@ -1,13 +1,15 @@
-//! Two datacenters whose servers have joined: each answers for the other, over HTTP and DNS, and one may go and return.
+//! Tests two WAN-federated datacenters: cross-datacenter HTTP and DNS requests, and the outage and recovery of one
+//! datacenter.
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A};
 use weft_harness::{Api, World, acl, output_text};
 
-/// Probes between datacenters are slow by default.
+/// Speeds up WAN gossip probes, which are slow by default.
 const FAST: &str = "-hcl=gossip_wan { gossip_interval = \"50ms\" probe_interval = \"200ms\" probe_timeout = \"100ms\" suspicion_mult = 2 }";
 
-/// `dc1` with one server and the client agent `c11`, and `dc2` with two servers, of which the first joins `dc1`.
+/// Starts `dc1` with one server and the client agent `c11`, and `dc2` with two servers. The first server of `dc2` joins
+/// `dc1` over the WAN.
 fn two_datacenters() -> (World, World) {
     let first = World::plain(1).clients(1).with(FAST).start();
     let mut second = World::plain(2).with("-datacenter=dc2").with(FAST);
@@ -26,7 +28,7 @@ fn two_datacenters() -> (World, World) {
     (first, second)
 }
 
-/// Names of the live servers in the pool of all datacenters.
+/// Returns the sorted names of the live servers in the WAN gossip pool.
 fn pool(at: &Api) -> Vec<String> {
     let members = at.get("/v1/agent/members?wan=1").unwrap().ok().json();
     let alive = members.as_array().unwrap().iter();
@@ -51,7 +53,7 @@ fn read(at: &Api, path: &str) -> Option<Value> {
 }
 
 #[test]
-fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
+fn batched_cross_datacenter_writes_are_applied_exactly_once() {
     let (first, second) = two_datacenters();
     let agent = first.at(11);
     let mut written = 0;
@@ -63,7 +65,7 @@ fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
             assert_eq!(second.at(1).kv_get(&key, "").as_deref(), Some("red"));
             assert_eq!(first.at(1).kv_get(&key, ""), None);
             written += 1;
-            // Only frequent requests open the stream.
+            // Send extra requests, because the agent opens the batching stream only at a high request rate.
             (0..3).for_each(|_| drop(agent.get("/v1/kv/missing")));
         }
         (agent.metric("weft_rpc_client_shared_writes_total")? > 0.0).then_some(())
@@ -71,7 +73,7 @@ fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
 }
 
 #[test]
-fn warnings_about_a_body_return_from_the_other_datacenter_once() {
+fn body_warnings_from_remote_datacenter_are_returned_once() {
     let (first, _second) = two_datacenters();
     let expected = [
         r#"field "Node" is set more than once; only the last value is used"#,
@@ -92,7 +94,7 @@ fn warnings_about_a_body_return_from_the_other_datacenter_once() {
 }
 
 #[test]
-fn any_agent_answers_for_the_other_datacenter() {
+fn any_agent_forwards_requests_to_remote_datacenter() {
     let (first, second) = two_datacenters();
     first.until("all servers in one pool", || {
         (pool(&first.at(1)) == ["s1.dc1", "s1.dc2", "s2.dc2"]).then_some(())
@@ -151,7 +153,7 @@ fn any_agent_answers_for_the_other_datacenter() {
 }
 
 #[test]
-fn names_and_queries_lead_to_the_other_datacenter_and_back() {
+fn dns_and_query_failover_reach_remote_datacenter_and_recover_from_outage() {
     let (first, mut second) = two_datacenters();
     register(&second.at(1));
     let query = json!({"Name": "geo", "Service": {"Service": "web", "Failover": {"NearestN": 1}}});
@@ -205,7 +207,7 @@ fn names_and_queries_lead_to_the_other_datacenter_and_back() {
 }
 
 #[test]
-fn the_other_datacenter_checks_the_token_of_the_call() {
+fn remote_datacenter_checks_token_of_forwarded_request() {
     let first = World::plain(1).with(FAST).start();
     let mut second = acl::denying(1).with("-datacenter=dc2").with(FAST);
     second.argument(1, format!("-retry-join-wan={}", first.address(1)));

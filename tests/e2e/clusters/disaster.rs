@@ -1,4 +1,4 @@
-//! All servers of a cluster are lost with their disks, and a backup brings everything back.
+//! Tests disaster recovery from a snapshot after all servers and their disks are lost.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ fn root_of(api: &Api) -> (Value, Value) {
     (roots["TrustDomain"].clone(), roots["ActiveRootID"].clone())
 }
 
-/// The only warning is the one about revocations that are newer than the snapshot.
+/// Asserts that the restore succeeded and that its only warning is about revocations newer than the snapshot.
 fn assert_nothing_lost(restored: &std::process::Output) {
     assert_eq!(
         String::from_utf8_lossy(&restored.stdout),
@@ -59,7 +59,7 @@ fn assert_nothing_lost(restored: &std::process::Output) {
 }
 
 #[test]
-fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
+fn restore_into_new_servers_recovers_mesh_gateway_and_peering() {
     let east = World::servers(1).clients(1).in_datacenter("east").start();
     let mut w = World::servers(3).clients(2).in_datacenter("west").start();
     let token = run(&east, 1, &["peering", "generate-token", "-name=west"]);
@@ -112,7 +112,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
             .all(|address| ask(address).is_ok())
     };
     w.until("all calls to work", || all_work().then_some(()));
-    // The configuration of the servers keeps the first key.
+    // Rotate the gossip key. The servers' config files still contain the original key.
     let keys = w.at(1).try_json("/v1/operator/keyring").unwrap();
     let first = keys[0]["Keys"].as_object().unwrap().keys().next().unwrap();
     let new = run(&w, 1, &["keygen"]);
@@ -138,7 +138,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
     assert_nothing_lost(&restored);
 
     assert_eq!(root_of(&w.at(1)), root);
-    // What needs the servers: a registration, a new leaf certificate, and news of the peer.
+    // Exercise everything that needs the servers: a registration, a new leaf certificate, and an update from the peer.
     let newest = format!("{}:9393", w.address(12));
     w.until("the agent to reach the servers", || {
         w.at(12)
@@ -171,7 +171,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
 }
 
 #[test]
-fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
+fn restore_without_recovery_key_requires_explicit_confirmation() {
     let old = World::servers(1).start();
     let backup = old.path("backup.snap").display().to_string();
     old.until("the recovery key to be in the CA", || {
@@ -218,7 +218,7 @@ fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
 }
 
 #[test]
-fn agents_find_servers_that_were_restored_at_other_addresses() {
+fn agents_find_servers_restored_at_new_addresses() {
     let mut w = World::plain(1).clients(2).start();
     w.at(12).register(&json!({"Name": "web"}));
     let backup = w.path("backup.snap").display().to_string();

@@ -1,4 +1,4 @@
-//! Several clusters: datacenters and peers.
+//! Multi-cluster tests: datacenters and peering.
 
 mod datacenters;
 mod disaster;

@@ -1,10 +1,10 @@
-//! Two clusters share services. `east` makes tokens and exports, `west` connects and imports.
+//! Tests cluster peering. `east` generates tokens and exports services, while `west` connects and imports them.
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A, SRV};
 use weft_harness::{Api, World, output_text};
 
-/// Size of DNS responses that the tests accept.
+/// EDNS buffer size that the tests advertise.
 const EDNS: Option<u16> = Some(4_096);
 const ORDERS: &str = "/v1/health/service/orders?peer=east";
 
@@ -29,7 +29,7 @@ fn run(w: &World, n: usize, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A new token of this cluster. Right after their start, servers cannot make one yet.
+/// Generates a peering token for `peer`. Retries, because servers cannot generate tokens immediately after startup.
 fn new_token(w: &World, peer: &str) -> String {
     let name = format!("-name={peer}");
     w.until("a token", || {
@@ -39,7 +39,7 @@ fn new_token(w: &World, peer: &str) -> String {
     })
 }
 
-/// Peers the clusters by the command line.
+/// Peers the clusters using the CLI.
 fn peer(east: &World, west: &World) {
     let token = format!("-peering-token={}", new_token(east, "west"));
     let established = west.until("the peering to be established", || {
@@ -52,7 +52,7 @@ fn peer(east: &World, west: &World) {
     );
 }
 
-/// Exports `orders`, and waits until `west` has it at this port.
+/// Exports `orders` and waits until `west` has imported it with the given port.
 fn import_orders(east: &World, west: &World, port: u16) -> Value {
     let export = ["services", "export", "-name=orders", "-consumer-peers=west"];
     run(east, 11, &export);
@@ -69,7 +69,7 @@ fn state_of(w: &World, peer: &str) -> Option<String> {
 }
 
 #[test]
-fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
+fn exported_service_is_imported_and_survives_exporter_outage() {
     let mut east = cluster("east").start();
     let west = cluster("west").start();
     register(&east.at(11), "orders", 8080);
@@ -79,7 +79,7 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
     assert_eq!(rows[0]["Node"]["PeerName"], "east", "{rows}");
     assert_eq!(rows[0]["Node"]["Datacenter"], "east", "{rows}");
 
-    // Only what is exported, and never among the cluster's own services.
+    // Only exported services are imported, and they are not listed among the local services.
     let services = |path: &str| west.at(1).get(path).unwrap().ok().json();
     assert_eq!(
         services("/v1/catalog/services?peer=east"),
@@ -133,7 +133,7 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
     east.kill(1);
     let kept = west.at(1).get(ORDERS).unwrap().ok().json();
     assert_eq!(kept[0]["Service"]["Port"], 8080, "{kept}");
-    // The diagnosis names the step that fails.
+    // `peering doctor` reports the failing step.
     let doctor = west.cli(1, &["peering", "doctor", "-name=east"]);
     let findings = output_text(&doctor);
     assert_eq!(doctor.status.code(), Some(1), "{findings}");
@@ -147,7 +147,7 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
 }
 
 #[test]
-fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
+fn peering_can_be_deleted_from_either_side_and_reestablished() {
     let east = cluster("east").start();
     let west = cluster("west").start();
     register(&east.at(11), "orders", 8080);
@@ -181,7 +181,7 @@ fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
 }
 
 #[test]
-fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
+fn invalid_peering_token_is_rejected_with_reason() {
     let east = cluster("east").start();
     let west = cluster("west").start();
     let establish = |name: &str, token: &str| {
@@ -218,7 +218,7 @@ fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_prepared_query_finds_the_instances_of_a_peer() {
+fn prepared_query_returns_instances_from_peer() {
     let east = cluster("east").start();
     let west = cluster("west").start();
     register(&east.at(11), "orders", 1001);
@@ -274,11 +274,11 @@ fn a_prepared_query_finds_the_instances_of_a_peer() {
 }
 
 #[test]
-fn a_service_that_is_larger_than_an_entry_of_the_log_follows_its_changes() {
+fn imported_service_larger_than_raft_entry_stays_in_sync() {
     let east = cluster("east").start();
     let west = cluster("west").start();
     let write = |path: &str, body: Value| east.at(1).put(path, body.to_string()).unwrap().ok();
-    // 40 instances of 128 KB, because the check of each has a copy of the tags.
+    // Register 40 instances of 128 KB each: 64 KB of tags, which are also copied into each instance's check.
     let service = json!({"Service": "orders", "Port": 80, "Tags": vec!["x".repeat(4_000); 16]});
     for n in 0..40 {
         write(

@@ -1,4 +1,4 @@
-//! A secondary datacenter follows the primary one, and goes on without it.
+//! Tests that a secondary datacenter replicates from the primary and keeps working when the primary is down.
 
 use serde_json::json;
 use weft_harness::acl::{self, MANAGEMENT};
@@ -6,7 +6,7 @@ use weft_harness::{Api, World};
 use weft_identity::ca::{TrustDomain, verify_client_chain};
 use weft_proto::clock::{Clock as _, SystemClock};
 
-/// A server of `dc2`. All its tokens come from `primary`, also its own.
+/// Starts a server in `dc2`. All of its tokens, including its agent token, are defined in `primary`.
 fn secondary(primary: &World, replicates_tokens: bool) -> World {
     World::plain(1)
         .with("-datacenter=dc2")
@@ -23,7 +23,7 @@ fn secondary(primary: &World, replicates_tokens: bool) -> World {
         .start()
 }
 
-/// The chain of a new leaf certificate; `None` while the CA is not ready.
+/// Requests a leaf certificate and returns its chain. Returns `None` while the CA is not ready.
 fn leaf_chain(api: &Api, service: &str) -> Option<String> {
     let path = format!("/v1/agent/connect/ca/leaf/{service}");
     let reply = api.get(&path).ok().filter(|reply| reply.status == 200)?;
@@ -40,13 +40,13 @@ fn is_allowed(api: &Api) -> bool {
 }
 
 #[test]
-fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
+fn secondary_replicates_from_primary_and_survives_primary_outage() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
     let dc1 = first.at(1);
     let dc2 = second.at(1);
 
-    // What is written in the primary datacenter holds in the other one.
+    // Writes in the primary datacenter are replicated to the secondary.
     let intention = json!({"Action": "allow"}).to_string();
     let path = "/v1/connect/intentions/exact?source=web&destination=db";
     dc1.put(path, intention).unwrap().ok();
@@ -63,7 +63,8 @@ fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
     assert_eq!(report["ReplicationType"], "tokens", "{report}");
     assert!(report["Running"] == true && report["ReplicatedTokenIndex"] != 0);
 
-    // What is written in the secondary datacenter arrives in the primary one, unless each has its own.
+    // Writes in the secondary datacenter are forwarded to the primary, except for datacenter-local kinds such as
+    // `exported-services`.
     let defaults = json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"});
     dc2.put("/v1/config?dc=dc2", defaults.to_string())
         .unwrap()
@@ -79,7 +80,7 @@ fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
     let path = "/v1/config/exported-services/default";
     assert_eq!((status(&dc1, path), status(&dc2, path)), (404, 200));
 
-    // Services of both datacenters trust each other.
+    // Services in both datacenters share the same root CA.
     let chain = second.until("a leaf certificate", || leaf_chain(&dc2, "web"));
     let roots = dc1.get("/v1/connect/ca/roots").unwrap().ok().json();
     let root = roots["Roots"][0]["RootCert"].as_str().unwrap();
@@ -106,7 +107,7 @@ fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
 }
 
 #[test]
-fn tokens_of_the_primary_datacenter_are_valid_without_token_replication() {
+fn primary_tokens_work_in_secondary_without_token_replication() {
     let first = acl::denying(1).start();
     let second = secondary(&first, false);
     let token = acl::token(&first.at(1), "key_prefix \"\" { policy = \"read\" }");
@@ -125,7 +126,7 @@ fn tokens_of_the_primary_datacenter_are_valid_without_token_replication() {
 }
 
 #[test]
-fn a_local_token_is_anonymous_in_another_datacenter() {
+fn local_token_is_anonymous_in_other_datacenter() {
     let first = acl::denying(1).start();
     let second = secondary(&first, true);
     second.until("the primary datacenter", || {
@@ -146,7 +147,7 @@ fn a_local_token_is_anonymous_in_another_datacenter() {
 }
 
 #[test]
-fn revocation_in_a_secondary_datacenter_reaches_the_primary_one_after_an_outage() {
+fn revocation_in_secondary_reaches_primary_after_outage() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
     let dc1 = first.at(1);
@@ -196,7 +197,7 @@ fn revocation_in_a_secondary_datacenter_reaches_the_primary_one_after_an_outage(
 }
 
 #[test]
-fn revocation_cuts_off_what_a_global_token_could_request_in_another_datacenter() {
+fn revocation_covers_global_token_identities_in_other_datacenters() {
     let first = acl::denying(1).start();
     let second = secondary(&first, true);
     for (home, name, other, other_name) in [
@@ -232,7 +233,7 @@ fn revocation_cuts_off_what_a_global_token_could_request_in_another_datacenter()
 }
 
 #[test]
-fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() {
+fn restore_in_secondary_does_not_undo_changes_from_primary() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
     let dc1 = first.at(1);
@@ -261,7 +262,8 @@ fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() 
         (token_status() == 403 && !is_allowed(&dc2)).then_some(())
     });
 
-    // The periodic comparison would also correct the intention, so the log has to show that replication restarted.
+    // Check the log to confirm that replication restarted, because the periodic full sync would also correct the
+    // intention.
     let starts = || {
         second
             .log(1)

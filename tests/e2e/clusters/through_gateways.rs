@@ -1,4 +1,4 @@
-//! Two peered clusters whose machines cannot reach each other: only their mesh gateways have a network in common.
+//! Tests two peered clusters on separate networks, where only the mesh gateways share a network.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -11,24 +11,24 @@ use weft_harness::peer::{Leaf, Peer};
 use weft_harness::wait::until;
 use weft_harness::{World, dns, output_text};
 
-/// The clusters, each with the first three octets of its own network. `orders` is a service of both.
+/// Name and /24 network prefix of each cluster. Both clusters run a service named `orders`.
 const CLUSTERS: [(&str, &str); 2] = [("east", "10.81.1"), ("west", "10.81.2")];
-/// The machines of a cluster.
+/// Machine numbers within each cluster.
 const SERVER: usize = 1;
 const APPS: usize = 11;
 const GATE: usize = 12;
-/// Where the gateway of `east` is for other clusters.
+/// WAN address of the mesh gateway of `east`.
 const EAST_GATEWAY: &str = "10.77.0.1:8443";
-/// Where the application of `orders` listens, in either cluster.
+/// Listen address of the `orders` application in both clusters.
 const ORDERS: &str = "127.0.0.1:8080";
 
-/// Where `shop` in `west` calls `orders` of its own cluster.
+/// Upstream address from `shop` in `west` to the local `orders`.
 const AT_HOME: &str = "127.0.0.1:9191";
-/// Where it calls `orders` of `east`.
+/// Upstream address from `shop` in `west` to `orders` in `east`.
 const OF_PEER: &str = "127.0.0.1:9292";
-/// Where it calls `internal` of `east`, which is not exported.
+/// Upstream address from `shop` in `west` to `internal` in `east`, which is not exported.
 const NOT_EXPORTED: &str = "127.0.0.1:9393";
-/// Where `report` in `west`, which no intention allows, calls `orders` of `east`.
+/// Upstream address from `report` in `west` to `orders` in `east`. No intention allows this call.
 const DENIED: &str = "127.0.0.1:9494";
 
 const PAYLOAD: &str = "a-payload-for-the-two-applications";
@@ -36,7 +36,7 @@ const IN_CLEAR: &str = "a-word-that-everybody-may-read";
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn clusters_share_services_through_their_gateways() {
+fn peered_clusters_share_services_through_mesh_gateways() {
     in_own_network(share_services);
 }
 
@@ -57,7 +57,7 @@ struct PeeredClusters {
     west: World,
 }
 
-/// Steps of the story.
+/// Steps of the test scenario.
 impl PeeredClusters {
     fn start() -> Self {
         let shared = Network::first();
@@ -71,7 +71,7 @@ impl PeeredClusters {
         Self { east, west }
     }
 
-    /// Registers the services of both clusters. Returns the applications of `orders`.
+    /// Registers the services of both clusters. Returns the two `orders` applications.
     fn services_are_registered(&self) -> [Application; 2] {
         let orders = [("east", &self.east), ("west", &self.west)].map(|(name, cluster)| {
             let application = cluster.on(APPS, || {
@@ -85,7 +85,7 @@ impl PeeredClusters {
             );
             application
         });
-        // Their applications are never called.
+        // The remaining services never receive calls, so they need no running application.
         let other = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let internal = proxy("internal", 21_001, other(8_081), &[]);
         register(&self.east.at(APPS), other(8_081), &internal);
@@ -122,7 +122,7 @@ impl PeeredClusters {
     }
 
     fn a_service_of_the_peer_is_called(&self) {
-        // Right after the start, servers cannot make a token yet, and the gateway must be in the catalog.
+        // Retry, because a token can be generated only once the servers are ready and the gateway is in the catalog.
         let token = until("a token", || {
             succeeds(
                 &self.east,
@@ -157,7 +157,7 @@ impl PeeredClusters {
             let answer = self.west.on(APPS, || Call::open(OF_PEER)?.ask(PAYLOAD));
             assert_eq!(answer.unwrap(), "orders@east");
         }
-        // What is sent in clear text between the gateways is seen.
+        // Sanity check: the capture must see plaintext that is sent between the gateway machines.
         until("a word on the shared network", || {
             self.west.on(GATE, || {
                 let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
@@ -216,7 +216,7 @@ impl PeeredClusters {
             (explained.status.code() == Some(1) && is_it).then_some(())
         });
 
-        // A proxy that asks for it nevertheless, with a certificate of `west`.
+        // Simulate a proxy that requests the unexported service anyway, using a certificate from `west`.
         let roots = self.east.at(APPS).get("/v1/agent/connect/ca/roots");
         let domain = roots.unwrap().ok().json()["TrustDomain"].clone();
         let name = format!(
@@ -283,9 +283,9 @@ impl PeeredClusters {
     }
 }
 
-/// What the steps are made of.
+/// Helpers for the scenario steps.
 impl PeeredClusters {
-    /// Waits until `who` answers `shop` at one of its upstreams.
+    /// Waits until a call from `shop` to `upstream` is served by the application named `identity`.
     fn answers(&self, upstream: &str, identity: &str) {
         until(&format!("{identity} to answer"), || {
             self.called(upstream)
@@ -294,12 +294,12 @@ impl PeeredClusters {
         });
     }
 
-    /// Who answers an application in `west` at this upstream.
+    /// Calls `upstream` from `west` and returns the name of the application that responded.
     fn called(&self, upstream: &str) -> io::Result<String> {
         self.west.on(APPS, || ask(upstream))
     }
 
-    /// Addresses of the peer's `orders`, by DNS in `west`.
+    /// Resolves the peer's `orders` service through DNS in `west` and returns the addresses.
     fn resolved(&self) -> Vec<String> {
         let name = "orders.service.east.peer.consul";
         let found = self
@@ -313,13 +313,13 @@ impl PeeredClusters {
     }
 }
 
-/// Writes who may call `orders` of a cluster.
+/// Sets the intention sources for the cluster's `orders` service.
 fn allow(cluster: &World, sources: Value) {
     let entry = json!({"Kind": "service-intentions", "Name": "orders", "Sources": sources});
     cluster.at(APPS).write_entry(&entry);
 }
 
-/// The output of a command, once it succeeds. Why it did not is in the output of the test.
+/// Runs a command and returns its stdout. On failure, prints the error to the test output and returns `None`.
 fn succeeds(cluster: &World, n: usize, arguments: &[&str]) -> Option<String> {
     let output = cluster.cli(n, arguments);
     if !output.status.success() {

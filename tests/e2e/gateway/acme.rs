@@ -1,4 +1,4 @@
-//! Gateways get their certificates from a certificate authority by themselves.
+//! Tests that gateways obtain their certificates automatically from an ACME CA.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -16,12 +16,13 @@ use weft_harness::process::Process;
 use weft_harness::{Api, World, cannot_run};
 
 const HOST: &str = "api.shop.example";
-/// The gateway's name in the DNS of its own agent.
+/// DNS name of the gateway, as served by its local agent.
 const DNS_HOST: &str = "edge.service.consul";
 const OVERDUE: &str = r#"weft_acme_renewal_overdue_seconds{certificate="shop"}"#;
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// A service behind a gateway that serves the certificate `shop`, at the agent `n`. `listeners`: further ones.
+/// Starts a service on agent `n` behind a gateway that serves the certificate `shop`. `listeners` are added to the
+/// gateway's TLS listener.
 fn serve_shop(w: &World, n: usize, listeners: &[Value]) -> Application {
     let at = w.at(n);
     let application = Application::start("shop", &format!("{}:9000", w.address(n)));
@@ -43,13 +44,13 @@ fn serve_shop(w: &World, n: usize, listeners: &[Value]) -> Application {
     application
 }
 
-/// A listener for HTTP without TLS.
+/// Returns a plaintext HTTP listener.
 fn plain() -> Value {
     json!({"Name": "web", "Port": 8080, "Protocol": "http"})
 }
 
-/// Sends a request on a connection of its own. Returns the body, and the certificate of the server, which must come from
-/// this authority.
+/// Sends an HTTPS request on a new connection, trusting only the CA `root`. Returns the body and the server's
+/// certificate.
 fn get(address: &str, host: &str, path: &str, root: &str) -> io::Result<(String, Vec<u8>)> {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(root.as_bytes()).unwrap();
@@ -88,7 +89,7 @@ fn visit(address: &str, host: &str, root: &str) -> io::Result<Vec<u8>> {
     }
 }
 
-/// State and reason of the certificate.
+/// Returns the state and reason of the first ACME certificate.
 fn state(agent: &Api) -> (String, String) {
     let listed = agent.get("/v1/acme/certificates").unwrap().ok().json();
     let text = |name: &str| listed[0][name].as_str().unwrap_or_default().to_owned();
@@ -96,12 +97,12 @@ fn state(agent: &Api) -> (String, String) {
 }
 
 #[test]
-fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
+fn certificate_is_issued_and_renewed_without_failed_requests() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let authority = TestAuthority::start(&w.address(11));
     at.write_entry(&authority.entry("shop", HOST));
-    // Without a gateway, no order is begun: failed checks count against the limits of an authority.
+    // No order is created while there is no gateway, because failed challenges count against the CA's rate limits.
     w.until("the reason of the wait", || {
         (state(&at).1 == "acme.no_listener").then_some(())
     });
@@ -128,7 +129,7 @@ fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
     });
     assert_eq!(authority.counts(), (2, 1), "the account is used again");
 
-    // A renewal that fails keeps the certificate, and is shown.
+    // A failed renewal keeps the current certificate and is reported in the status.
     authority.set_busy(true);
     w.cli(11, &["acme", "renew", "shop"]);
     w.until("the reason of the failure", || {
@@ -156,7 +157,7 @@ fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
 }
 
 #[test]
-fn a_changed_profile_orders_a_new_certificate() {
+fn changing_profile_orders_new_certificate() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let authority = TestAuthority::start(&w.address(11));
@@ -179,7 +180,7 @@ fn a_changed_profile_orders_a_new_certificate() {
 }
 
 #[test]
-fn the_authority_can_postpone_a_renewal() {
+fn renewal_follows_window_suggested_by_ca() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let authority = TestAuthority::start(&w.address(11));
@@ -195,13 +196,13 @@ fn the_authority_can_postpone_a_renewal() {
 }
 
 #[test]
-fn another_leader_continues_the_order() {
+fn new_leader_resumes_pending_order() {
     let mut w = World::servers(3).clients(1).start();
     let authority = TestAuthority::start(&w.address(11));
     authority.set_slow(true);
     let _application = serve_shop(&w, 11, &[plain()]);
     w.at(11).write_entry(&authority.entry("shop", HOST));
-    // While an order is created, the next attempt is reserved.
+    // `NextAttempt` is set while the order is being created, and cleared once the order is stored.
     let is_stored = |agent: &Api| {
         let listed = agent.get("/v1/acme/certificates").unwrap().ok().json();
         listed[0]["NextAttempt"].is_null()
@@ -221,7 +222,7 @@ fn another_leader_continues_the_order() {
 }
 
 #[test]
-fn a_gateway_without_a_port_for_http_gets_a_certificate_too() {
+fn gateway_without_http_listener_obtains_certificate() {
     let w = World::servers(1).clients(1).start();
     let authority = TestAuthority::start(&w.address(11));
     w.at(11).write_entry(&authority.entry("shop", HOST));
@@ -234,7 +235,7 @@ fn a_gateway_without_a_port_for_http_gets_a_certificate_too() {
     assert_eq!(authority.counts(), (1, 1));
 }
 
-/// Let's Encrypt's own test authority. Debian has it as a package.
+/// Pebble, the ACME test server from Let's Encrypt. Available as a Debian package.
 struct PebbleAuthority {
     _process: Process,
 }
@@ -243,7 +244,7 @@ impl PebbleAuthority {
     const DIRECTORY: u16 = 14_000;
     const MANAGEMENT: u16 = 15_000;
 
-    /// Listens at `address`, whose agent answers its DNS questions.
+    /// Starts Pebble at `address`, using the agent at that address as its DNS resolver.
     fn start(w: &World, address: &str) -> (Self, Value) {
         let served = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
         let files = ["pebble.json", "pebble.pem", "pebble-key.pem"].map(|name| w.path(name));
@@ -275,7 +276,7 @@ impl PebbleAuthority {
 
 #[test]
 #[ignore = "needs pebble"]
-fn the_test_authority_of_lets_encrypt_issues_and_renews() {
+fn pebble_issues_and_renews_certificate() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let host = w.address(11);

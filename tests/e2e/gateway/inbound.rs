@@ -1,4 +1,4 @@
-//! Clients outside the mesh reach its services through a gateway.
+//! Tests external clients that reach mesh services through a gateway.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ use weft_harness::{Api, World};
 const HOST: &str = "api.shop.example";
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// A response: its status, where it redirects to, and its body.
+/// An HTTP response, reduced to its status, `Location` header and body.
 #[derive(Debug, PartialEq, Eq)]
 struct Response {
     status: u16,
@@ -25,7 +25,7 @@ struct Response {
     body: String,
 }
 
-/// A client with one connection, over which it sends all its requests.
+/// An HTTP client that sends all requests over a single connection.
 struct WebClient<S: Read + Write>(BufReader<S>);
 
 impl WebClient<TcpStream> {
@@ -35,12 +35,12 @@ impl WebClient<TcpStream> {
 }
 
 impl WebClient<StreamOwned<ClientConnection, TcpStream>> {
-    /// A client that accepts only this certificate, and only for the host that it calls.
+    /// Connects over TLS, trusting only `certificate` and verifying it against `host`.
     fn with_tls(address: &str, host: &str, certificate: &str) -> io::Result<Self> {
         Self::with_own_certificate(address, host, certificate, None)
     }
 
-    /// Such a client that presents a certificate of its own.
+    /// Like `with_tls`, but presents the client certificate `own` if it is set.
     fn with_own_certificate(
         address: &str,
         host: &str,
@@ -105,7 +105,7 @@ impl<S: Read + Write> WebClient<S> {
     }
 }
 
-/// A route of the gateway `edge`: requests to a path go to these services by weight.
+/// Builds a route for the gateway `edge` that splits requests for `path` across `services` by weight.
 fn route(name: &str, path: &str, services: &[(&str, u32)]) -> Value {
     let services = services.iter();
     let services: Vec<Value> = services
@@ -116,7 +116,8 @@ fn route(name: &str, path: &str, services: &[(&str, u32)]) -> Value {
         "Rules": [{"Matches": [{"Path": {"Match": "prefix", "Value": path}}], "Services": services}]})
 }
 
-/// Starts HTTP services with sidecars at the server, which the gateway `edge` may call; their applications answer with their names.
+/// Starts HTTP services with sidecars on the server and allows the gateway `edge` to call them. Each application
+/// responds with its name.
 fn services(w: &World, names: &[&str]) -> Vec<Application> {
     let at = w.at(1);
     let ports = (9_000_u16..).zip(21_000_u16..);
@@ -132,7 +133,7 @@ fn services(w: &World, names: &[&str]) -> Vec<Application> {
 }
 
 #[test]
-fn requests_from_outside_reach_the_service_of_their_host_and_path() {
+fn gateway_routes_external_requests_by_host_and_path() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let _applications = services(&w, &["orders", "orders-next", "cart"]);
@@ -165,7 +166,7 @@ fn requests_from_outside_reach_the_service_of_their_host_and_path() {
     });
     assert_eq!(problems(&at), [""; 0]);
 
-    // One of ten requests: with 1,000, less than 50 or more than 150 are five standard deviations away.
+    // Expect 10% of 1,000 requests. The bounds 50 and 150 are five standard deviations from the mean.
     let answers = (0..1_000).map(|_| client.get(HOST, "/orders/1").unwrap().body);
     let next = answers.filter(|body| {
         assert!(body == "orders" || body == "orders-next", "{body}");
@@ -185,7 +186,7 @@ fn requests_from_outside_reach_the_service_of_their_host_and_path() {
         "{redirect:?}"
     );
 
-    // A route that is removed affects no other one, and no open connection.
+    // Removing a route must not affect other routes or open connections.
     at.delete("/v1/config/http-route/orders").unwrap().ok();
     w.until("the route to be gone", || {
         assert_eq!(client.get(HOST, "/cart").unwrap().body, "cart");
@@ -195,7 +196,7 @@ fn requests_from_outside_reach_the_service_of_their_host_and_path() {
 }
 
 #[test]
-fn a_gateway_admits_requests_with_the_token_of_their_route() {
+fn gateway_enforces_per_route_jwt_requirements() {
     let w = World::servers(1).clients(1).start();
     let issuer = TokenIssuer::start();
     let at = w.at(1);
@@ -229,7 +230,7 @@ fn a_gateway_admits_requests_with_the_token_of_their_route() {
         at.write_entry(&json!({"Kind": "http-route", "Name": name, "Parents": [{"Name": "edge"}], "Rules": [rule]}),
         );
     }
-    // On a client agent, which gets the private key from a server.
+    // Run the gateway on a client agent, which must fetch the private key from a server.
     let here = w.at(11);
     let address = w.address(11);
     let gateway = json!({"Name": "edge", "Kind": "api-gateway", "Address": address, "Port": 8080});
@@ -263,7 +264,7 @@ fn a_gateway_admits_requests_with_the_token_of_their_route() {
     assert_eq!(without.status, 401);
     assert_eq!(problems(&here), [""; 0]);
 
-    // A new key of the issuer and a change of the entry reach the running gateway.
+    // The running gateway picks up a rotated issuer key and a change to the provider entry.
     issuer.rotate();
     let newest = token("buyer");
     w.until("the new key to be found", || {
@@ -282,7 +283,7 @@ fn a_gateway_admits_requests_with_the_token_of_their_route() {
 }
 
 #[test]
-fn a_gateway_admits_clients_with_a_certificate_of_its_authority() {
+fn gateway_requires_client_certificate_from_configured_ca() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let _applications = services(&w, &["orders"]);
@@ -321,7 +322,7 @@ fn a_gateway_admits_clients_with_a_certificate_of_its_authority() {
     assert_eq!(problems(&at), [""; 0]);
     assert!(get(None).is_err() && get(Some(&other)).is_err());
 
-    // The gateway uses a new file while it runs.
+    // The gateway reloads the CA file without a restart.
     std::fs::write(&authority, other.cert.pem()).unwrap();
     w.until("clients of the new authority to be served", || {
         serves(&other)
@@ -330,7 +331,7 @@ fn a_gateway_admits_clients_with_a_certificate_of_its_authority() {
 }
 
 #[test]
-fn a_gateway_calls_services_as_intentions_allow() {
+fn gateway_calls_are_subject_to_intentions() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let _applications = services(&w, &["web"]);
@@ -377,7 +378,7 @@ fn a_gateway_calls_services_as_intentions_allow() {
             .map(drop)
     });
 
-    // A port that another program has is a problem of the gateway alone.
+    // A port conflict is reported as a gateway problem only, not as a proxy problem.
     let taken = std::net::TcpListener::bind(format!("{address}:8082")).unwrap();
     at.write_entry(
         &json!({"Kind": "ingress-gateway", "Name": "front", "Listeners": [

@@ -1,4 +1,4 @@
-//! Connections reach services through mesh gateways.
+//! Tests connections to services through mesh gateways.
 
 use serde_json::json;
 use weft_harness::mesh::{
@@ -8,7 +8,7 @@ use weft_harness::peer::{Leaf, Peer};
 use weft_harness::{World, output_text};
 
 #[test]
-fn a_gateway_forwards_connections_by_server_name() {
+fn mesh_gateway_routes_connections_by_sni() {
     let w = World::servers(1).clients(1).start();
     let server = w.at(1);
     let agent = w.at(11);
@@ -29,7 +29,7 @@ fn a_gateway_forwards_connections_by_server_name() {
     let ask = |name: &str| caller.ask_by_name(&at, &leaf, &format!("{name}.{domain}"));
     let name = "db.default.dc1.internal";
     w.until("db to answer through the gateway", || ask(name).ok());
-    // The gateway does not know this instance, so any will do.
+    // For an unknown instance ID, the gateway falls back to any instance of the service.
     ask(&format!("0123456789abcdef.instance.{name}")).unwrap();
 
     assert!(ask("missing.default.dc1.internal").is_err());
@@ -50,7 +50,7 @@ fn a_gateway_forwards_connections_by_server_name() {
     let checked = w.cli(11, &["check", "-only=mesh.certificates"]);
     assert_eq!(checked.status.code(), Some(0), "{}", output_text(&checked));
 
-    // Without the service, its name leads nowhere any more.
+    // Once the service is deregistered, the gateway rejects its server name.
     for id in ["db-sidecar-proxy", "db"] {
         let path = format!("/v1/agent/service/deregister/{id}");
         server.put(&path, "").unwrap().ok();

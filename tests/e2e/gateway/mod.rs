@@ -1,4 +1,4 @@
-//! Gateways: into the mesh, out of it, and between clusters.
+//! Tests for ingress, egress and mesh gateways.
 
 mod acme;
 mod inbound;

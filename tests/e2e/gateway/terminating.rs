@@ -1,4 +1,4 @@
-//! Services of the mesh call services outside it through a terminating gateway.
+//! Tests calls from mesh services to external services through a terminating gateway.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -38,7 +38,7 @@ impl OutsideAuthority {
         }
     }
 
-    /// A certificate for a name, and its private key; both PEM.
+    /// Issues a certificate for `name`. Returns the certificate and its private key as PEM.
     fn sign(&self, name: &str) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([name.to_owned()]).unwrap();
@@ -46,7 +46,7 @@ impl OutsideAuthority {
         (signed.pem(), key.serialize_pem())
     }
 
-    /// Writes a new pair to these files.
+    /// Issues a certificate for `name` and writes it and its key to the given files.
     fn write(&self, name: &str, certificate: &Path, key: &Path) {
         let (chain, private) = self.sign(name);
         std::fs::write(certificate, chain).unwrap();
@@ -54,8 +54,8 @@ impl OutsideAuthority {
     }
 }
 
-/// Serves HTTPS until the test's process ends. Each response has the host of the request, and the name in the certificate of
-/// the client or `nobody`.
+/// Serves HTTPS until the test process exits. Each response contains the request's host and the name in the client
+/// certificate, or `nobody` if there is no certificate.
 fn start_bank(authority: &OutsideAuthority, address: &str) -> SocketAddr {
     let (chain, key) = authority.sign(BANK);
     let provider = Arc::new(aws_lc_rs::default_provider());
@@ -78,7 +78,7 @@ fn start_bank(authority: &OutsideAuthority, address: &str) -> SocketAddr {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let config = config.clone();
-            // A client that closes the connection has all that it wants.
+            // Ignore errors, which occur when a client closes its connection.
             std::thread::spawn(move || drop(serve(config, stream)));
         }
     });
@@ -109,12 +109,12 @@ fn serve(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result<()> {
     }
 }
 
-/// The gateway `out` with these services.
+/// Links `services` to the terminating gateway `out`.
 fn link(agent: &Api, services: &Value) {
     agent.write_entry(&json!({"Kind": "terminating-gateway", "Name": "out", "Services": services}));
 }
 
-/// Registers the gateway `out`, which gets the certificate of the service that it stands for.
+/// Registers the gateway `out`, with a token that may obtain the certificate of the linked `service`.
 fn register_gateway(agent: &Api, address: &str, service: &str) {
     let gateway =
         json!({"Name": "out", "Kind": "terminating-gateway", "Address": address, "Port": 8443});
@@ -124,7 +124,7 @@ fn register_gateway(agent: &Api, address: &str, service: &str) {
     agent.with_rules(&rules).register(&gateway);
 }
 
-/// Registers a caller without an application of its own, and returns the address of its upstream.
+/// Registers a calling service that has a sidecar but no running application. Returns the address of its upstream.
 fn register_caller(w: &World, n: usize, name: &str, number: u16, called: &str) -> String {
     let upstream = format!("{}:{}", w.address(n), 9_190 + number);
     let unused = format!("{}:{}", w.address(n), 8_080 + number);
@@ -135,7 +135,7 @@ fn register_caller(w: &World, n: usize, name: &str, number: u16, called: &str) -
 }
 
 #[test]
-fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
+fn terminating_gateway_originates_tls_and_enforces_intentions() {
     let recursor = Recursor::start(Does::Silence);
     let w = World::servers(1)
         .clients(2)
@@ -189,7 +189,7 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
     let callable = at.get("/v1/health/connect/bank").unwrap().ok().json();
     assert_eq!(callable[0]["Service"]["Service"], "out");
 
-    // A client certificate, which is replaced while it is in use.
+    // Add a client certificate, then replace it while it is in use.
     authority.write("first.example", &certificate, &key);
     let both = json!([{"Name": "bank", "CAFile": ca, "CertFile": certificate, "KeyFile": key}]);
     link(&at, &both);
@@ -208,7 +208,7 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
     });
     assert_eq!(answers(&format!("{BANK} second.example")), Some(()));
 
-    // Without the gateway there is no other way.
+    // Without the gateway, calls must fail instead of bypassing it.
     let removed = at.put("/v1/agent/service/deregister/out", "");
     removed.unwrap().ok();
     w.until("web to have no gateway", || {
@@ -221,7 +221,7 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
 }
 
 #[test]
-fn connections_reach_a_destination_without_instances() {
+fn connections_reach_destination_without_catalog_instances() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let address = w.address(11);
@@ -244,7 +244,7 @@ fn connections_reach_a_destination_without_instances() {
 }
 
 #[test]
-fn a_subset_selects_among_the_instances_behind_the_gateway() {
+fn subset_filters_instances_behind_terminating_gateway() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let address = w.address(11);
@@ -273,7 +273,7 @@ fn a_subset_selects_among_the_instances_behind_the_gateway() {
 }
 
 #[test]
-fn a_hash_keeps_each_user_at_one_instance_behind_the_gateway() {
+fn ring_hash_is_sticky_behind_terminating_gateway() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let address = w.address(11);

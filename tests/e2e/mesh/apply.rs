@@ -1,4 +1,4 @@
-//! The exit code of `weft apply` in a pipeline.
+//! Tests the exit codes of `weft apply`, which CI pipelines depend on.
 
 use std::process::Stdio;
 
@@ -26,7 +26,7 @@ impl<'w> Pipeline<'w> {
         }
     }
 
-    /// Writes `content` to the file at the end of the command line, and checks exit code and output.
+    /// Writes `content` to the file named by the last argument, runs the command, and checks its exit code and output.
     #[track_caller]
     fn check(&self, line: &str, content: &str, code: i32, expected: &str) {
         let words: Vec<_> = line.split(' ').collect();
@@ -47,7 +47,7 @@ impl<'w> Pipeline<'w> {
 }
 
 #[test]
-fn what_a_gateway_would_not_serve_is_a_failure() {
+fn apply_fails_for_config_that_gateway_cannot_serve() {
     let w = World::servers(1).clients(1).start();
     let ci = Pipeline::at(&w, CLIENT);
     ci.check(
@@ -103,7 +103,7 @@ fn what_a_gateway_would_not_serve_is_a_failure() {
 }
 
 #[test]
-fn a_token_that_only_reads_gets_a_plan() {
+fn read_only_token_can_plan_but_not_apply() {
     let w = World::servers(1).clients(1).start();
     let writer = Pipeline::at(&w, CLIENT);
     writer.check("apply web.hcl", HTTP, 0, "1 created");
@@ -138,7 +138,7 @@ fn a_token_that_only_reads_gets_a_plan() {
 }
 
 #[test]
-fn concurrent_pipelines_succeed_and_a_rerun_waits_again() {
+fn concurrent_applies_succeed_and_rerun_waits_for_proxies() {
     let mut w = World::servers(1).clients(1).start();
     let commands = (0..6).map(|n| {
         let file = format!("team{n}.hcl");

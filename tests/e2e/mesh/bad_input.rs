@@ -1,4 +1,5 @@
-//! What a proxy must not let in or cannot do: each is refused by name in log, metric and status, and disturbs nothing.
+//! Tests proxy failures and invalid connections. Each is reported with a reason ID in logs, metrics and status, and
+//! does not affect other services.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +9,7 @@ use weft_harness::World;
 use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
 
 #[test]
-fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
+fn each_proxy_fault_has_reason_id_and_is_isolated() {
     let w = World::servers(1)
         .clients(1)
         .with("-log-level=debug")
@@ -33,10 +34,10 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
         counted(agent, metric, &[&format!("reason={reason:?}")]) > 0
     };
 
-    // Plain text to the port that wants TLS.
+    // Send plaintext to the mTLS port.
     let mut stream = TcpStream::connect(format!("{}:21000", w.address(1))).unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-    // An alert or a reset: no answer of the application's either way.
+    // The proxy may send a TLS alert or reset the connection. Either way, no application data may be returned.
     let mut received = Vec::new();
     let _ = stream.read_to_end(&mut received);
     assert!(!received.starts_with(b"db"), "{received:?}");
@@ -46,7 +47,7 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
     });
     assert!(w.log(1).contains("reason=tls.not_tls"));
 
-    // TLS to a port that speaks plain text: an endpoint that is no proxy.
+    // Make the proxy attempt TLS to a plaintext endpoint that has no sidecar.
     let echo = Application::start("plain", &format!("{}:7000", w.address(1)));
     let native = json!({"Name": "plain", "Port": 7000, "Address": w.address(1), "Connect": {"Native": true}});
     there.as_service("plain").register(&native);
@@ -61,7 +62,7 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
     });
     drop(echo);
 
-    // The application is gone: said on both sides; back, it is called at once.
+    // Stop the application. The failure is reported, and calls succeed again as soon as the application is restarted.
     drop(db);
     open.ended().unwrap();
     for _ in 0..10 {
@@ -74,7 +75,7 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
     let mut open = Call::open(&upstream).unwrap();
     assert_eq!(open.ask("one").unwrap(), "db");
 
-    // A port that another program has, and one that two proxies want.
+    // Use one port that another process has bound, and one port that two proxies are configured with.
     let taken = TcpListener::bind(format!("{}:21002", w.address(11))).unwrap();
     for (name, port, application) in [("late", 21_002, 1), ("twin", 21_001, 2)] {
         let application = std::net::SocketAddr::new(web.address().ip(), application);
@@ -94,7 +95,7 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
         (!found.iter().any(|p| p.contains(":21002"))).then_some(())
     });
 
-    // Who wants to hear of each connection does.
+    // At debug level, every closed connection is logged.
     let log = w.log(11);
     let closed = log
         .lines()
@@ -107,7 +108,7 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
     let is_reported = |line: &str| to_db.iter().all(|field| line.contains(field));
     assert!(closed.into_iter().any(is_reported), "{log}");
 
-    // Whoever was well goes on.
+    // Calls between healthy services were not affected.
     assert_eq!(open.ask("two").unwrap(), "db");
     assert_eq!(ask(&upstream).unwrap(), "db");
 }

@@ -1,10 +1,10 @@
-//! Two services that call each other through the mesh: on one host, and from host to host.
+//! Tests calls between two services through the mesh, on the same host and across hosts.
 
 use serde_json::json;
 use weft_harness::mesh::{Application, Call, ask, counted, intend, proxy, register};
 use weft_harness::{World, output_text};
 
-/// `web` calls `db`, in one world on one host and in the other from an agent that is no server.
+/// Tests calls from `web` on node `web_at` to `db` on node `db_at`. Node 1 is the server and node 11 is a client agent.
 fn web_calls_db(db_at: usize, web_at: usize) {
     let w = World::servers(1).clients(usize::from(web_at == 11)).start();
     let there = w.at(db_at);
@@ -20,7 +20,7 @@ fn web_calls_db(db_at: usize, web_at: usize) {
     let calls_db = proxy("web", 21_001, web.address(), &[("db", &upstream)]);
     register(&here, web.address(), &calls_db);
 
-    // With ACLs that deny, a call needs an intention.
+    // With a default-deny ACL policy, a call requires an intention.
     w.until("the call without an intention to be refused", || {
         ask(&upstream).err()?;
         let reason = [r#"reason="intention.default_deny""#];
@@ -33,7 +33,7 @@ fn web_calls_db(db_at: usize, web_at: usize) {
     let mut open = Call::open(&upstream).unwrap();
     assert_eq!(open.ask("one").unwrap(), "db");
 
-    // A denial ends what is open, and says why where it was decided and where it is felt.
+    // A deny intention closes open connections. The reason is reported by both the destination and the source proxy.
     intend(&here, "web", "db", "deny");
     open.ended().unwrap();
     let pair = [r#"source="web""#, r#"destination="db""#];
@@ -41,8 +41,8 @@ fn web_calls_db(db_at: usize, web_at: usize) {
         let labels = [pair[0], pair[1], reason];
         counted(agent, "weft_proxy_refusals_total", &labels)
     };
-    // The threads of a proxy do not learn of the denial at the same moment: a call may still be accepted, and then ended
-    // without being counted as refused. The counters are reported from time to time.
+    // Poll, because proxy threads see the new intention at different times, so a call may be accepted and then closed
+    // without being counted as denied. Counters are also reported only periodically.
     w.until("the refusal to be counted on both sides", || {
         ask(&upstream).err()?;
         let decided = refused(&there, r#"reason="intention.deny""#);
@@ -60,17 +60,17 @@ fn web_calls_db(db_at: usize, web_at: usize) {
 }
 
 #[test]
-fn services_of_one_host_call_each_other_as_intentions_allow() {
+fn intentions_govern_calls_on_same_host() {
     web_calls_db(1, 1);
 }
 
 #[test]
-fn services_of_two_hosts_call_each_other_as_intentions_allow() {
+fn intentions_govern_calls_across_hosts() {
     web_calls_db(1, 11);
 }
 
 #[test]
-fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_first() {
+fn discovery_chain_is_exposed_and_prefers_nearby_instances() {
     let agent = "-hcl=locality { region = \"eu\" zone = \"a\" }";
     let w = World::servers(1).clients(1).with(agent).start();
     let at = w.at(11);
@@ -97,7 +97,7 @@ fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_firs
         let address = |at: usize| targets[at]["Endpoints"][0]["Address"].as_str();
         (address(0)?.ends_with(":21000") && address(1)?.ends_with(":1")).then_some(())
     });
-    // The plan is there a moment before the proxy listens.
+    // Poll, because the plan is published shortly before the proxy starts listening.
     let answer = w.until("an answer through the proxies", || ask(&upstream).ok());
     assert_eq!(answer, "db");
     let chain = output_text(&w.cli(11, &["config", "chain", "-o", "json", "db"]));
@@ -110,7 +110,7 @@ fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_firs
 }
 
 #[test]
-fn the_idle_timeout_of_an_upstream_holds_in_a_tunnel_and_on_one_machine() {
+fn upstream_idle_timeout_applies_to_tunneled_and_local_connections() {
     let w = World::servers(1).clients(1).start();
     let db = Application::start("db", &format!("{}:5432", w.address(1)));
     intend(&w.at(1), "web", "db", "allow");

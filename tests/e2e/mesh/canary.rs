@@ -1,4 +1,4 @@
-//! A new version gets more requests while it answers well, and none once it fails.
+//! Tests canary rollouts: a new version receives more traffic while it is healthy, and is rolled back once it fails.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use weft_harness::mesh::{intend, proxy, register};
 use weft_harness::{Api, World, output_text};
 
-/// Few requests and short steps. Latencies mean nothing on a busy machine.
+/// Canary flags for short steps with few requests. The latency limit is very high, because latency is unreliable on a
+/// busy machine.
 const SETTINGS: [&str; 4] = [
     "-every=1s",
     "-min-requests=20",
@@ -19,7 +20,7 @@ const SETTINGS: [&str; 4] = [
     "-max-latency=30s",
 ];
 
-/// An application that answers each request with its version, or with an error.
+/// An application that responds to each request with its version, or with an error.
 struct Version {
     address: SocketAddr,
     fails: Arc<AtomicBool>,
@@ -41,8 +42,8 @@ impl Version {
     }
 }
 
-/// Answers the requests of a connection, none of which has a body. Every second one fails while `is_failing`: after several
-/// errors in a row, the callers would leave the instance by themselves.
+/// Serves bodyless requests on one connection. While `is_failing` is set, only every second request fails, because
+/// consecutive errors would make callers eject the instance.
 fn answer(name: &str, mut stream: TcpStream, (is_failing, count): &(Arc<AtomicBool>, AtomicUsize)) {
     let lines = BufReader::new(stream.try_clone().unwrap()).lines();
     for line in lines.map_while(Result::ok) {
@@ -63,7 +64,7 @@ fn answer(name: &str, mut stream: TcpStream, (is_failing, count): &(Arc<AtomicBo
     }
 }
 
-/// `web` calls `shop` all the time, of which there are two versions.
+/// A fixture in which `web` continuously calls two versions of `shop`.
 struct Shop {
     upstream: Api,
     second: Version,
@@ -111,13 +112,13 @@ impl Shop {
         shop
     }
 
-    /// The version that answers a request; `None`: an error.
+    /// Sends a request and returns the version that served it, or `None` on error.
     fn ask(&self) -> Option<String> {
         let answer = self.upstream.get("/").ok()?;
         (answer.status == 200).then(|| answer.text())
     }
 
-    /// Waits until only this version answers.
+    /// Waits until all requests are served by the version `name`.
     fn wait_for_only(&self, w: &World, name: &str) {
         w.until(&format!("only {name} to answer"), || {
             let answers = [(); 20].map(|()| self.ask());
@@ -139,7 +140,8 @@ fn start(w: &World, steps: &str) {
     let steps = format!("-steps={steps}");
     let arguments = ["canary", "start", "-to=v2", &steps];
     let arguments = [&arguments[..], &SETTINGS, &["shop"]].concat();
-    // The servers accept canaries once all of them have said that they know them, and the earlier one has ended.
+    // Retry, because a canary is accepted only once all servers have advertised support for canaries and the previous
+    // canary has finished.
     w.until("the canary to start", || {
         let output = w.cli(11, &arguments);
         let text = output_text(&output);
@@ -150,7 +152,7 @@ fn start(w: &World, steps: &str) {
     });
 }
 
-/// Waits until the canary is as described.
+/// Waits until the canary's status satisfies `is_so`, and returns that status.
 fn wait_for(w: &World, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     w.until(what, || {
         let answer = w.at(12).get("/v1/canary/status/shop").ok()?;
@@ -160,7 +162,7 @@ fn wait_for(w: &World, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[test]
-fn a_good_version_gets_all_requests_even_if_the_leader_is_lost() {
+fn healthy_canary_completes_despite_leader_failure() {
     let mut w = World::servers(3).clients(2).start();
     let shop = Shop::open(&w);
     start(&w, "50,100");
@@ -183,7 +185,7 @@ fn a_good_version_gets_all_requests_even_if_the_leader_is_lost() {
 }
 
 #[test]
-fn a_version_that_begins_to_fail_gets_no_requests_until_it_is_repaired() {
+fn failing_canary_is_rolled_back_and_completes_after_fix() {
     let w = World::servers(1).clients(2).start();
     let shop = Shop::open(&w);
     let unknown = w.cli(11, &["canary", "start", "-to=v9", "shop"]);

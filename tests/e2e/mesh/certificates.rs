@@ -1,4 +1,5 @@
-//! The mesh's certificates: one root on all servers, leaves at every agent, rotation with nobody noticing.
+//! Tests mesh certificates: a shared root on all servers, leaf certificates on every agent, and rotation without
+//! disruption.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,7 @@ fn leaf(at: &Api, service: &str) -> Value {
     at.get(&path).unwrap().ok().json()
 }
 
-/// Who a leaf proves its holder to be, for one who knows these roots.
+/// Verifies a leaf certificate against `roots`. Returns its SPIFFE ID and serial number.
 fn proven(leaf: &Value, roots: &Value) -> Result<String, String> {
     let domain = TrustDomain::parse(roots["TrustDomain"].as_str().unwrap()).unwrap();
     let pems: Vec<&str> = roots["Roots"]
@@ -32,7 +33,7 @@ fn proven(leaf: &Value, roots: &Value) -> Result<String, String> {
         .map_err(|why| why.to_string())
 }
 
-/// Waits until the CA has a root everywhere.
+/// Waits until the agent returns at least one CA root, and returns the roots.
 fn ready(w: &World, at: &Api) -> Value {
     w.until("a root of the mesh", || {
         let answer = at.get("/v1/agent/connect/ca/roots").ok()?;
@@ -42,7 +43,7 @@ fn ready(w: &World, at: &Api) -> Value {
 }
 
 #[test]
-fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts() {
+fn leaf_verifies_against_roots_and_survives_outage_and_restart() {
     let mut w = World::servers(3).clients(1).start();
     let agent = w.at(11);
     let known = ready(&w, &agent);
@@ -55,7 +56,8 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
         format!("{uri} {}", first["SerialNumber"].as_str().unwrap())
     );
     assert!(uri.ends_with("/ns/default/dc/dc1/svc/web"), "{uri}");
-    // All who ask share one; other services and other agents have their own.
+    // Requests for the same service on the same agent share one leaf. Other services and other agents get separate
+    // leaves.
     assert_eq!(leaf(&web, "web")["SerialNumber"], first["SerialNumber"]);
     assert_ne!(leaf(&agent, "db")["SerialNumber"], first["SerialNumber"]);
     assert_ne!(leaf(&w.at(1), "web")["SerialNumber"], first["SerialNumber"]);
@@ -70,7 +72,7 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
         Some("identity.spiffe.segment")
     );
 
-    // No key lies in clear text in what the servers keep or save.
+    // Save a snapshot and kill all servers. The agent must keep serving the same leaf, even after it restarts.
     let saved = w.path("state.snap");
     let output = w.cli(1, &["snapshot", "save", saved.to_str().unwrap()]);
     assert!(output.status.success(), "{}", output_text(&output));
@@ -94,7 +96,7 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
 }
 
 #[test]
-fn roots_rotate_while_leaves_are_requested() {
+fn leaves_stay_valid_during_root_rotation() {
     let w = World::servers(3).clients(1).start();
     let agent = w.at(11);
     let before = ready(&w, &agent);
@@ -102,7 +104,7 @@ fn roots_rotate_while_leaves_are_requested() {
         json!({"Provider": "consul", "Config": {"LeafCertTTL": "1h", "CSRMaxPerSecond": 0}});
     let put = agent.put("/v1/connect/ca/configuration", config.to_string());
     put.unwrap().ok();
-    // A leaf certificate comes with at most four cross-signed ones, which lead back as many roots.
+    // A leaf includes at most four cross-signed certificates, so it chains back through at most four rotations.
     let rotations = times(2, 4);
     let done = AtomicBool::new(false);
     let serials = std::thread::scope(|scope| {
@@ -111,7 +113,7 @@ fn roots_rotate_while_leaves_are_requested() {
             let mut request = 0;
             while !done.load(Ordering::Relaxed) || request < 20 {
                 let leaf = leaf(&agent, &format!("svc-{request}"));
-                // Whoever knows only the very first root accepts the newest leaf.
+                // A peer that trusts only the original root must still accept the newest leaf.
                 proven(&leaf, &before).unwrap();
                 assert!(serials.insert(leaf["SerialNumber"].as_str().unwrap().to_owned()));
                 request += 1;
@@ -138,7 +140,7 @@ fn roots_rotate_while_leaves_are_requested() {
     assert!(serials.len() >= 20);
     let after = roots(&agent);
     assert_ne!(after["ActiveRootID"], before["ActiveRootID"]);
-    // The leaf that was there is made anew under the newest root, soon and by itself.
+    // Exactly one root is active after the rotations.
     let index = after["Roots"].as_array().unwrap();
     let active = index.iter().filter(|root| root["Active"] == true).count();
     assert_eq!(active, 1);
@@ -148,7 +150,7 @@ fn roots_rotate_while_leaves_are_requested() {
         "{}",
         output_text(&status)
     );
-    // Without a bridge, who knows only older roots refuses.
+    // A forced rotation skips cross-signing, so a peer that trusts only older roots rejects new leaves.
     let forced = w.cli(1, &["ca", "rotate", "-force"]);
     assert!(forced.status.success(), "{}", output_text(&forced));
     let leaf = leaf(&w.at(2), "after-force");
@@ -160,7 +162,7 @@ fn roots_rotate_while_leaves_are_requested() {
 }
 
 #[test]
-fn leaves_are_renewed_by_themselves_and_limits_have_names() {
+fn leaves_renew_automatically_and_rate_limit_error_names_setting() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(11);
     let web = at.as_service("web");

@@ -1,4 +1,4 @@
-//! What an application has done is not lost: its answer arrives, also when its service is deregistered meanwhile.
+//! Tests that an in-flight response is delivered even if the service is deregistered in the meantime.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use serde_json::json;
 use weft_harness::mesh::{intend, proxy, register};
 use weft_harness::{Api, TIME_LIMIT, World};
 
-/// An application that answers at once, but for `/slow`: it says that it was asked, and waits for the test.
+/// An application that responds immediately, except to `/slow`, where it notifies the test and waits to be released.
 struct Slow {
     address: SocketAddr,
     received_requests: Receiver<()>,
@@ -28,7 +28,7 @@ impl Slow {
             for stream in listener.incoming().flatten() {
                 let tells = tells.clone();
                 let may_answer = may_answer.clone();
-                // Who leaves without a request is none of the test's.
+                // Ignore errors from clients that disconnect without sending a request.
                 thread::spawn(move || drop(answer(&stream, &tells, &may_answer)));
             }
         });
@@ -64,7 +64,7 @@ fn answer(
 }
 
 #[test]
-fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
+fn in_flight_request_completes_when_service_is_deregistered() {
     for caller in [11, 1] {
         let w = World::servers(1).clients(usize::from(caller == 11)).start();
         let there = w.at(1);

@@ -1,4 +1,5 @@
-//! The agent configures external Envoys. Here a client speaks their protocol; tests/python/clients/mesh_xds.py has real ones.
+//! Tests the agent's xDS server with a minimal fake Envoy. Real Envoys are tested in
+//! `tests/python/clients/mesh_xds.py`.
 
 use std::convert::Infallible;
 
@@ -16,14 +17,14 @@ const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const METHOD: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 
-/// A field of a protobuf message with a text or another message.
+/// Encodes a length-delimited protobuf field (a string or a nested message).
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let length = u8::try_from(content.len()).unwrap();
     assert!(length < 128, "longer ones need a second byte");
     [&[number << 3 | 2, length], content].concat()
 }
 
-/// A stream, as an Envoy opens it to its control plane.
+/// An xDS stream like the one Envoy opens to its control plane.
 struct EnvoyStream {
     requests: UnboundedSender<Result<Frame<Bytes>, Infallible>>,
     responses: Incoming,
@@ -59,7 +60,7 @@ impl EnvoyStream {
             .unwrap();
     }
 
-    /// The next response as it is on the wire, or the status with which the stream ends.
+    /// Returns the next response in wire format, or the gRPC status as an error if the stream has closed.
     async fn receive(&mut self) -> Result<Vec<u8>, String> {
         let mut message = Vec::new();
         loop {
@@ -81,7 +82,7 @@ impl EnvoyStream {
 }
 
 #[test]
-fn an_envoy_has_the_configuration_of_its_proxy_and_reports_what_it_refuses() {
+fn envoy_receives_proxy_config_and_nack_is_reported() {
     let w = World::servers(1).clients(1).with("-grpc-port=8502").start();
     let at = w.at(11);
     intend(&at, "web", "db", "allow");

@@ -1,4 +1,5 @@
-//! Who may call whom: written anywhere, decided everywhere alike, also where no server is left to ask.
+//! Tests that intentions can be written through any agent and are evaluated consistently, even when all servers are
+//! down.
 
 use serde_json::{Value, json};
 use weft_harness::{Api, World, output_text};
@@ -26,7 +27,7 @@ fn authorize(at: &Api, domain: &str, source: &str) -> Option<Value> {
 }
 
 #[test]
-fn precedence_decides_and_agents_decide_without_servers() {
+fn intentions_follow_precedence_and_work_without_servers() {
     let mut w = World::servers(3).clients(1).start();
     let agent = w.at(11);
     let domain = w.until("a trust domain", || {
@@ -72,7 +73,7 @@ fn precedence_decides_and_agents_decide_without_servers() {
         "{table}"
     );
 
-    // Permissions of requests allow no connection.
+    // An intention with L7 permissions does not authorize a plain connection.
     let l7 = json!({"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]});
     let defaults = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
     agent.put("/v1/config", defaults.to_string()).unwrap().ok();
@@ -83,7 +84,7 @@ fn precedence_decides_and_agents_decide_without_servers() {
         (false, "intention.l7".into())
     );
 
-    // A native application of `db` asks its agent about each caller.
+    // A Connect-native `db` application calls its agent to authorize each caller.
     let agent = agent.as_service("db");
     w.until("the agent's own view", || authorize(&agent, &domain, "web"));
     w.until("the agent to know the last change", || {
@@ -106,8 +107,8 @@ fn precedence_decides_and_agents_decide_without_servers() {
 }
 
 #[test]
-fn legacy_ids_and_entries_are_the_same_intentions() {
-    // At a server: a client agent answers 500 for an unknown id, as that of Consul does.
+fn legacy_intention_api_and_config_entries_share_state() {
+    // Use a server, because a client agent returns 500 for an unknown ID, as Consul's does.
     let w = World::servers(1).start();
     let rules = r#"service "db" { policy = "read" intentions = "write" }"#;
     let at = w.at(1).with_rules(rules);

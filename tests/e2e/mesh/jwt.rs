@@ -1,11 +1,11 @@
-//! Intentions that require JSON Web Tokens, while their issuer works, replaces its key, and stops.
+//! Tests intentions that require JSON Web Tokens, including issuer key rotation and an issuer outage.
 
 use serde_json::{Value, json};
 use weft_harness::World;
 use weft_harness::issuer::TokenIssuer;
 use weft_harness::mesh::{problems, web_calls_keys};
 
-/// In the year 2126.
+/// Unix timestamp in the year 2126.
 const IN_A_CENTURY: u64 = 4_922_899_200;
 
 fn claims(changes: &Value) -> Value {
@@ -17,7 +17,7 @@ fn claims(changes: &Value) -> Value {
 }
 
 #[test]
-fn requests_need_a_token_of_the_issuer_whatever_happens_to_it() {
+fn jwt_is_enforced_through_issuer_key_rotation_and_outage() {
     let w = World::servers(1).clients(1).start();
     let issuer = TokenIssuer::start();
     let there = w.at(1);
@@ -78,7 +78,8 @@ fn requests_need_a_token_of_the_issuer_whatever_happens_to_it() {
     let stranger = TokenIssuer::start().sign(&claims(&json!({})));
     assert_eq!(ask(&stranger), refused(401, "jwt.issuer"));
 
-    // A new key is found although the known ones would be used for an hour. Until then, no response is a 401.
+    // The proxy must fetch a new key even though its key cache is valid for an hour. Until then, it must return 503
+    // rather than 401.
     issuer.rotate();
     let token = issuer.sign(&claims(&json!({})));
     w.until("the new key to be found", || match ask(&token) {

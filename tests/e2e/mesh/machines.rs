@@ -1,5 +1,5 @@
-//! The mesh of three servers and four agents, each on a machine of its own: denied unless allowed, changes that reach
-//! open connections, endpoints and machines that come and go, a time without servers.
+//! Tests a mesh of three servers and four agents, each on its own simulated machine. Covers default deny, intention
+//! changes on open connections, endpoint and machine churn, and an outage of all servers.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,14 +17,14 @@ use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, prox
 use weft_harness::{Api, World, cannot_run, dns, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
-/// `web` is on the first, `db` on the next two, `report` on the last.
+/// The client agents. `web` runs on the first, `db` on the next two, and `report` on the last.
 const AGENTS: [usize; 4] = [11, 12, 13, 14];
-/// Where `web` and `report` find `db`.
+/// Upstream address through which `web` and `report` call `db`.
 const DB: &str = "127.0.0.1:9191";
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn services_call_each_other_from_machine_to_machine() {
+fn cross_machine_calls_survive_mesh_changes() {
     in_own_network(call_through_changes);
 }
 
@@ -45,10 +45,9 @@ fn call_through_changes() {
     mesh.servers_are_back();
 }
 
-/// Without ACLs: with them, an agent that restarts without servers has no rights of any token, and its proxies fail.
 #[test]
 #[ignore = "needs network namespaces"]
-fn agents_restart_without_servers_and_their_intentions_hold() {
+fn intentions_are_enforced_after_agents_restart_without_servers() {
     in_own_network(|| {
         let world = World::servers(3);
         let mut mesh = Mesh::start(world);
@@ -79,7 +78,7 @@ impl DerefMut for Mesh {
     }
 }
 
-/// Steps of the story.
+/// Steps of the test scenario.
 impl Mesh {
     fn start(servers: World) -> Self {
         let world = servers.clients(AGENTS.len()).on_machines(Network::first());
@@ -141,7 +140,8 @@ impl Mesh {
         println!("and allowed again after {:?}", self.now() - began);
     }
 
-    /// Leaves of the new root come by and by (`tests/e2e/mesh/rotation.rs`); trust in it comes at once.
+    /// Rotates the root CA. Proxies trust the new root immediately, while leaves are reissued gradually (see
+    /// `tests/e2e/mesh/rotation.rs`).
     fn roots_are_replaced(&self, web: &Caller) {
         let rotated = self.cli(1, &["ca", "rotate"]);
         assert!(rotated.status.success(), "{}", output_text(&rotated));
@@ -163,7 +163,7 @@ impl Mesh {
         self.answers(11, &[12, 13]);
         println!("a new endpoint answers after {:?}", self.now() - began);
         web.goes_on(self, 20);
-        // Out of service: new connections go to the other, and none is refused.
+        // Put one endpoint into maintenance. New connections must use the other endpoint, and none may fail.
         let path = "/v1/agent/service/maintenance/db-sidecar-proxy?enable=true";
         self.at(13).put(path, "").unwrap().ok();
         self.until("web to know one endpoint", || {
@@ -180,7 +180,8 @@ impl Mesh {
         println!("an endpoint was out of service for a while");
     }
 
-    /// The system brings calls to the proxy: the application knows a name, and the port that `db` has.
+    /// Tests transparent proxying: the application connects to the virtual DNS name and port of `db`, and the kernel
+    /// redirects the call to the proxy.
     fn a_service_is_called_by_its_name_alone(&self) {
         let transparent = json!({"Kind": "service-defaults", "Name": "web", "Mode": "transparent"});
         let written = self.at(11).put("/v1/config", transparent.to_string());
@@ -190,7 +191,7 @@ impl Mesh {
             let done = self.cli(11, &redirect);
             done.status.success().then_some(())
         });
-        // Machines of this network have no way out, which any other has.
+        // Add a route for the virtual IP range, because simulated machines have no default route.
         self.machine(11).add_route("240.0.0.0/4");
         let named = self.on(11, || {
             dns::udp("127.0.0.1", "db.virtual.consul.", dns::A, None).answers
@@ -204,7 +205,8 @@ impl Mesh {
             "db is called at {place}, first after {:?}",
             self.now() - began
         );
-        // The same rules hold, and nobody is there where nobody is.
+        // Intentions also apply to transparent calls, and the virtual address is unreachable once the redirect rules
+        // are removed.
         intend(&self.at(11), "web", "db", "deny");
         self.until("web to be denied", || self.on(11, || ask(&place)).err());
         intend(&self.at(11), "web", "db", "allow");
@@ -217,7 +219,7 @@ impl Mesh {
         );
     }
 
-    /// An application that runs as a user of its own calls a machine without the mesh.
+    /// Tests egress control for an application that runs under a dedicated user and calls a host outside the mesh.
     fn calls_to_the_outside_are_listed_or_denied(&self) {
         let place = format!("{}:8443", self.address(14));
         let outside = self.on(14, || Application::start("outside", &place));
@@ -228,7 +230,7 @@ impl Mesh {
         let only = "-only-uid=1001";
         let seen =
             |metric: &str, label: &str| counted(&self.at(11), metric, &["source=\"web\"", label]);
-        // Observed: it passes, and is listed.
+        // In observe mode, the call succeeds and is recorded.
         let observed = redirect(&[only, "-egress=observe"]);
         assert!(observed.status.success(), "{}", output_text(&observed));
         assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
@@ -240,7 +242,7 @@ impl Mesh {
             let has_it = suggested.contains(&self.address(14));
             (has_it && suggested.contains("Port = 8443")).then_some(())
         });
-        // With a wrong user for the proxy, its own connections come back to it.
+        // With the wrong proxy UID, the proxy's own connections are redirected back to it.
         let looping = redirect(&[
             "-proxy-uid=1001",
             "-only-uid=0",
@@ -252,7 +254,7 @@ impl Mesh {
         assert!(looping.status.success(), "{}", output_text(&looping));
         assert!(self.on(11, || ask(&place)).is_err());
         assert!(seen("weft_proxy_refusals_total", "reason=\"egress.loop\"") > 0);
-        // Denied, once the mesh says so.
+        // Blocking egress requires `MeshDestinationsOnly` in the mesh config entry.
         assert!(!redirect(&[only, "-egress=block"]).status.success());
         let write = |entry: Value| {
             let written = self.at(11).put("/v1/config", entry.to_string());
@@ -272,13 +274,13 @@ impl Mesh {
             let is_it = output_text(&explained).contains("egress.denied");
             (explained.status.code() == Some(1) && is_it).then_some(())
         });
-        // Excluded calls do not reach the proxy, nor do those of other users.
+        // Calls from other users and calls to excluded ports bypass the proxy.
         assert_eq!(self.on(11, || ask(&place)).unwrap(), "outside");
         let excluded = redirect(&[only, "-egress=block", "-exclude-outbound-port=8443"]);
         assert!(excluded.status.success(), "{}", output_text(&excluded));
         assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
         assert!(redirect(&[only, "-egress=block"]).status.success());
-        // Allowed: db stands for the host, so its instances answer.
+        // Allow the host by making it a destination of `db`, so that the `db` instances serve the call.
         let address = self.address(14);
         let hosts = json!({"Addresses": [address, "api.bank.example"], "Port": 8443});
         write(json!({"Kind": "service-defaults", "Name": "db", "Destination": hosts}));
@@ -317,7 +319,8 @@ impl Mesh {
         println!("calls to the outside were listed, denied, excluded and allowed");
     }
 
-    /// While callers get their proxies one by one, a service takes those that have none, and says who is left.
+    /// Tests permissive mTLS: during a gradual migration, a service accepts callers without a proxy and reports them in
+    /// its metrics.
     fn callers_without_a_proxy_are_served_for_a_while(&self) {
         let db = format!("{}:5432", self.address(12));
         let name = "db";
@@ -334,7 +337,7 @@ impl Mesh {
                 written.unwrap().ok();
             }
         };
-        // The application listens to its own machine only.
+        // The application listens on loopback only, so direct calls from other machines fail.
         assert!(self.on(14, || ask(&db)).is_err());
         wants("strict");
         self.until("db's proxy to be transparent", || {
@@ -384,7 +387,7 @@ impl Mesh {
         self.until("report to be denied", || self.on(14, || ask(DB)).err());
         let mut open = self.on(11, || Call::open(DB).unwrap());
         open.ask("one").unwrap();
-        // What was learnt last is on disk a little later.
+        // Wait for the latest updates to be flushed to disk.
         std::thread::sleep(Duration::from_secs(3));
         let web = Caller::start(self.machine(11));
         for server in SERVERS {
@@ -397,7 +400,7 @@ impl Mesh {
     }
 
     fn agents_restart(&mut self) {
-        // The caller's machine, the called one, and the one that is denied.
+        // Restart the agents of the caller, the destination instances and the denied caller.
         for (machine, gently) in [(11, true), (12, false), (13, false), (14, false)] {
             if gently {
                 self.stop(machine);
@@ -406,7 +409,7 @@ impl Mesh {
             }
             self.launch(machine);
         }
-        // Their proxies never stopped; the agents take a moment.
+        // The proxies kept running, but the agents need time to start.
         for machine in AGENTS {
             self.wait_serving(machine);
         }
@@ -423,7 +426,7 @@ impl Mesh {
 
     fn a_new_service_waits_for_its_certificate(&self) {
         let new = proxy("new", 21_001, "127.0.0.1:8081".parse().unwrap(), &[]);
-        // With a token that the agent knows: no server could create or resolve another.
+        // Use a token that the agent has cached, because no server is available to create or resolve another token.
         self.at(14).register(&json!({"Name": "new", "Port": 8081}));
         self.at(14).register(&new);
         self.until("the new service to be without a certificate", || {
@@ -438,7 +441,7 @@ impl Mesh {
         for server in SERVERS {
             self.launch(server);
         }
-        // An agent that was restarted without servers finds them at its own next attempt to join.
+        // An agent that restarted during the outage finds the servers on its next join attempt.
         for machine in SERVERS.into_iter().chain(AGENTS) {
             self.wait_ready(machine);
         }
@@ -451,9 +454,9 @@ impl Mesh {
     }
 }
 
-/// What the steps are made of.
+/// Helpers for the scenario steps.
 impl Mesh {
-    /// An instance of a service that says where it is.
+    /// Starts and registers a service instance that responds with its name and machine.
     fn serve(&self, machine: usize, name: &str) -> Application {
         self.on(machine, || {
             let application = Application::start(&format!("{name}@c{machine}"), "127.0.0.1:5432");
@@ -467,7 +470,7 @@ impl Mesh {
         })
     }
 
-    /// Waits until `db` answers a machine from each of these, and from no other, when many calls are open at once.
+    /// Waits until concurrent calls from `machine` to `db` are served by exactly the machines in `from`.
     fn answers(&self, machine: usize, from: &[usize]) {
         let expected: BTreeSet<_> = from.iter().map(|at| format!("db@c{at}")).collect();
         self.until(&format!("{expected:?} to answer {machine}"), || {
@@ -481,10 +484,11 @@ impl Mesh {
         });
     }
 
-    /// Calls an address from the machine of `web`, as the user of its application.
+    /// Calls `address` from the machine of `web`, using the application's UID.
     fn ask_as_application(&self, address: &str) -> io::Result<String> {
         self.on(11, || {
-            // Of this thread only, which ends with the call. Without root, a namespace has a single user.
+            // Change the UID of this short-lived thread only. This requires root, because an unprivileged user
+            // namespace maps a single user.
             if let Err(cause) = set_thread_uid(Uid::from_raw(1001)) {
                 cannot_run(format!("acting as another user needs root: {cause}"));
             }
@@ -492,7 +496,7 @@ impl Mesh {
         })
     }
 
-    /// Calls of `source` that a machine refused for this reason.
+    /// Returns the number of inbound calls from `source` that `machine` rejected with `reason`.
     fn refused(&self, machine: usize, source: &str, reason: &str) -> u64 {
         let labels = [
             r#"direction="inbound""#.to_owned(),
@@ -508,14 +512,14 @@ fn proxies(agent: &Api) -> Value {
     agent.get("/v1/agent/connect/proxies").unwrap().ok().json()
 }
 
-/// Of `db`, as an agent's first proxy knows them.
+/// Returns the number of `db` endpoints in the agent's first proxy.
 fn endpoints(agent: &Api) -> usize {
     let proxies = proxies(agent);
     let endpoints = proxies[0]["Upstreams"][0]["Endpoints"].as_array();
     endpoints.unwrap().len()
 }
 
-/// Calls `db` all the time: on one connection that stays open, and on new ones. None may fail.
+/// Calls `db` continuously, on one long-lived connection and on new connections. No call may fail.
 struct Caller {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
@@ -538,7 +542,7 @@ impl Caller {
                         Err(error) => failures.push(format!("{what}: {error}")),
                     }
                 }
-                // Traffic, not load.
+                // Throttle the calls: the test needs steady traffic, not high load.
                 std::thread::sleep(Duration::from_millis(5));
             }
             failures
@@ -551,7 +555,7 @@ impl Caller {
         }
     }
 
-    /// Waits until `more` calls are answered from now on.
+    /// Waits until `more` additional calls have succeeded.
     fn goes_on(&self, mesh: &Mesh, more: u64) {
         let now = self.answered.load(Ordering::SeqCst);
         mesh.until("calls to go on", || {

@@ -1,4 +1,4 @@
-//! Calls between services: proxies, certificates, intentions.
+//! Service-to-service tests: proxies, certificates and intentions.
 
 mod apply;
 mod bad_input;

@@ -1,4 +1,4 @@
-//! Commands for the proxies and containers of one agent suggest the closest name for a misspelt one.
+//! Tests that the proxy and container commands suggest the closest match for a misspelt name.
 
 use std::process::{Command, Output};
 
@@ -14,7 +14,7 @@ fn run_against(agent: &FakeAgent, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn containers_notes_its_scope_and_suggests_a_project() {
+fn containers_command_notes_local_scope_and_suggests_project() {
     let report = r#"{"Enabled": true, "Containers": [], "Projects": [{"Name": "shop-web-1", "Project": "shop"}]}"#;
     let agent = FakeAgent::start(move |_| Some((200, report.to_owned())));
     let listed = run_against(&agent, &["containers"]);
@@ -33,7 +33,7 @@ fn containers_notes_its_scope_and_suggests_a_project() {
 }
 
 #[test]
-fn a_misspelt_proxy_or_gateway_gets_a_suggestion() {
+fn misspelt_proxy_or_gateway_name_produces_suggestion() {
     let services = r#"-hcl=services = [
         { name = "orders", port = 8080, connect { sidecar_service {} } },
         { name = "edge", kind = "mesh-gateway", port = 8443 },

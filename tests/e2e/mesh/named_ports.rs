@@ -1,10 +1,10 @@
-//! A service with several ports: callers say which one they mean.
+//! Tests services with multiple named ports, where each upstream selects a port by name.
 
 use serde_json::{Value, json};
 use weft_harness::World;
 use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
 
-/// `web` calls the ports of `db`, which runs at another agent if `db_at` says so.
+/// Tests calls from `web` on node 1 to each port of `db` on node `db_at`.
 fn web_calls_each_port(db_at: usize) {
     let w = World::servers(1).clients(usize::from(db_at == 11)).start();
     let there = w.at(db_at);
@@ -40,7 +40,7 @@ fn web_calls_each_port(db_at: usize) {
     };
     assert!(found.iter().any(is_named), "{found:?}");
 
-    // The default port is the service's for whoever knows of one only.
+    // Clients that support only a single port see the default port as the service port.
     let shown = |path: &str| here.get(path).unwrap().ok().json();
     let row = &shown("/v1/catalog/service/db")[0];
     assert_eq!(row["ServicePort"], 5432);
@@ -57,11 +57,11 @@ fn web_calls_each_port(db_at: usize) {
 }
 
 #[test]
-fn each_port_of_a_service_on_this_host_can_be_called() {
+fn each_named_port_is_reachable_on_same_host() {
     web_calls_each_port(1);
 }
 
 #[test]
-fn each_port_of_a_service_on_another_host_can_be_called() {
+fn each_named_port_is_reachable_across_hosts() {
     web_calls_each_port(11);
 }

@@ -1,4 +1,4 @@
-//! The proxies have a process of their own: connections live through whatever happens to the agent.
+//! Tests that proxies run in a separate process, so that connections survive agent crashes, restarts and upgrades.
 
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixListener;
@@ -15,11 +15,11 @@ use weft_harness::World;
 use weft_harness::mesh::{Application, Call, ask, counted, intend, proxy, register};
 use weft_harness::process::Process;
 
-/// The node of `db` is a server, that of `web` is none.
+/// `db` runs on a server, and `web` runs on a client agent.
 const DB: usize = 1;
 const WEB: usize = 11;
 
-/// `web` calls `db` from host to host.
+/// Starts a mesh in which `web` calls `db` on another host.
 fn mesh() -> (World, [Application; 2]) {
     mesh_on(World::servers(1))
 }
@@ -27,7 +27,8 @@ fn mesh() -> (World, [Application; 2]) {
 fn mesh_on(server: World) -> (World, [Application; 2]) {
     let w = server
         .clients(1)
-        // Stopping is not leaving, and a start may take its time on a machine that has much to do.
+        // A stopped agent must not leave the cluster or be marked as failed, even if it restarts slowly on a busy
+        // machine.
         .with("-hcl=leave_on_terminate = false")
         .with("-hcl=gossip_lan { suspicion_mult = 60 }")
         .start();
@@ -42,12 +43,12 @@ fn mesh_on(server: World) -> (World, [Application; 2]) {
     (w, [db, web])
 }
 
-/// Where `web` finds `db`.
+/// Returns the upstream address through which `web` calls `db`.
 fn way(w: &World) -> String {
     format!("{}:9191", w.address(WEB))
 }
 
-/// Connections that stay, and others that come and go, all the time.
+/// Continuous background load over a mix of long-lived and short-lived connections.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -59,7 +60,7 @@ impl Load {
         Self::of(w, false)
     }
 
-    /// Of lines, or of requests.
+    /// Starts the load. Sends HTTP requests if `speaks_http` is set, and plain lines otherwise.
     fn of(w: &World, speaks_http: bool) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let done = Arc::new(AtomicU64::new(0));
@@ -104,7 +105,7 @@ impl Load {
         }
     }
 
-    /// Waits until much more was said since.
+    /// Waits until 200 more exchanges have completed or a load thread has exited.
     fn goes_on(&self, w: &World) {
         let before = self.done.load(Ordering::Relaxed);
         w.until("the load to go on", || {
@@ -114,7 +115,7 @@ impl Load {
         });
     }
 
-    /// Ends it; how many exchanges there were, if none failed.
+    /// Stops the load and returns the number of exchanges. Panics if any exchange failed.
     fn end(self, after: &str) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let failures: Vec<String> = self
@@ -127,7 +128,7 @@ impl Load {
     }
 }
 
-/// The process that carries the proxy of a node.
+/// Returns the PID of the process that runs the proxy of node `n`, and the proxy's status.
 fn process(w: &World, n: usize) -> (i32, Value) {
     w.until("the proxy to have a process", || {
         let proxies = w.at(n).get("/v1/agent/connect/proxies").ok()?;
@@ -150,7 +151,7 @@ fn own_process(w: &World, service: &str) -> Process {
     Process::spawn(&mut command, &w.path("proxy.log")).unwrap()
 }
 
-/// The same start with another file, as after an upgrade.
+/// Returns a command with the same arguments but a different executable, to simulate an upgrade.
 fn of_program(command: &Command, program: &Path) -> Command {
     let mut other = Command::new(program);
     other.args(command.get_args());
@@ -158,7 +159,7 @@ fn of_program(command: &Command, program: &Path) -> Command {
 }
 
 #[test]
-fn an_agent_may_be_killed_restarted_and_upgraded_under_load() {
+fn connections_survive_agent_kill_restart_and_upgrade() {
     let (mut w, _applications) = mesh();
     let pids = [DB, WEB].map(|n| process(&w, n).0);
     assert_ne!(pids[0], pids[1]);
@@ -202,7 +203,7 @@ fn an_agent_may_be_killed_restarted_and_upgraded_under_load() {
         load.goes_on(&w);
         assert!(is_there(pids[at]), "the older one carries what was open");
         println!("upgraded {n}: {} exchanges", load.end("upgraded"));
-        // What the older one carries is held to what is said now.
+        // Connections that remain in the old process are still subject to new intentions.
         assert_eq!(open.ask("after").unwrap(), "db");
         intend(&w.at(DB), "web", "db", "deny");
         open.ended().unwrap();
@@ -211,14 +212,14 @@ fn an_agent_may_be_killed_restarted_and_upgraded_under_load() {
         w.until("the older process to end", || {
             (!is_there(pids[at])).then_some(())
         });
-        // Only root may read `exe` of a process that forbids core dumps.
+        // Read `cmdline` instead of `exe`, which only root may read for a process that disables core dumps.
         let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", process(&w, n).0));
         assert_eq!(arguments.unwrap().split('\0').next(), newer.to_str());
     }
 }
 
 #[test]
-fn a_proxy_in_a_process_of_its_own_is_replaced_soon_after_it_was_killed() {
+fn agent_takes_over_when_standalone_proxy_is_killed() {
     let (w, _applications) = mesh();
     let carrier = own_process(&w, "db");
     w.until("the agent to leave the proxy to it", || {
@@ -231,12 +232,12 @@ fn a_proxy_in_a_process_of_its_own_is_replaced_soon_after_it_was_killed() {
     let killed = w.now();
     w.until("db to answer web again", || ask(&way(&w)).ok());
     let took = w.now().saturating_sub(killed);
-    // Some two seconds; a machine that has much to do may need more.
+    // Takeover typically takes about two seconds. The limit leaves slack for a busy machine.
     weft_harness::check_duration("db answers again", took, Duration::from_secs(8));
 }
 
 #[test]
-fn a_proxy_in_a_process_of_its_own_prefers_near_instances() {
+fn standalone_proxy_prefers_nearby_instances() {
     let agent = "-hcl=locality { region = \"eu\" zone = \"a\" }";
     let w = World::servers(1).with(agent).start();
     let at = w.at(DB);
@@ -286,7 +287,7 @@ fn a_proxy_in_a_process_of_its_own_prefers_near_instances() {
 }
 
 #[test]
-fn no_request_fails_while_the_program_is_upgraded() {
+fn http_requests_succeed_during_binary_upgrade() {
     let (mut w, _applications) = mesh();
     let http = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
     w.at(DB).put("/v1/config", http.to_string()).unwrap().ok();
@@ -306,7 +307,7 @@ fn no_request_fails_while_the_program_is_upgraded() {
             (process(&w, n).0 != pid).then_some(())
         });
         load.goes_on(&w);
-        // Clients that keep their connections are asked to open others: nothing holds the older process.
+        // The old process signals keep-alive clients to reconnect, so it can exit while the load continues.
         w.until("the older process to end", || {
             (!is_there(pid)).then_some(())
         });
@@ -316,7 +317,7 @@ fn no_request_fails_while_the_program_is_upgraded() {
 }
 
 #[test]
-fn an_agent_that_knows_nothing_yet_changes_nothing() {
+fn agent_restarted_without_cached_views_keeps_proxy_config() {
     let (mut w, _applications) = mesh_on(World::servers(1));
     let pid = process(&w, WEB).0;
     let load = Load::on(&w);
@@ -327,7 +328,7 @@ fn an_agent_that_knows_nothing_yet_changes_nothing() {
             .all(|name| w.data_dir(WEB).join(name).exists())
             .then_some(())
     });
-    // No server is there to ask, and nothing is left of what they said.
+    // Restart the agent with no reachable server and no cached views.
     w.kill(DB);
     w.kill(WEB);
     std::fs::remove_dir_all(w.data_dir(WEB).join("views")).unwrap();
@@ -345,7 +346,7 @@ fn an_agent_that_knows_nothing_yet_changes_nothing() {
 }
 
 #[test]
-fn a_proxy_that_dies_is_started_again_and_one_without_a_reason_ends() {
+fn proxy_process_restarts_after_crash_and_exits_when_unused() {
     let (mut w, [_db, web]) = mesh();
     let (pid, status) = process(&w, WEB);
     assert_eq!(status["AppliedIndex"], status["Index"]);
@@ -358,12 +359,13 @@ fn a_proxy_that_dies_is_started_again_and_one_without_a_reason_ends() {
     let restarts = counted(&w.at(WEB), "weft_proxy_process_restarts_total", &[]);
     assert_eq!(restarts, 1);
 
-    // The last service goes, and the process with it, once nothing is open. One that comes meanwhile has another.
+    // After the last proxy is deregistered, the process exits once its connections have closed. A proxy registered in
+    // the meantime gets a new process.
     let gone = "/v1/agent/service/deregister/web-sidecar-proxy";
     let mut open = Call::open(&way(&w)).unwrap();
     open.ask("before").unwrap();
     w.at(WEB).put(gone, "").unwrap().ok();
-    // One that comes at once finds the same process.
+    // Wait for the deregistration to complete, because an immediate re-registration would reuse the same process.
     w.until("no proxy to be left", || {
         let proxies = w.at(WEB).get("/v1/agent/connect/proxies").ok()?.json();
         proxies.as_array()?.is_empty().then_some(())
@@ -378,7 +380,7 @@ fn a_proxy_that_dies_is_started_again_and_one_without_a_reason_ends() {
     w.at(WEB).put(gone, "").unwrap().ok();
     w.until("the process to end", || (!is_there(last)).then_some(()));
 
-    // Whoever removes an agent's data has no use for its proxies.
+    // The proxy process exits when the agent's data directory is deleted.
     let db = process(&w, DB).0;
     w.kill(DB);
     assert!(is_there(db));
@@ -387,7 +389,7 @@ fn a_proxy_that_dies_is_started_again_and_one_without_a_reason_ends() {
 }
 
 #[test]
-fn an_agent_that_leaves_takes_its_proxies_along() {
+fn proxy_process_exits_when_agent_leaves() {
     let (mut w, _applications) = mesh();
     let pid = process(&w, WEB).0;
     assert!(w.cli(WEB, &["leave"]).status.success());
@@ -396,7 +398,7 @@ fn an_agent_that_leaves_takes_its_proxies_along() {
 }
 
 #[test]
-fn an_agent_that_carries_the_proxies_itself_ends_the_process() {
+fn proxy_process_exits_when_agent_switches_to_in_process_mode() {
     let (mut w, _applications) = mesh();
     let pid = process(&w, WEB).0;
     w.stop(WEB);
@@ -409,7 +411,7 @@ fn an_agent_that_carries_the_proxies_itself_ends_the_process() {
 }
 
 #[test]
-fn a_service_manager_may_start_the_proxies() {
+fn proxy_process_can_be_socket_activated() {
     let mut w = World::servers(1);
     let path = w.path("proxies.sock");
     let socket = UnixListener::bind(&path).unwrap();
@@ -442,7 +444,7 @@ fn a_service_manager_may_start_the_proxies() {
     });
     assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
 
-    // Another agent finds it there, and ends it with the last service.
+    // A restarted agent reconnects to the same process, and stops it when the last proxy is deregistered.
     w.kill(DB);
     let mut agent = w.command(DB);
     agent.env("WEFT_PROXY_SOCKET", &path);
@@ -451,7 +453,7 @@ fn a_service_manager_may_start_the_proxies() {
     assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
     let gone = "/v1/agent/service/deregister/db-sidecar-proxy";
 
-    // The same process goes on if the service comes back while something is open.
+    // The process keeps running if the proxy is registered again while a connection is still open.
     let way = format!("{}:9191", w.address(DB));
     let mut open = Call::open(&way).unwrap();
     open.ask("before").unwrap();

@@ -1,4 +1,4 @@
-//! Services that speak HTTP: an intention may allow one request and deny another.
+//! Tests HTTP services, where intentions and routes apply to individual requests.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use weft_harness::mesh::{counted, intend, problems, proxy, register, web_calls_k
 use weft_harness::{Api, World};
 
 #[test]
-fn an_intention_allows_some_requests_and_no_others() {
+fn l7_intention_allows_only_matching_requests() {
     let w = World::servers(1).clients(1).start();
     let there = w.at(1);
     for entry in [
@@ -40,7 +40,7 @@ fn an_intention_allows_some_requests_and_no_others() {
     ] {
         assert_eq!(refused(method, path), "intention.permission_deny", "{path}");
     }
-    // Slashes that are escaped may lead elsewhere for an application that undoes them.
+    // Encoded slashes are rejected, because an application that decodes them could resolve a different path.
     let escaped = keys.get("/v1/kv/public/..%2fsecret/color?raw").unwrap();
     assert_eq!(escaped.status, 400, "{}", escaped.text());
     assert_eq!(there.kv_get("public/color", "").as_deref(), Some("red"));
@@ -53,18 +53,18 @@ fn an_intention_allows_some_requests_and_no_others() {
     assert!(counted(&there, "weft_proxy_requests_total", &labels) >= 4);
     let seconds = counted(&there, "weft_proxy_request_seconds_count", &labels[..2]);
     assert!(seconds >= 5, "{seconds}");
-    // Without this one Prometheus makes no percentiles of the others.
+    // Prometheus needs the `+Inf` bucket to compute percentiles.
     let of_all = [labels[0], labels[1], r#"le="+Inf""#];
     let bucket = counted(&there, "weft_proxy_request_seconds_bucket", &of_all);
     assert_eq!(bucket, seconds);
 }
 
 #[test]
-fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
+fn splitter_and_router_send_requests_to_expected_subset() {
     let w = World::servers(1).clients(2).start();
     let caller = w.at(12);
     intend(&caller, "web", "shop", "allow");
-    // Two versions of one service: the APIs of two agents, which say whose they are.
+    // Use the HTTP APIs of two agents as the two versions, because each response identifies its agent.
     for (node, version) in [(1, "v1"), (11, "v2")] {
         let application = format!("{}:8500", w.address(node)).parse().unwrap();
         let mut sidecar = proxy("shop", 21_000, application, &[]);
@@ -132,13 +132,13 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
 }
 
 #[test]
-fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass() {
+fn ejected_instance_is_readmitted_after_health_check_recovers() {
     const BROKEN: &str = "/v1/agent/health/service/id/broken";
     let w = World::servers(1).clients(2).start();
     let caller = w.at(12);
     let instances = [1, 11];
     intend(&caller, "web", "shop", "allow");
-    // The applications are the APIs of two agents. Only the first answers `BROKEN` with 503.
+    // Use the HTTP APIs of two agents as the applications. Only the first returns 503 for `BROKEN`.
     for node in instances {
         let application = format!("{}:8500", w.address(node)).parse().unwrap();
         let sidecar = proxy("shop", 21_000, application, &[]);
@@ -184,7 +184,7 @@ fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass(
         (0..10).all(is_from_second).then_some(())
     });
 
-    // This request keeps the configuration with the ejected instance in use.
+    // This long-running request keeps the old configuration, which contains the ejected instance, alive.
     let mut open = TcpStream::connect(&upstream).unwrap();
     let token = w.token();
     let request =
@@ -197,7 +197,7 @@ fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass(
     w.until("no instance to be left", || {
         node_name(&shop).is_none().then_some(())
     });
-    // The second one first: as the only instance, even an ejected one is tried.
+    // Restore the second instance first, because an ejected instance is still used if it is the only instance.
     for node in [11, 1] {
         set_maintenance(node, false);
         until_answered_by(node);
@@ -232,7 +232,7 @@ fn requests_appear_in_metrics_and_logs() {
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
         lines.collect::<Vec<Value>>()
     };
-    // Both proxies write, each through its own agent, and name the request in the same way.
+    // Both proxies log the request through their local agent, with the same request ID.
     let mut ids = Vec::new();
     for direction in ["outbound", "inbound"] {
         let line = w.until("the request in the access log", || {

@@ -1,7 +1,8 @@
-//! Certificates come and go, roots too, and nobody who talks through the mesh notices.
+//! Tests that leaf renewal and root rotation do not disrupt mesh traffic.
 //!
-//! Leaves live for 6 s here (`UnsafeShortTTL`) and the root is rotated again and again, while connections are made all the
-//! time: by an application through its proxy, and by a TLS client that reads what the other proxy shows.
+//! Leaves are valid for 6 s (`UnsafeShortTTL`) and the root is rotated repeatedly. Meanwhile, connections are opened
+//! continuously by an application through its proxy, and by a TLS client that records the certificate of the
+//! destination proxy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn roots(w: &World) -> Value {
 }
 
 #[test]
-fn leaves_and_roots_change_under_load_and_no_connection_fails() {
+fn connections_succeed_during_leaf_and_root_rotation() {
     let w = World::servers(1).clients(2).start();
     let settings = json!({"Provider": "consul", "Config": {
         "LeafCertTTL": "6s", "IntermediateCertTTL": "1h", "RootCertTTL": "1h", "UnsafeShortTTL": true,
@@ -30,7 +31,8 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
             .put("/v1/connect/ca/configuration", settings.to_string());
         (answer.ok()?.status == 200).then_some(())
     });
-    // The first root was made for leaves of three days, and would stay for as long as one could live: there is none.
+    // Retire the first root explicitly. It was created with a leaf TTL of three days and would be kept that long,
+    // although it has signed no leaves.
     let first = roots(&w)["ActiveRootID"].as_str().unwrap().to_owned();
     w.at(1).put("/v1/operator/ca/rotate", "").unwrap().ok();
     let retire = format!("/v1/operator/ca/retire/{first}");
@@ -59,13 +61,13 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
     let mut learned = begun;
     while w.now() < begun + LEAF_TTL * lifetimes {
         let lifetime_number = (w.now() - begun).as_secs() / LEAF_TTL.as_secs();
-        // Three lives to a root: the one before has retired by then.
+        // Rotate the root every three leaf lifetimes, by which time the previous root has been retired.
         if lifetime_number >= u64::from(rotations + 1) * 3 {
             let answer = w.at(1).put("/v1/operator/ca/rotate", "").unwrap().ok();
             active.insert(answer.json()["ActiveRootID"].to_string());
             rotations += 1;
         }
-        // Whoever learns of new roots late must be able to go on with those it knows.
+        // Refresh the client's roots only once per leaf lifetime, to verify that a peer with stale roots keeps working.
         if w.now() >= learned + LEAF_TTL {
             peer = Peer::knowing(&as_web, "db");
             learned = w.now();

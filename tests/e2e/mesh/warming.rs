@@ -1,4 +1,4 @@
-//! No call fails because a client agent is still fetching the data for it.
+//! Tests that calls do not fail while a client agent is still fetching the data needed to route them.
 
 use std::io::ErrorKind;
 use std::thread;
@@ -11,7 +11,8 @@ use weft_harness::{Api, TIME_LIMIT, World};
 const SERVER: usize = 1;
 const CLIENT: usize = 11;
 
-/// `web` on a client agent calls `old`. `new` is ready too, but that agent has never read about it.
+/// A fixture in which `web` on a client agent calls `old`. The service `new` is also ready, but that agent has no
+/// cached data for it.
 struct WebCallsOld {
     w: World,
     /// The client agent, with the token of `web`.
@@ -51,7 +52,7 @@ impl WebCallsOld {
     }
 }
 
-/// The service that answers the first connection that `address` accepts.
+/// Waits until `address` accepts a connection, and returns the name of the service that responds on it.
 #[track_caller]
 fn first_answer(w: &World, address: &str) -> String {
     let mut call = w.until("the upstream to listen", || Call::open(address).ok());
@@ -65,15 +66,15 @@ fn assert_closed(address: &str) {
 }
 
 #[test]
-fn a_new_proxy_listens_only_when_it_knows_its_upstreams() {
+fn new_proxy_listens_only_after_upstreams_are_resolved() {
     let mesh = WebCallsOld::start();
     let w = &mesh.w;
     let agent = mesh.w.at(CLIENT);
     let upstream = format!("{}:9192", w.address(CLIENT));
-    // A second proxy of a service has the certificate at once, so the instances come last.
+    // Use a second proxy for `web`. Its certificate is already cached, so it waits only for the upstream's instances.
     let mut second = proxy("web", 21_001, mesh.web.address(), &[("new", &upstream)]);
     second["ID"] = json!("second");
-    // This also puts the operator's token into the agent's cache.
+    // Polling the proxy status also loads the operator's token into the agent's cache, before the server is paused.
     w.until("the first proxy to have no problems", || {
         problems(&agent).is_empty().then_some(())
     });
@@ -94,7 +95,7 @@ fn a_new_proxy_listens_only_when_it_knows_its_upstreams() {
 }
 
 #[test]
-fn a_proxy_described_by_flags_answers_its_first_call() {
+fn flag_configured_proxy_serves_first_call_successfully() {
     let mesh = WebCallsOld::start();
     let w = &mesh.w;
     let upstream = format!("{}:9192", w.address(CLIENT));
@@ -122,7 +123,7 @@ fn a_proxy_described_by_flags_answers_its_first_call() {
 }
 
 #[test]
-fn no_call_fails_while_an_upstream_is_redirected_to_another_service() {
+fn calls_succeed_while_upstream_is_redirected() {
     let mesh = WebCallsOld::start();
     let server = mesh.w.at(SERVER);
     let upstream = &mesh.upstream;
@@ -130,7 +131,7 @@ fn no_call_fails_while_an_upstream_is_redirected_to_another_service() {
         json!({"Kind": "service-resolver", "Name": "old", "Redirect": {"Service": "new"}});
     thread::scope(|scope| {
         scope.spawn(|| server.put("/v1/config", redirect.to_string()).unwrap().ok());
-        // Without a pause between the calls: the agent lacks the data for a few milliseconds only.
+        // Call in a tight loop, because the agent lacks the data for only a few milliseconds.
         let deadline = mesh.w.now() + TIME_LIMIT;
         while ask(upstream).unwrap() == "old" {
             assert!(mesh.w.now() < deadline, "the redirect has no effect");

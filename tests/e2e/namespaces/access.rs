@@ -1,4 +1,4 @@
-//! Namespaces together with ACL records, prepared queries and DNS, on a client agent with ACLs that deny.
+//! Tests namespaces with ACL records, prepared queries and DNS, on a client agent with a default-deny policy.
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A};
@@ -12,7 +12,7 @@ fn put(w: &World, path: &str, body: &Value) {
     w.at(1).put(path, body.to_string()).unwrap().ok();
 }
 
-/// A server and a client agent. `db` has the address 192.0.2.1 in `default`, and 192.0.2.2 in `shop`.
+/// Starts a server and a client agent. `db` has the address 192.0.2.1 in `default` and 192.0.2.2 in `shop`.
 fn with_two_dbs() -> World {
     let w = World::servers(1).clients(1).start();
     put(&w, "/v1/namespace", &json!({"Name": "shop"}));
@@ -32,7 +32,7 @@ fn resolve(w: &World, name: &str) -> String {
 }
 
 #[test]
-fn the_token_of_a_query_reads_a_namespace_that_the_agent_does_not() {
+fn prepared_query_token_grants_access_to_namespace() {
     let w = with_two_dbs();
     let create = |name: &str, token: &str| {
         let query = json!({"Name": name, "Token": token, "Service": {"Service": "db"}}).to_string();
@@ -44,7 +44,7 @@ fn the_token_of_a_query_reads_a_namespace_that_the_agent_does_not() {
     let of_default = r#"service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
     create("without-token", "");
     create("of-default", &acl::token(&w.at(1), of_default).secret);
-    // The agent has the view of this name before the query exists.
+    // Resolve the name first, so that the agent creates its view before the query exists.
     assert_eq!(resolve(&w, "of-shop.query.consul"), "");
     create("of-shop", &acl::token(&w.at(1), READS_SHOP_DB).secret);
     w.until("the instance of shop by the query", || {
@@ -77,7 +77,7 @@ fn the_token_of_a_query_reads_a_namespace_that_the_agent_does_not() {
 }
 
 #[test]
-fn a_client_in_a_namespace_finds_its_service_and_the_nodes() {
+fn namespace_scoped_client_finds_service_and_nodes() {
     let w = with_two_dbs();
     let reader = acl::token(&w.at(1), READS_SHOP_DB);
     let body = json!({"Token": reader.secret}).to_string();
@@ -107,7 +107,7 @@ fn a_client_in_a_namespace_finds_its_service_and_the_nodes() {
 }
 
 #[test]
-fn a_record_for_a_namespace_is_refused_and_one_that_lost_it_is_reported() {
+fn namespaced_acl_record_is_rejected_and_misconfiguration_is_reported() {
     let w = with_two_dbs();
     let issuer = TokenIssuer::start();
     let token = json!({"Namespace": "shop", "ServiceIdentities": [{"ServiceName": "db"}]});

@@ -1,11 +1,12 @@
-//! Instances and checks in namespaces, on a client agent with ACLs: HTTP, DNS, a restart and a restore.
+//! Tests namespaced instances and checks on a client agent with ACLs, over HTTP and DNS, and across a restart and a
+//! restore.
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A};
 use weft_harness::{World, acl};
 
 #[test]
-fn each_namespace_has_its_own_db() {
+fn same_service_name_is_isolated_per_namespace() {
     let mut w = World::servers(1).clients(1).start();
     let namespaces = [
         ("default", "192.0.2.1"),
@@ -66,7 +67,7 @@ fn each_namespace_has_its_own_db() {
         });
     };
     is_found(&w, namespaces[0]);
-    // The token that the machine got when it joined has gained no right.
+    // The agent token from the join has no access to the new namespace.
     assert_eq!(answers(&w, "shop"), "");
     let reader = acl::token(
         &w.at(1),
@@ -103,7 +104,7 @@ fn each_namespace_has_its_own_db() {
 }
 
 #[test]
-fn a_machine_registers_the_services_of_its_join_token_without_a_token() {
+fn machine_registers_services_granted_by_join_token_without_acl_token() {
     let mut w = World::servers(1).start();
     w.at(1).put("/v1/namespace/shop", "{}").unwrap().ok();
     let body = json!({"Node": "c11", "Services": ["shop/db"]}).to_string();

@@ -1,4 +1,4 @@
-//! Namespaces: the same names twice in one cluster.
+//! Namespace tests, which use the same names in several namespaces of one cluster.
 
 mod access;
 mod discovery;

@@ -1,4 +1,4 @@
-//! Calls reach a service in its namespace through gateways, from a peer and from another datacenter.
+//! Tests calls to namespaced services through gateways, from a peer and from another datacenter.
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn create_namespace(w: &World, name: &str) {
     });
 }
 
-/// Starts a service with its sidecar at the server. Its application answers with `NAMESPACE/NAME`.
+/// Starts a service with its sidecar on the server. The application responds with `NAMESPACE/NAME`.
 fn start(w: &World, namespace: &str, name: &str, port: u16, upstreams: Value) -> Application {
     let key = format!("{namespace}/{name}");
     let application = Application::start(&key, &format!("{}:{port}", w.address(1)));
@@ -42,7 +42,7 @@ fn answers(w: &World, port: u16, expected: &str) {
 }
 
 #[test]
-fn a_gateway_serves_the_same_name_of_two_namespaces() {
+fn gateway_routes_to_same_service_name_in_two_namespaces() {
     let w = World::servers(1).clients(1).start();
     let at = w.at(1);
     create_namespace(&w, "shop");
@@ -90,7 +90,7 @@ fn a_gateway_serves_the_same_name_of_two_namespaces() {
     }
 }
 
-/// The body of a successful response for this host.
+/// Sends a GET request for `host`. Returns the body if the status is 200.
 fn page(address: &str, host: &str) -> Option<String> {
     let mut stream = connect(address.parse().unwrap(), Duration::from_secs(30)).ok()?;
     write!(
@@ -105,7 +105,7 @@ fn page(address: &str, host: &str) -> Option<String> {
 }
 
 #[test]
-fn a_peer_calls_a_service_in_a_namespace_that_it_does_not_have() {
+fn peer_calls_service_in_namespace_that_exists_only_on_exporter() {
     let [east, west] = ["east", "west"].map(|name| World::servers(1).in_datacenter(name).start());
     create_namespace(&east, "shop");
     create_namespace(&west, "mail");
@@ -156,7 +156,7 @@ fn a_peer_calls_a_service_in_a_namespace_that_it_does_not_have() {
 }
 
 #[test]
-fn a_secondary_datacenter_follows_namespaces_and_calls_into_them() {
+fn secondary_replicates_namespaces_and_calls_namespaced_services() {
     let first = World::plain(1).start();
     let second = World::plain(1)
         .with("-datacenter=dc2")
@@ -180,7 +180,7 @@ fn a_secondary_datacenter_follows_namespaces_and_calls_into_them() {
     let _web = start(&second, "shop", "web", 9_000, upstream);
     answers(&second, 9_191, "shop/db");
 
-    // A namespace that is still in use there stays, and delays nothing else.
+    // A deleted namespace that is still in use in the secondary is kept there, without blocking other replication.
     let instance = json!({"Node": "n9", "Address": "192.0.2.9", "Service": {"Service": "left"}});
     dc2.put("/v1/catalog/register?ns=old", instance.to_string())
         .unwrap()
@@ -193,7 +193,8 @@ fn a_secondary_datacenter_follows_namespaces_and_calls_into_them() {
         .unwrap()
         .ok();
 
-    // Servers of an earlier version get only `default`, and nothing while they would ignore a denial.
+    // Older servers receive only entries in `default`. Replication to them fails while there is a deny intention that
+    // they would ignore.
     let for_earlier = || dc1.get("/v1/internal/replication/config-entries").unwrap();
     assert_eq!(for_earlier().ok().text(), "");
     intend(&dc1, "*/*", "*/*", "deny");

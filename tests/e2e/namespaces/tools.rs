@@ -1,4 +1,4 @@
-//! Commands with namespaces, on a client agent and with tokens that have rights in only one.
+//! Tests CLI commands with namespaces, on a client agent and with tokens scoped to a single namespace.
 
 use weft_harness::{World, output_text};
 
@@ -8,11 +8,11 @@ const ALL_OF_SHOP: &str = r#"node_prefix "" { policy = "read" }
 const ALL_OF_DEFAULT: &str = r#"node_prefix "" { policy = "read" } operator = "read"
     service_prefix "" { policy = "write" intentions = "write" }"#;
 
-/// Runs command lines with one token.
+/// Runs CLI commands with a fixed token.
 struct Shell<'w> {
     world: &'w World,
     token: String,
-    /// `CONSUL_NAMESPACE`.
+    /// Value of the `CONSUL_NAMESPACE` environment variable.
     namespace: &'static str,
 }
 
@@ -44,7 +44,7 @@ impl<'w> Shell<'w> {
         (output.status.success(), output_text(&output))
     }
 
-    /// Checks whether each line succeeds, and that its output has a text.
+    /// Runs each command line and asserts its expected success and a substring of its output.
     #[track_caller]
     fn check(&self, lines: &[(&str, bool, &str)]) {
         for (line, succeeds, expected) in lines {
@@ -58,7 +58,7 @@ impl<'w> Shell<'w> {
 }
 
 #[test]
-fn commands_take_a_namespace_from_the_name_or_the_environment() {
+fn commands_read_namespace_from_name_or_environment() {
     let w = World::servers(1).clients(1).start();
     let operator = Shell::operator(&w);
     operator.check(&[
@@ -177,7 +177,7 @@ fn commands_take_a_namespace_from_the_name_or_the_environment() {
 }
 
 #[test]
-fn lists_need_their_namespace_and_commands_for_the_cluster_ignore_it() {
+fn unknown_namespace_fails_list_commands_but_cluster_commands_ignore_flag() {
     let w = World::servers(1).clients(1).start();
     Shell::operator(&w).check(&[
         ("namespace create -name=shop", true, "Name: shop\n"),
@@ -200,7 +200,7 @@ fn lists_need_their_namespace_and_commands_for_the_cluster_ignore_it() {
 }
 
 #[test]
-fn the_same_files_are_applied_to_two_namespaces() {
+fn same_files_can_be_applied_to_two_namespaces() {
     let w = World::servers(1).clients(1).start();
     let write = |more: &str| {
         let text = format!(

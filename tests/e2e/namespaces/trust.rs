@@ -1,4 +1,4 @@
-//! Identities and intentions: two namespaces with the same services.
+//! Tests identities and intentions with the same service names in two namespaces.
 
 use serde_json::{Value, json};
 use weft_harness::mesh::{Application, ask, counted, intend, proxy};
@@ -32,7 +32,7 @@ fn register(agent: &Api, namespace: &str, application: &Application, proxy: &Val
 }
 
 #[test]
-fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
+fn cross_namespace_call_is_denied_until_intention_allows_it() {
     let w = world(1);
     let server = w.at(SERVER);
     let client = w.at(CLIENT);
@@ -68,7 +68,8 @@ fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
     };
     is_refused("intention.default_deny");
 
-    // The entry for all namespaces reaches the proxies of a client agent, and one of the namespace comes before it.
+    // An intention for all namespaces applies to a client agent's proxies. A namespace-specific intention takes
+    // precedence over it.
     intend(&server, "*/*", "*/*", "allow");
     reaches(&crossing, "shop-db");
     intend(&server, "shop/*", "shop/*", "deny");
@@ -77,7 +78,8 @@ fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
     reaches(&crossing, "shop-db");
     reaches(&own[0], "shop-db");
 
-    // A native application gets the same decisions, and no certificate of its namesake.
+    // A Connect-native application gets the same decisions, and cannot obtain the certificate of a same-named service
+    // in another namespace.
     let db = client.as_service("shop/db");
     let leaf = db
         .get("/v1/agent/connect/ca/leaf/db?ns=shop")
@@ -124,7 +126,7 @@ fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
     let unknown = server.get("/v1/agent/connect/ca/leaf/db?ns=mail").unwrap();
     assert_eq!(unknown.header("x-weft-reason"), Some("namespace.unknown"));
 
-    // A proxy outside the agent builds its own plan from the API.
+    // A standalone proxy builds its plan from the HTTP API.
     let token = server.as_service("staging/web");
     let outside = at(SERVER, 9300);
     let upstream = format!("-upstream=db:{outside}");
@@ -138,7 +140,7 @@ fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
 }
 
 #[test]
-fn the_api_of_intentions_has_the_forms_of_consul() {
+fn namespaced_intentions_api_matches_consul_format() {
     let w = world(0);
     let at = w.at(SERVER);
     let url = |rest: &str| format!("/v1/connect/intentions{rest}");
@@ -185,7 +187,7 @@ fn the_api_of_intentions_has_the_forms_of_consul() {
         matched(&at, "destination", "default/db"),
         "staging/web>default/db default/*>default/* default/api>*/*"
     );
-    // A proxy that knows no namespaces would take `staging/web` for `web`.
+    // Omit sources from other namespaces, because a namespace-unaware proxy would mistake `staging/web` for `web`.
     assert_eq!(matched(&at, "destination", "db"), "default/*>default/*");
 
     let of_default =

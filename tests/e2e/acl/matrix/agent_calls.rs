@@ -1,4 +1,5 @@
-//! The calls of client agents to servers: those of `weft.v1.Agents`, and the views of `weft.v1.Views`.
+//! ACL tests for the RPCs that client agents send to servers: the methods of `weft.v1.Agents` and the views of
+//! `weft.v1.Views`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::UNKNOWN;
 use super::stage::Stage;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
-/// The definitions of the calls, in which a new one would be.
+/// Protobuf definitions of the RPCs, used to detect RPCs that have no sample.
 const DEFINITIONS: &[&str] = &[
     include_str!("../../../../proto/proto/weft/v1/agents.proto"),
     include_str!("../../../../proto/proto/weft/v1/views.proto"),
@@ -34,21 +35,21 @@ const ALL_NODES: &str = r#"node_prefix "" { policy = "read" }"#;
 const ALL_SERVICES: &str = r#"service_prefix "" { policy = "read" }"#;
 const WEB: &str = r#"service "web" { policy = "read" }"#;
 
-/// Each call, with the rules of a token that may make it; none: every agent may.
+/// Each RPC with the ACL rules required to call it. Empty rules mean that any agent may call it.
 const CALLS: [(&str, &str); 7] = [
     ("NodeRows", r#"node "n1" { policy = "read" }"#),
     ("Sync", r#"node "n2" { policy = "write" }"#),
     ("ReportCoordinate", r#"node "n1" { policy = "write" }"#),
-    // Who knows a secret's hash knows the token.
+    // No permission is needed, because a caller with the hash of a secret already has the token.
     ("ResolveToken", ""),
-    // An agent reports only about its own node, which its connection proves.
+    // No permission is needed, because an agent only reports on its own node, which the connection authenticates.
     ("Report", ""),
     ("RelayReads", r#"key "app/a" { policy = "read" }"#),
-    // Its samples are `VIEWS`.
+    // The samples for this RPC are in `VIEWS`.
     ("Subscribe", WEB),
 ];
 
-/// Kind of a view, its name and what it is of, and the rules of a token that may have it.
+/// Sample views as tuples of topic kind, name, config entry kind, and the ACL rules required to subscribe.
 const VIEWS: [(v1::ViewTopicKind, &str, &str, &str); 15] = [
     (v1::ViewTopicKind::Service, "web", "", WEB),
     (v1::ViewTopicKind::Connect, "web", "", WEB),
@@ -121,7 +122,7 @@ fn connect(stage: &Stage) -> ServerClient {
 }
 
 #[test]
-fn every_call_of_agents_and_every_view_has_a_sample() {
+fn every_agent_rpc_and_view_has_sample() {
     let defined = |begin: &'static str, end: char| {
         let lines = DEFINITIONS.iter().flat_map(|text| text.lines());
         let names =
@@ -140,7 +141,7 @@ fn every_call_of_agents_and_every_view_has_a_sample() {
 }
 
 #[test]
-fn a_server_checks_the_token_of_every_call_of_an_agent() {
+fn server_checks_token_on_every_agent_rpc() {
     let stage = Stage::open();
     let mut problems = Vec::new();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -181,7 +182,7 @@ fn a_server_checks_the_token_of_every_call_of_an_agent() {
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
-/// Description and secret of each caller, and whether the call must succeed.
+/// Returns a description and token secret for each caller, and whether the call is expected to succeed.
 fn callers(stage: &Stage, rules: &str) -> [(&'static str, String, bool); 4] {
     let is_open = rules.is_empty();
     let unrelated = "key \"x\" { policy = \"write\" }\nnode \"x\" { policy = \"write\" }";
@@ -193,7 +194,7 @@ fn callers(stage: &Stage, rules: &str) -> [(&'static str, String, bool); 4] {
     ]
 }
 
-/// Errors: the server's refusal.
+/// Calls the RPC `method` with `token`. Returns the server's error message if the call is denied.
 async fn make_call(client: &ServerClient, method: &str, token: &str) -> Result<(), String> {
     let mut agents: AgentsClient<ServerChannel> =
         AgentsClient::new(client.channel(ResponseTimeout::Ordinary));
@@ -245,7 +246,7 @@ async fn make_call(client: &ServerClient, method: &str, token: &str) -> Result<(
     }
 }
 
-/// Reads a key as one of several in a message. Errors: the status of the response.
+/// Reads a key through the batched `RelayReads` RPC. Returns an error with the response status if it is not 200.
 async fn read_key(client: &ServerClient, token: &str) -> Result<(), String> {
     let read = v1::RelayedRequest {
         id: 1,
@@ -282,7 +283,7 @@ fn registration() -> Command {
     })
 }
 
-/// Waits for the content of a view. Errors: the server's refusal.
+/// Subscribes to a view and waits for its content. Returns the server's error message if the subscription is denied.
 async fn subscribe(client: &ServerClient, topic: v1::ViewTopic, token: &str) -> Result<(), String> {
     let open = v1::SubscribeOpen {
         node_name: "n1".to_owned(),

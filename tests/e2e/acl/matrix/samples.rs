@@ -1,39 +1,40 @@
-//! One request for each route of the HTTP API, with the rules of a token that may send it.
+//! One sample request for each route of the HTTP API, with the ACL rules required to send it.
 //!
-//! `{session}` and other names in braces stand for things that are made for the request: see `Stage::placeholders`.
+//! Names in braces, such as `{session}`, are placeholders for objects created for the request. See
+//! `Stage::placeholders`.
 
-/// A request, and the effect of the right that it needs.
+/// A sample request, with the permission it requires and the expected result without that permission.
 pub(crate) struct Sample {
     pub(crate) method: &'static str,
-    /// Path in the table of routes.
+    /// Path as listed in the route table.
     pub(crate) route: &'static str,
-    /// What follows it: a name, parameters.
+    /// Suffix appended to `route`: a name, query parameters or both.
     pub(crate) tail: &'static str,
     pub(crate) body: &'static str,
-    /// Rules of a token with the right.
+    /// ACL rules that grant the required permission.
     pub(crate) rules: &'static str,
     pub(crate) without: Without,
 }
 
-/// What a request without the right gets.
+/// The expected result of a request that lacks the required permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Without {
-    /// A refusal.
+    /// The request is denied.
     Refusal,
-    /// A refusal, or a response without this text.
+    /// The request is denied, or the response omits this string.
     Omission(&'static str),
-    /// The same as with it: no right is needed.
+    /// The response is unaffected, because the route requires no permission.
     Everything,
-    /// A refusal, unless it has any token: the request is about its own.
+    /// The request operates on the caller's own token, so it is denied only if there is no valid token.
     OwnToken,
-    /// A refusal only if its token does not exist: the request names nothing that needs a right.
+    /// The request accesses no protected object, so it is denied only if its token is unknown.
     UnknownToken,
 }
 
-/// Rules of a token that a login has made; see `Stage::right_token`.
+/// Value of `rules` that selects a token obtained by logging in. See `Stage::right_token`.
 pub(crate) const LOGIN: &str = "(of a login)";
 
-/// Refused without the right.
+/// Builds a sample that is denied without the required permission.
 const fn deny(
     method: &'static str,
     route: &'static str,
@@ -51,7 +52,7 @@ const fn deny(
     }
 }
 
-/// A read that omits `text` without the right.
+/// Builds a GET sample where the response omits `text` without the required permission.
 const fn hide(
     route: &'static str,
     tail: &'static str,
@@ -68,7 +69,7 @@ const fn hide(
     }
 }
 
-/// Needs no right.
+/// Builds a sample that requires no permission.
 const fn open(method: &'static str, route: &'static str, body: &'static str) -> Sample {
     Sample {
         method,
@@ -110,7 +111,7 @@ const SESSION_WRITE: &str = r#"session "s1" { policy = "write" }"#;
 const WEB_READ: &str = r#"service "web" { policy = "read" }"#;
 const WEB_WRITE: &str = r#"service "web" { policy = "write" }"#;
 
-/// In the order of the table of routes. The last one ends the server.
+/// All samples, in the order of the route table. The last sample shuts down the server.
 #[rustfmt::skip]
 pub(crate) const SAMPLES: &[Sample] = &[
     // Keys, sessions, transactions
@@ -129,7 +130,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     open("GET", "/v1/status/migration", ""),
     deny("GET", "/v1/internal/migration", "", "", OPERATOR_READ),
     deny("PUT", "/v1/internal/migration", "", "", "operator = \"write\"\nacl = \"write\""),
-    // The agent
+    // Agent endpoints
     deny("GET", "/v1/agent/self", "", "", AGENT_READ),
     open("GET", "/v1/agent/version", ""),
     hide("/v1/agent/members", "", OWN_NODE_READ, r#""Name":"s1""#),
@@ -162,7 +163,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/agent/check/warn/", "{check}", "", WEB_WRITE),
     deny("PUT", "/v1/agent/check/fail/", "{check}", "", WEB_WRITE),
     deny("PUT", "/v1/agent/check/update/", "{check}", r#"{"Status":"passing"}"#, WEB_WRITE),
-    // The catalog
+    // Catalog endpoints
     deny("PUT", "/v1/catalog/register", "", r#"{"Node":"n1","Address":"10.1.0.1","Service":{"ID":"more","Service":"web"}}"#, WEB_WRITE),
     deny("PUT", "/v1/catalog/deregister", "", r#"{"Node":"{external}"}"#, r#"node_prefix "external-" { policy = "write" }"#),
     open("GET", "/v1/catalog/datacenters", ""),
@@ -197,7 +198,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/canary/resume/", "web", "", WEB_WRITE),
     deny("PUT", "/v1/canary/promote/", "web", "", WEB_WRITE),
     deny("PUT", "/v1/canary/abort/", "web", "", WEB_WRITE),
-    // The mesh
+    // Service mesh endpoints
     open("GET", "/v1/connect/ca/roots", ""),
     deny("GET", "/v1/connect/ca/configuration", "", "", OPERATOR_READ),
     deny("PUT", "/v1/connect/ca/configuration", "", r#"{"Provider":"none"}"#, OPERATOR_WRITE),
@@ -257,7 +258,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/coordinate/update", "", r#"{"Node":"n1","Coord":{"Vec":[0,0,0,0,0,0,0,0],"Error":1.5}}"#, r#"node "n1" { policy = "write" }"#),
     deny("PUT", "/v1/event/fire/", "deploy", "", r#"event "deploy" { policy = "write" }"#),
     hide("/v1/event/list", "", r#"event "deploy" { policy = "read" }"#, r#""deploy""#),
-    // Operators
+    // Operator endpoints
     deny("GET", "/v1/operator/raft/configuration", "", "", OPERATOR_READ),
     deny("DELETE", "/v1/operator/raft/peer", "?id=nobody", "", OPERATOR_WRITE),
     deny("POST", "/v1/operator/raft/transfer-leader", "", "", OPERATOR_WRITE),
@@ -293,7 +294,8 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("GET", "/v1/internal/ui/gateway-intentions/", "gw", "", GATEWAY),
     deny("GET", "/v1/internal/ui/service-topology/", "web?kind=", "", WEB_READ),
     deny("GET", "/v1/internal/ui/catalog-overview", "", "", OPERATOR_READ),
-    // No agent reports for n1, which has a sidecar. Without the right, this does not show.
+    // n1 has a sidecar but no reporting agent, so these routes list it as missing. An unauthorized token must not see
+    // that.
     hide("/v1/internal/ui/traffic", "", INSTANCES, r#""n1""#),
     hide("/v1/internal/ui/anomalies", "", INSTANCES, r#""n1""#),
     hide("/v1/internal/ui/proxies", "", INSTANCES, r#""n1""#),

@@ -1,4 +1,4 @@
-//! The server that the matrix is run on: what it contains, and the tokens of its callers.
+//! Fixture for the ACL matrix tests: a server with test data, and the tokens of the callers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use super::samples::{LOGIN, Sample, Without};
 use weft_harness::issuer::TokenIssuer;
 use weft_harness::{Api, World, acl};
 
-/// Rights that no sample needs.
+/// ACL rules that grant only permissions that no sample requires.
 const UNRELATED: &str = r#"agent "x" { policy = "write" }
 event "x" { policy = "write" }
 key "x" { policy = "write" }
@@ -19,7 +19,7 @@ service "x" { policy = "write" intentions = "write" }
 session "x" { policy = "write" }
 "#;
 
-/// Written before the first sample.
+/// Test data (path and body) that is written before the first sample runs.
 const CONTENT: [(&str, &str); 9] = [
     ("/v1/kv/app/a", "1"),
     (
@@ -56,12 +56,12 @@ const CONTENT: [(&str, &str); 9] = [
     ("/v1/event/fire/deploy", ""),
 ];
 
-/// A server with ACLs, and tokens with any rules.
+/// A server with ACLs enabled, plus helpers to create tokens with arbitrary rules.
 pub(crate) struct Stage {
     pub(crate) world: World,
     pub(crate) api: Api,
     issuer: TokenIssuer,
-    /// Secrets by rules.
+    /// Cache of token secrets, keyed by ACL rules.
     tokens: RefCell<BTreeMap<String, String>>,
     next: Cell<u32>,
 }
@@ -98,7 +98,7 @@ impl Stage {
         }
     }
 
-    /// Secret of a token with the right that the sample needs.
+    /// Returns the secret of a token with the permission that the sample requires.
     pub(crate) fn right_token(&self, sample: &Sample) -> String {
         if sample.rules != LOGIN {
             return self.token(sample.rules);
@@ -111,7 +111,8 @@ impl Stage {
         acl::Token::read(&made.unwrap().ok().json()).secret
     }
 
-    /// Secret of a token that has other rights, and may only read what the sample writes.
+    /// Returns the secret of a token with insufficient permissions: unrelated rules, plus read access where the sample
+    /// needs write access.
     pub(crate) fn narrow_token(&self, sample: &Sample) -> String {
         let reading = sample.rules.replace("\"write\"", "\"read\"");
         if sample.rules == LOGIN || reading == sample.rules {
@@ -126,7 +127,7 @@ impl Stage {
         tokens.entry(rules.to_owned()).or_insert_with(make).clone()
     }
 
-    /// Makes what the names in braces stand for: name and value of each.
+    /// Creates the objects for the sample's `{name}` placeholders. Returns each placeholder with its value.
     pub(crate) fn placeholders(&self, sample: &Sample) -> Vec<(String, String)> {
         let marker = match sample.without {
             Without::Omission(text) => text,
@@ -186,13 +187,13 @@ impl Stage {
         }
     }
 
-    /// Writes something with a known id.
+    /// Creates an object with a caller-chosen ID and returns that ID.
     fn put(&self, path: &str, body: &str, id: String) -> String {
         self.api.put(&format!("/v1/{path}"), body).unwrap().ok();
         id
     }
 
-    /// Writes something that gets an id.
+    /// Creates an object and returns the ID that the server assigned.
     fn create(&self, method: &str, path: &str, body: &str) -> String {
         let made = self
             .api

@@ -15,14 +15,15 @@ pub(super) enum Mutation {
 /// A body with one mutation.
 pub(super) struct MutatedBody {
     pub(super) mutation: Mutation,
-    /// JSON pointer of the mutated member.
+    /// JSON pointer to the mutated field.
     pub(super) path: String,
-    /// The key that a message has to name. For a value of the wrong type in a map, it is that of the map.
+    /// The key that the error or warning must mention. For a map value of the wrong type, this is the key of the map
+    /// itself.
     pub(super) key: String,
     pub(super) text: String,
 }
 
-/// Stands for the second occurrence of a key, which a [`Value`] cannot hold.
+/// Placeholder for the second occurrence of a key, because a [`Value`] cannot contain duplicate keys.
 const REPETITION: &str = "(repetition)";
 
 /// Returns all mutations of all keys. Lowercase keys are user-defined map keys, which cannot be misspelt.
@@ -51,7 +52,7 @@ pub(super) fn mutations(body: &Value) -> Vec<MutatedBody> {
     all
 }
 
-/// The JSON pointer of each object in `value`, once with each of its keys.
+/// Returns every key in `value`, recursively, paired with the JSON pointer of its parent object.
 fn members(value: &Value, pointer: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
@@ -73,7 +74,8 @@ fn mutate(object: &mut Map<String, Value>, key: &str, mutation: Mutation) {
             object.remove(key);
             object.insert(format!("{key}q"), value)
         }
-        // Config entries convert between texts, numbers and booleans, and read a single value as a list.
+        // Use an object as the wrong type (or a number in place of an object), because config entries coerce between
+        // strings, numbers and booleans, and accept a single value as a list.
         Mutation::WrongType if value.is_object() => object.insert(key.to_owned(), json!(7)),
         Mutation::WrongType => object.insert(key.to_owned(), json!({"wrong": 7})),
     };

@@ -1,15 +1,16 @@
-//! A valid sample of each JSON body of the HTTP API.
+//! A valid sample of each JSON request body of the HTTP API.
 //!
-//! `<n>` stands for a number that differs in each request, and other names in angle brackets for values of the cluster.
+//! `<n>` is replaced with a number that is unique to each request. Other names in angle brackets are replaced with
+//! values from the test cluster.
 
 /// A request with a valid body.
 pub(super) struct BodySample {
-    /// Method and path, as in the table of routes.
+    /// Method and path as listed in the route table.
     pub(super) route: &'static str,
-    /// What follows the path: a name or parameters.
+    /// Suffix appended to the path: a name or query parameters.
     pub(super) tail: &'static str,
     pub(super) body: &'static str,
-    /// Reason id with which the test's cluster refuses the request after it has decoded the body.
+    /// Expected reason ID if the test cluster rejects the request after decoding its body.
     pub(super) refusal: Option<&'static str>,
 }
 
@@ -23,14 +24,15 @@ const fn sample(route: &'static str, tail: &'static str, body: &'static str) -> 
 }
 
 impl BodySample {
-    /// For requests that need another cluster, a CA or a provider, or that would disrupt the cluster.
+    /// Marks the sample as expected to be rejected with `reason`. Used for requests that need another cluster, a CA or
+    /// a provider, or that would disrupt the cluster.
     const fn refused(mut self, reason: &'static str) -> Self {
         self.refusal = Some(reason);
         self
     }
 }
 
-/// The records that the samples refer to: the placeholder for the id, if any, the request and its body.
+/// Records that the samples refer to, as tuples of ID placeholder (may be empty), request and body.
 #[rustfmt::skip]
 pub(super) const RECORDS: &[(&str, &str, &str)] = &[
     ("", "PUT /v1/namespace", r#"{"Name":"shop"}"#),

@@ -1,7 +1,7 @@
 //! Applies one mutation at a time to every key of a valid file of each type: a duplicated key, a misspelt key, and a
-//! value of the wrong type. The command that reads the file must refuse it, or warn about the key.
+//! value of the wrong type. The command that reads the file must reject it or warn about the key.
 //!
-//! Keys that start with `user` belong to maps in which the user chooses the keys, so they cannot be misspelt.
+//! Keys that start with `user` belong to maps with user-defined keys, so they cannot be misspelt.
 
 use std::fmt::Write as _;
 
@@ -25,13 +25,13 @@ enum Mutation {
     WrongType,
 }
 
-/// Writes a sample, and mutates the key with the number `target`.
+/// Serializes a sample and mutates the key at index `target`.
 struct Writer {
     format: Format,
     mutation: Mutation,
     target: Option<usize>,
     keys_seen: usize,
-    /// The mutated key as it is written.
+    /// The mutated key as it appears in the output.
     mutated_key: Option<String>,
 }
 
@@ -83,7 +83,7 @@ impl Writer {
     }
 }
 
-/// Runs `command` for each mutation of `sample`. `FILE` in an argument stands for the file.
+/// Runs `command` for each mutation of `sample`. `FILE` in an argument is replaced with the file name.
 fn check(world: &World, command: &[&str], formats: &[Format], sample: &Value) {
     let mut silent = String::new();
     for &format in formats {
@@ -125,7 +125,8 @@ fn check(world: &World, command: &[&str], formats: &[Format], sample: &Value) {
                 }
             }
         }
-        // Otherwise the refusals could be about the cluster's state instead of the file.
+        // Confirm that the valid sample still passes, so that the rejections above were caused by the file and not by
+        // cluster state.
         check_valid();
     }
     assert!(silent.is_empty(), "weft {command:?} ignores:\n{silent}");
@@ -143,7 +144,7 @@ fn service() -> Value {
 }
 
 #[test]
-fn agent_configuration() {
+fn agent_config_mutations_are_reported() {
     let sample = json!({
         "data_dir": "data", "bind_addr": "127.0.0.1", "retry_join": ["127.0.0.2"],
         "acl": {"enabled": true, "tokens": {"agent": "a"}},
@@ -159,7 +160,7 @@ fn agent_configuration() {
 }
 
 #[test]
-fn service_definitions() {
+fn service_definition_mutations_are_reported() {
     let world = World::dev().start();
     let sample = json!({"service": service()});
     check(
@@ -171,7 +172,7 @@ fn service_definitions() {
 }
 
 #[test]
-fn config_entries() {
+fn config_entry_mutations_are_reported() {
     let world = World::dev().start();
     let entry = json!({
         "Kind": "service-resolver", "Name": "web", "ConnectTimeout": "3s", "Meta": {"user_team": "shop"},
@@ -187,7 +188,7 @@ fn config_entries() {
 }
 
 #[test]
-fn blocks_intentions_and_resources_for_apply() {
+fn apply_and_intention_file_mutations_are_reported() {
     let world = World::dev().start();
     let command = ["apply", "-dry-run", "FILE"];
     let blocks = json!({
@@ -212,7 +213,7 @@ fn blocks_intentions_and_resources_for_apply() {
 }
 
 #[test]
-fn namespaces_keys_and_the_certificate_authority() {
+fn namespace_kv_and_ca_file_mutations_are_reported() {
     let world = World::dev().start();
     let namespace = json!({"Name": "shop", "Description": "Sells", "Meta": {"user_team": "shop"}});
     check(
@@ -229,7 +230,7 @@ fn namespaces_keys_and_the_certificate_authority() {
 }
 
 #[test]
-fn acl_files() {
+fn acl_file_mutations_are_reported() {
     let world = World::servers(1).start();
     let created = world.cli(
         1,

@@ -1,4 +1,4 @@
-//! Files that an agent only partly uses, and the formats of the commands that read config entries.
+//! Tests config files that the agent partly ignores, and the file formats accepted by the config entry commands.
 
 use weft_harness::{World, output_text};
 
@@ -8,7 +8,7 @@ fn run(world: &World, arguments: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn duplicate_key_warns_until_it_is_removed_and_never_drops_a_security_setting() {
+fn duplicate_key_warns_but_is_fatal_for_security_settings() {
     let mut world = World::servers(1);
     let directory = world.path("extra.d");
     std::fs::create_dir(&directory).unwrap();
@@ -49,7 +49,7 @@ fn duplicate_key_warns_until_it_is_removed_and_never_drops_a_security_setting() 
 }
 
 #[test]
-fn config_commands_accept_the_formats_of_apply() {
+fn config_commands_accept_same_formats_as_apply() {
     let world = World::servers(1).clients(1).start();
     assert_eq!(
         run(&world, &["namespace", "create", "-name=shop"]).0,

@@ -1,4 +1,4 @@
-//! Everything in a file either takes effect or is reported.
+//! Tests that every setting in an input file either takes effect or is reported.
 
 mod file_mutations;
 mod files;
