@@ -1,4 +1,4 @@
-//! Tokens with given rules, and plain clusters on which a test turns ACLs on by itself.
+//! Helpers for creating ACL tokens and for enabling ACLs on plain test clusters.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -6,17 +6,17 @@ use serde_json::{Value, json};
 
 use crate::{Api, World};
 
-/// Secret of a token that may do everything, if the configuration is [`settings`].
+/// Secret of the management token in clusters configured with [`settings`].
 pub const MANAGEMENT: &str = "5ec2e700-0000-4000-8000-000000000001";
 
-/// A token, with the secret that is shown only once.
+/// An ACL token's accessor ID and secret.
 #[derive(Clone, Debug)]
 pub struct Token {
     pub accessor: String,
     pub secret: String,
 }
 
-/// Argument that enables ACLs. The agents use the management token for themselves.
+/// Returns the agent flag that enables ACLs. The management token is also used as the agent token.
 pub fn settings(default_policy: &str) -> String {
     format!(
         "-hcl=acl {{ enabled = true default_policy = \"{default_policy}\" \
@@ -24,14 +24,14 @@ pub fn settings(default_policy: &str) -> String {
     )
 }
 
-/// Servers, not started yet, that deny what no rule allows. Requests have the management token.
+/// Returns servers, not yet started, with a default-deny ACL policy. Requests use the management token.
 pub fn denying(servers: usize) -> World {
     World::plain(servers)
         .with(settings("deny"))
         .with_token(MANAGEMENT)
 }
 
-/// Creates a policy with these rules, and a token with it. `api` has a management token.
+/// Creates a policy with the given rules and a token linked to that policy. `api` must use a management token.
 pub fn token(api: &Api, rules: &str) -> Token {
     let name = policy(api, rules);
     let token = json!({"Description": name, "Policies": [{"Name": name}]});
@@ -47,14 +47,14 @@ pub fn policy(api: &Api, rules: &str) -> String {
     name
 }
 
-/// Creates a token as described in Consul's JSON.
+/// Creates a token from a JSON body in Consul's format.
 pub fn create(api: &Api, token: &Value) -> Token {
     let made = api.put("/v1/acl/token", token.to_string());
     Token::read(&made.unwrap().ok().json())
 }
 
 impl Token {
-    /// Reads the response that created a token.
+    /// Parses the response to a token creation request.
     pub fn read(made: &Value) -> Self {
         let text = |name: &str| made[name].as_str().unwrap().to_owned();
         Self {

@@ -1,4 +1,4 @@
-//! The HTTP API of one agent, as one token sees it.
+//! A client for the HTTP API of one agent, using one ACL token.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -10,14 +10,14 @@ use crate::acl;
 use crate::http::{self, Reply, Request};
 use crate::machines::Machine;
 
-/// A client of one HTTP server, usually an agent. Each request has a connection of its own.
+/// A client for one HTTP server, usually an agent. Each request uses a new connection.
 #[derive(Clone)]
 pub struct Api {
     address: SocketAddr,
-    /// Where the client runs.
+    /// The machine that requests are sent from.
     machine: Machine,
     limit: Duration,
-    /// ACL token of every request; empty: none.
+    /// ACL token sent with every request. If empty, no token is sent.
     token: String,
 }
 
@@ -35,12 +35,12 @@ impl Api {
         Self { machine, ..self }
     }
 
-    /// The ACL token of its requests; empty: none.
+    /// Returns the client's ACL token, or an empty string if there is no token.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The same agent, with another ACL token; empty: none.
+    /// Returns a copy of the client that uses `token`. An empty string means no token.
     pub fn with_token(&self, token: &str) -> Self {
         Self {
             token: token.to_owned(),
@@ -48,20 +48,22 @@ impl Api {
         }
     }
 
-    /// The same agent, with a new token that has only these rules. `self` has a management token.
+    /// Returns a copy of the client with a new token that has only the given rules. `self` must use a management token.
     #[track_caller]
     pub fn with_rules(&self, rules: &str) -> Self {
         self.narrowed(|| acl::token(self, rules))
     }
 
-    /// The same agent, with a new token of least rights for a service, as by `weft acl token create -for-service`.
+    /// Returns a copy of the client with a new least-privilege token for a service, like `weft acl token create
+    /// -for-service`.
     #[track_caller]
     pub fn as_service(&self, name: &str) -> Self {
         let token = json!({"ServiceIdentities": [{"ServiceName": name}]});
         self.narrowed(|| acl::create(self, &token))
     }
 
-    /// A client without a token belongs to a cluster without ACLs, which has no narrower ones.
+    /// Returns a copy of the client with the token from `create`. A client without a token is assumed to use a cluster
+    /// without ACLs, and is returned unchanged.
     fn narrowed(&self, create: impl FnOnce() -> acl::Token) -> Self {
         if self.token.is_empty() {
             return self.clone();
@@ -69,7 +71,7 @@ impl Api {
         self.with_token(&create().secret)
     }
 
-    /// The same agent, with another limit on each wait for bytes.
+    /// Returns a copy of the client with a different read and write timeout.
     pub fn within(&self, limit: Duration) -> Self {
         Self {
             limit,
@@ -93,7 +95,7 @@ impl Api {
         self.send(method, path, self.headers(), body)
     }
 
-    /// A GET with a further header: `Name: value`.
+    /// Sends a GET request with an additional header in the form `Name: value`.
     pub fn get_with(&self, path: &str, header: &str) -> io::Result<Reply> {
         let (name, value) = header.split_once(": ").expect("a name and a value");
         let mut headers = self.headers();
@@ -101,13 +103,13 @@ impl Api {
         self.send("GET", path, headers, b"")
     }
 
-    /// The JSON of a GET; `None` unless its status is 200. For waits.
+    /// Sends a GET request and returns the JSON body, or `None` unless the status is 200. Intended for polling.
     pub fn try_json(&self, path: &str) -> Option<Value> {
         let reply = self.get(path).ok()?;
         (reply.status == 200).then(|| reply.json())
     }
 
-    /// Status of a response whose body need not end, such as that of the log.
+    /// Returns the response status without reading the body. Useful for streaming endpoints such as the log monitor.
     pub fn status_of(&self, method: &str, target: &str) -> io::Result<u16> {
         let request = Request {
             method,
@@ -123,7 +125,7 @@ impl Api {
         code.parse().map_err(io::Error::other)
     }
 
-    /// Writes a key, which must succeed.
+    /// Writes a key. Panics on failure.
     #[track_caller]
     pub fn kv_put(&self, key: &str, value: impl AsRef<[u8]>) {
         let reply = self
@@ -133,7 +135,8 @@ impl Api {
         assert_eq!(reply.text().trim_end(), "true", "put {key}");
     }
 
-    /// Reads a key by the consistency that `mode` names (`""`, `"consistent"`, `"stale"`); `None` if there is none.
+    /// Reads a key with the consistency mode `mode` (`""`, `"consistent"` or `"stale"`). Returns `None` if the key does
+    /// not exist.
     #[track_caller]
     pub fn kv_get(&self, key: &str, mode: &str) -> Option<String> {
         let reply = self
@@ -145,20 +148,20 @@ impl Api {
         Some(reply.ok().text())
     }
 
-    /// Writes a config entry, which must succeed.
+    /// Writes a config entry. Panics on failure.
     #[track_caller]
     pub fn write_entry(&self, entry: &Value) {
         self.put("/v1/config", entry.to_string()).unwrap().ok();
     }
 
-    /// Registers a service at the agent with this client's token, which must succeed.
+    /// Registers a service with the agent, using this client's token. Panics on failure.
     #[track_caller]
     pub fn register(&self, service: &Value) {
         let registered = self.put("/v1/agent/service/register", service.to_string());
         registered.unwrap().ok();
     }
 
-    /// The first sample of a metric whose name and labels begin with `prefix`.
+    /// Returns the value of the first metric sample that starts with `prefix` (name and labels).
     pub fn metric(&self, prefix: &str) -> Option<f64> {
         let text = self.get("/v1/agent/metrics?format=prometheus").ok()?.text();
         let line = text.lines().find(|line| line.starts_with(prefix))?;

@@ -1,8 +1,9 @@
-//! A certificate authority that speaks ACME: it checks host names over HTTP at a gateway of the test.
+//! A fake ACME certificate authority that validates host names against a gateway in the test.
 //!
-//! Owns: orders, how many were begun, and what the authority refuses.
-//! Never: verifies a signature; the client's library has tests for that.
-//! Source: RFC 8555.
+//! Tracks orders and can simulate slow validation and rate limiting. Does not verify request signatures, which the ACME
+//! client library's own tests cover.
+//!
+//! See RFC 8555.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -24,15 +25,16 @@ use rustls::{
 };
 use serde_json::{Value, json};
 
-/// Time for a gateway to answer a check.
+/// Timeout for a gateway's response to a challenge.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Protocol of the checks in a TLS handshake, and the id of the extension that answers them (RFC 8737).
+/// ALPN protocol of the TLS-ALPN-01 challenge, and the OID of the certificate extension that carries its response (RFC
+/// 8737).
 const TLS_CHECK: &[u8] = b"acme-tls/1";
 const ACME_IDENTIFIER: &[u8] = &[6, 8, 0x2b, 6, 1, 5, 5, 7, 1, 31];
-/// Length of the thumbprint of an account in the answer to a check.
+/// Length of the account key thumbprint in a challenge response.
 const THUMBPRINT_CHARS: usize = 43;
 
-/// Serves until the test's process ends.
+/// A fake ACME server that runs until the test process exits.
 pub struct TestAuthority {
     url: String,
     certificate: String,
@@ -42,15 +44,15 @@ pub struct TestAuthority {
 struct AuthorityState {
     url: String,
     issuer: CertifiedIssuer<'static, KeyPair>,
-    /// Where host names are checked, in place of their ports 80 and 443.
+    /// Addresses used for validation instead of ports 80 and 443 of the host name.
     gateway: [String; 2],
     orders: Vec<TestOrder>,
     accounts: usize,
-    /// Host names are not checked yet.
+    /// If set, challenge validation is postponed.
     is_slow: bool,
-    /// New orders are refused because there were too many.
+    /// If set, new orders are rejected as rate-limited.
     is_busy: bool,
-    /// Start and end of the suggested renewal window (RFC 9773); `None`: the authority has no renewal information.
+    /// Start and end of the suggested renewal window (RFC 9773). `None` if the CA provides no renewal information.
     renewal_window: Option<[&'static str; 2]>,
 }
 
@@ -58,18 +60,18 @@ struct AuthorityState {
 struct TestOrder {
     hostname: String,
     profile: String,
-    /// The check that the client has requested.
+    /// Challenge type that the client has selected.
     requested: String,
-    /// The result of the check: why it failed.
+    /// Validation result, or `None` while validation is pending.
     checked: Option<Result<(), String>>,
     chain: String,
 }
 
-/// A response: its status, a location, and the body.
+/// Status, `Location` header and body of a response.
 type Response = (u16, String, Vec<u8>);
 
 impl TestAuthority {
-    /// Host names are checked at the ports 8080 (HTTP) and 8443 (TLS) of the address `gateway`.
+    /// Starts the CA. Challenges are validated against ports 8080 (HTTP) and 8443 (TLS) of the address `gateway`.
     pub fn start(gateway: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -101,7 +103,7 @@ impl TestAuthority {
             for stream in listener.incoming().flatten() {
                 let config = Arc::clone(&config);
                 let state = Arc::clone(&answering);
-                // A client that hangs up early was stopped.
+                // Ignore errors, which occur when a client is stopped mid-request.
                 thread::spawn(move || drop(serve(stream, config, &state)));
             }
         });
@@ -112,24 +114,24 @@ impl TestAuthority {
         }
     }
 
-    /// An entry for a certificate of this authority.
+    /// Returns an `acme-certificate` config entry that uses this CA.
     pub fn entry(&self, name: &str, hostname: &str) -> Value {
         json!({"Kind": "acme-certificate", "Name": name, "Hostnames": [hostname],
             "Directory": format!("{}/directory", self.url), "DirectoryCA": self.certificate})
     }
 
-    /// The root of the certificates that it issues, in PEM.
+    /// Returns the CA's root certificate as PEM.
     pub fn root(&self) -> String {
         self.lock().issuer.as_ref().pem()
     }
 
-    /// Number of orders and of accounts.
+    /// Returns the number of orders and the number of accounts.
     pub fn counts(&self) -> (usize, usize) {
         let state = self.lock();
         (state.orders.len(), state.accounts)
     }
 
-    /// The profile of each order; empty if the order named none.
+    /// Returns the profile of each order, or an empty string for an order without a profile.
     pub fn ordered_profiles(&self) -> Vec<String> {
         let state = self.lock();
         state
@@ -144,12 +146,12 @@ impl TestAuthority {
         self.lock().renewal_window = Some([start, end]);
     }
 
-    /// Whether checks of host names wait.
+    /// Sets whether challenge validation is postponed.
     pub fn set_slow(&self, is_slow: bool) {
         self.lock().is_slow = is_slow;
     }
 
-    /// Whether new orders are refused.
+    /// Sets whether new orders are rejected as rate-limited.
     pub fn set_busy(&self, is_busy: bool) {
         self.lock().is_busy = is_busy;
     }
@@ -187,7 +189,7 @@ fn serve(
     let payload = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
     let path = first.split(' ').nth(1).unwrap_or_default();
     let (status, location, body) = state.lock().unwrap().answer(path, &payload);
-    // 34 hours, in which Let's Encrypt allows one more certificate for the same names.
+    // 34 hours: the interval at which Let's Encrypt allows another certificate for the same set of names.
     let retry_after = if status == 429 || path.starts_with("/renewal-info/") {
         "retry-after: 122400\r\n"
     } else {
@@ -305,7 +307,7 @@ impl AuthorityState {
             "challenges": [challenge("http-01"), challenge("tls-alpn-01")]})
     }
 
-    /// Checks the host name of an order once, as soon as the client is ready.
+    /// Validates an order's challenge once, after the client has requested validation.
     fn check(&mut self, at: usize) {
         let is_waiting = self.is_slow;
         let order = &mut self.orders[at];
@@ -334,7 +336,7 @@ fn token(at: usize) -> String {
     format!("token-{at}")
 }
 
-/// Checks the gateway's response over HTTP.
+/// Validates an HTTP-01 challenge against the gateway.
 fn check_http(gateway: &str, hostname: &str, token: &str) -> io::Result<()> {
     let mut stream = TcpStream::connect(gateway)?;
     stream.set_read_timeout(Some(CHECK_TIMEOUT))?;
@@ -353,8 +355,8 @@ fn check_http(gateway: &str, hostname: &str, token: &str) -> io::Result<()> {
     }
 }
 
-/// Accepts every certificate. Other verifiers refuse the one that answers a check, because they do not know its critical
-/// extension.
+/// A verifier that accepts every certificate. Standard verifiers reject the challenge certificate because of its
+/// unknown critical extension.
 #[derive(Debug)]
 struct AnyCertificate;
 
@@ -393,7 +395,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// Checks the gateway's certificate for this purpose.
+/// Validates a TLS-ALPN-01 challenge against the gateway.
 fn check_tls(gateway: &str, hostname: &str) -> io::Result<()> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)

@@ -1,7 +1,7 @@
-//! What crosses the networks of a test with machines of its own.
+//! Captures the traffic between a test's simulated machines.
 //!
-//! Owns: a packet socket in the namespace that has the bridges.
-//! Never: takes packets apart.
+//! Uses a packet socket in the network namespace that contains the bridges. Packets are recorded as raw bytes and never
+//! parsed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SocketType, eth, recv, socket};
 
-/// Longest packet between two network namespaces, which are not limited by a cable.
+/// Maximum packet size. Packets between network namespaces are not limited by a physical MTU.
 const PACKET_BYTES_MAX: usize = 128 << 10;
 
 /// Records the packets on all bridges until it is dropped.
@@ -44,7 +44,7 @@ impl PacketCapture {
         Self { bytes, over }
     }
 
-    /// Whether a packet so far has this text in clear.
+    /// Returns `true` if any captured packet contains `text` in plaintext.
     pub fn has(&self, text: &str) -> bool {
         let bytes = self.bytes.lock().expect("nobody panics with it").clone();
         let mut windows = bytes.windows(text.len());

@@ -1,6 +1,6 @@
-//! A cluster of real `weft` processes, whose agents a test can start, stop and call.
+//! A cluster of real `weft` processes that a test can start, stop and send requests to.
 //!
-//! Owns: addresses that no other test uses, data directories, processes, and the logs that a failed test shows.
+//! Manages unique addresses, data directories and processes, and prints the agents' logs when a test fails.
 
 mod launch;
 mod observe;
@@ -19,25 +19,25 @@ use crate::process::{Process, log_tail, read_log, scratch_folder, weft};
 use crate::profile::{ClusterFiles, Profile};
 use crate::{Api, wait};
 
-/// Lines of each agent's log that a failed test shows.
+/// Number of log lines per agent to print when a test fails.
 const LOG_LINES: usize = 60;
 const FIRST_CLIENT: usize = 11;
 
-/// Agents that belong together. Servers have the numbers 1, 2, … and the node names `s1`, `s2`, …; client agents are 11,
-/// 12, … and `c11`, `c12`, ….
+/// A test cluster. Servers are numbered 1, 2, … with node names `s1`, `s2`, …. Client agents are numbered 11, 12, …
+/// with node names `c11`, `c12`, ….
 pub struct World {
     profile: Profile,
     datacenter: String,
     addresses: AddressRange,
-    /// Before `dir`: their processes end before their data is removed.
+    /// Declared before `dir`, so that the processes are killed before their data is removed.
     agents: BTreeMap<usize, Agent>,
     dir: tempfile::TempDir,
     bootstrap_expect: usize,
-    /// Further arguments of every agent.
+    /// Additional command-line arguments for every agent.
     arguments: Vec<String>,
-    /// Created on first use, when all first servers are known.
+    /// Created lazily, once all initial servers have been added.
     files: OnceLock<ClusterFiles>,
-    /// Replaces the management token of the profile.
+    /// Overrides the profile's management token.
     token: Option<String>,
     clock: SystemClock,
 }
@@ -50,28 +50,29 @@ enum AddressRange {
 struct Agent {
     process: Option<Process>,
     is_server: bool,
-    /// Gets nothing of the cluster's keys and tokens.
+    /// If set, the agent is not given the cluster's keys and tokens.
     is_outsider: bool,
     machine: Machine,
-    /// Last octet of its address.
+    /// Last octet of the agent's address.
     host: usize,
     data_dir: PathBuf,
     arguments: Vec<String>,
 }
 
-/// What a test asks for. Nothing runs before [`World::start`] or [`World::launch`].
+/// Builder methods. No process runs until [`World::start`] or [`World::launch`] is called.
 impl World {
-    /// Servers as users run them: [`Profile::Production`].
+    /// Creates `count` servers with [`Profile::Production`].
     pub fn servers(count: usize) -> Self {
         Self::new(Profile::Production, count)
     }
 
-    /// Servers of [`Profile::Plain`], for tests of settings that the production profile has already made.
+    /// Creates `count` servers with [`Profile::Plain`]. Use this to test settings that the production profile would
+    /// already set.
     pub fn plain(count: usize) -> Self {
         Self::new(Profile::Plain, count)
     }
 
-    /// One `weft agent -dev`.
+    /// Creates a single `weft agent -dev`.
     pub fn dev() -> Self {
         Self::new(Profile::Dev, 1)
     }
@@ -107,7 +108,8 @@ impl World {
         self
     }
 
-    /// Gives each agent a machine of its own in this network. HTTP and DNS are then on the machine's loopback address.
+    /// Places each agent on its own simulated machine in `network`. HTTP and DNS then listen on that machine's loopback
+    /// address.
     pub fn on_machines(mut self, network: Network) -> Self {
         for (n, agent) in &mut self.agents {
             agent.machine = network.add_machine(*n);
@@ -122,18 +124,18 @@ impl World {
         self
     }
 
-    /// Sends this ACL token with every request that names no other.
+    /// Sets the default ACL token for requests.
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.to_owned());
         self
     }
 
-    /// A further server, not started.
+    /// Adds a server without starting it.
     pub fn add(&mut self, n: usize) {
         self.add_agent(n, true);
     }
 
-    /// A further client agent, not started.
+    /// Adds a client agent without starting it.
     pub fn add_client(&mut self, n: usize) {
         self.add_agent(n, false);
     }
@@ -155,22 +157,23 @@ impl World {
         self.agents.insert(n, agent);
     }
 
-    /// Gives an agent none of the cluster's keys and tokens: it has only what the test passes.
+    /// Withholds the cluster's keys and tokens from agent `n`, so that it has only the credentials that the test passes
+    /// explicitly.
     pub fn keep_outside(&mut self, n: usize) {
         self.agent(n).is_outsider = true;
     }
 
-    /// Adds an argument to one agent's command line, from its next start.
+    /// Adds an argument to the command line of agent `n`. Takes effect on its next start.
     pub fn argument(&mut self, n: usize, argument: impl Into<String>) {
         self.agent(n).arguments.push(argument.into());
     }
 
-    /// Moves an agent to another address, from its next start.
+    /// Changes the last octet of the address of agent `n`. Takes effect on its next start.
     pub fn move_to(&mut self, n: usize, host: usize) {
         self.agent(n).host = host;
     }
 
-    /// Keeps an agent's state elsewhere, from its next start.
+    /// Changes the data directory of agent `n`. Takes effect on its next start.
     pub fn keep_data_in(&mut self, n: usize, dir: &Path) {
         dir.clone_into(&mut self.agent(n).data_dir);
     }
@@ -180,13 +183,13 @@ impl World {
     }
 }
 
-/// Where things are, and how a test calls them.
+/// Accessors for addresses and paths, and clients for the HTTP API and CLI.
 impl World {
     pub fn names(&self) -> Vec<usize> {
         self.agents.keys().copied().collect()
     }
 
-    /// Agents with a process.
+    /// Returns the numbers of the running agents.
     pub fn running(&self) -> Vec<usize> {
         let agents = self.agents.iter();
         let running = agents.filter(|(_, agent)| agent.process.is_some());
@@ -198,7 +201,7 @@ impl World {
         format!("{role}{n}")
     }
 
-    /// The address at which other agents reach this one.
+    /// Returns the address at which other agents reach agent `n`.
     pub fn address(&self, n: usize) -> String {
         let prefix = match &self.addresses {
             AddressRange::Loopback(net) => &net.prefix,
@@ -207,7 +210,7 @@ impl World {
         format!("{prefix}.{}", self.agents[&n].host)
     }
 
-    /// The address of HTTP and DNS.
+    /// Returns the address that the agent's HTTP and DNS servers listen on.
     fn client_address(&self, n: usize) -> String {
         match self.addresses {
             AddressRange::Loopback(_) => self.address(n),
@@ -219,7 +222,7 @@ impl World {
         self.agents[&n].machine
     }
 
-    /// Does `work` as a process on the machine of agent `n` would.
+    /// Runs `work` in the network namespace of agent `n`.
     pub fn on<T: Send>(&self, n: usize, work: impl FnOnce() -> T + Send) -> T {
         self.machine(n).run(work)
     }
@@ -228,17 +231,17 @@ impl World {
         self.agents[&n].data_dir.clone()
     }
 
-    /// The configuration that the profile gives an agent, from its first start on.
+    /// Returns the agent's config directory, which is populated on its first start.
     pub fn config_dir(&self, n: usize) -> PathBuf {
         self.path(&format!("etc-{}", self.node(n)))
     }
 
-    /// A path in the world's directory.
+    /// Returns a path in the cluster's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// The log of an agent, over all its starts.
+    /// Returns an agent's log, accumulated across restarts.
     pub fn log(&self, n: usize) -> String {
         read_log(&self.log_path(n))
     }
@@ -247,7 +250,7 @@ impl World {
         self.path(&format!("s{n}.log"))
     }
 
-    /// What `weft init` has created for this cluster.
+    /// Returns the files that `weft init` created for this cluster.
     pub fn files(&self) -> &ClusterFiles {
         assert!(self.profile.has_keys(), "{:?} has no keys", self.profile);
         self.files.get_or_init(|| {
@@ -260,7 +263,7 @@ impl World {
         })
     }
 
-    /// The operator's token; empty without ACLs.
+    /// Returns the operator's token, or an empty string if ACLs are disabled.
     pub fn token(&self) -> &str {
         match &self.token {
             Some(token) => token,
@@ -269,7 +272,8 @@ impl World {
         }
     }
 
-    /// The HTTP API of an agent, with the operator's token. Applications use [`Api::as_service`] or [`Api::with_rules`].
+    /// Returns an HTTP client for agent `n` with the operator's token. To act as an application, use
+    /// [`Api::as_service`] or [`Api::with_rules`].
     pub fn at(&self, n: usize) -> Api {
         let api = Api::new(&format!("{}:8500", self.client_address(n)));
         api.on(self.machine(n)).with_token(self.token())
@@ -280,13 +284,13 @@ impl World {
         self.cli_with(n, self.token(), arguments)
     }
 
-    /// As [`World::cli`], with another ACL token; empty: none.
+    /// Like [`World::cli`], but with a different ACL token. An empty string means no token.
     pub fn cli_with(&self, n: usize, token: &str, arguments: &[&str]) -> Output {
         let mut command = self.cli_command(n, token, arguments);
         self.on(n, || command.output()).expect("weft runs")
     }
 
-    /// The command of [`World::cli_with`], for one that keeps running.
+    /// Builds the command that [`World::cli_with`] would run, for spawning long-running commands.
     pub fn cli_command(&self, n: usize, token: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(weft());
         isolate_environment(&mut command);
@@ -299,13 +303,13 @@ impl World {
         command
     }
 
-    /// Calls `probe` until it returns a value, at most for [`wait::TIME_LIMIT`].
+    /// Calls `probe` until it returns a value. Panics after [`wait::TIME_LIMIT`].
     #[track_caller]
     pub fn until<T>(&self, what: &str, probe: impl FnMut() -> Option<T>) -> T {
         wait::until(what, probe)
     }
 
-    /// Time since the world began.
+    /// Returns the time elapsed since the cluster was created.
     pub fn now(&self) -> Duration {
         self.clock.monotonic()
     }
@@ -324,10 +328,10 @@ impl Drop for World {
     }
 }
 
-/// The variables of the person who runs the tests could name another agent or token. Script checks need `PATH`.
+/// Clears the environment, which could point to a different agent or token. Keeps `PATH`, which script checks need.
 fn isolate_environment(command: &mut Command) {
     command.env_clear();
     command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    // With no attempts, glibc sends nothing to the machine's name servers, whose answers and delays no test controls.
+    // With zero attempts, glibc never queries the host's name servers, which would make tests nondeterministic.
     command.env("RES_OPTIONS", "attempts:0");
 }

@@ -1,7 +1,7 @@
-//! DNS from outside: a client for one question, and a recursor that answers as a test wants it.
+//! A minimal DNS client and a scriptable fake recursor.
 //!
-//! Owns: a reading of RFC 1035 §4 of its own, so that a mistake of the server's is not made twice.
-//! Never: retries, or asks by TCP by itself.
+//! Implements RFC 1035 §4 independently, so that it does not share bugs with the server. The client never retries or
+//! falls back to TCP.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -17,21 +17,21 @@ pub const AAAA: u16 = 28;
 pub const SRV: u16 = 33;
 pub const ANY: u16 = 255;
 
-/// An answer, as far as tests look at it.
+/// The parts of a DNS response that tests inspect.
 #[derive(Debug)]
 pub struct Answer {
     pub rcode: u8,
     pub tc: bool,
     pub ra: bool,
     pub bytes: usize,
-    /// The question's name as echoed.
+    /// Query name as echoed in the response.
     pub question: String,
-    /// `name ttl type data`, sorted: servers shuffle.
+    /// Records formatted as `name ttl type data`. Sorted, because servers shuffle them.
     pub answers: Vec<String>,
     pub additionals: Vec<String>,
 }
 
-/// Asks by UDP; `size`: of the EDNS record, none for `None`.
+/// Sends a query over UDP. If `size` is set, the query advertises it as the EDNS buffer size.
 pub fn udp(server: &str, name: &str, kind: u16, size: Option<u16>) -> Answer {
     let loopback = if server.contains(':') {
         "::1"
@@ -47,7 +47,7 @@ pub fn udp(server: &str, name: &str, kind: u16, size: Option<u16>) -> Answer {
     read(&bytes[..length])
 }
 
-/// Asks by TCP.
+/// Sends a query over TCP.
 pub fn tcp(server: &str, name: &str, kind: u16) -> Answer {
     let mut stream = TcpStream::connect((server, 8600)).unwrap();
     stream.set_read_timeout(Some(TIME_LIMIT)).unwrap();
@@ -57,7 +57,7 @@ pub fn tcp(server: &str, name: &str, kind: u16) -> Answer {
     read(&take(&mut stream).expect("an answer by TCP"))
 }
 
-/// What comes back for any bytes by UDP, within `wait`.
+/// Sends raw bytes over UDP. Returns the response, or `None` if there is no response within `wait`.
 pub fn packet_by_udp(server: &str, packet: &[u8], wait: Duration) -> Option<Vec<u8>> {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(wait)).unwrap();
@@ -69,7 +69,7 @@ pub fn packet_by_udp(server: &str, packet: &[u8], wait: Duration) -> Option<Vec<
     Some(bytes)
 }
 
-/// What comes back for any bytes by TCP; none when the connection is closed instead.
+/// Sends raw bytes over TCP. Returns the response, or `None` if the server closes the connection instead.
 pub fn packet_by_tcp(server: &str, packet: &[u8]) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect(format!("{server}:8600")).unwrap();
     stream.set_read_timeout(Some(TIME_LIMIT)).unwrap();
@@ -77,7 +77,7 @@ pub fn packet_by_tcp(server: &str, packet: &[u8]) -> Option<Vec<u8>> {
     take(&mut stream)
 }
 
-/// A question; id and flags as a stub resolver sets them.
+/// Encodes a query with the flags that a stub resolver would set.
 pub fn question(id: u16, name: &str, kind: u16, size: Option<u16>) -> Vec<u8> {
     let mut out = id.to_be_bytes().to_vec();
     out.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(size.is_some())]);
@@ -113,7 +113,7 @@ fn number(bytes: &[u8], at: usize) -> usize {
     usize::from(u16::from_be_bytes([bytes[at], bytes[at + 1]]))
 }
 
-/// The name at `at`, and where it ends.
+/// Decodes the name at offset `at`. Returns the name and the offset just past it.
 fn name(bytes: &[u8], mut at: usize) -> (String, usize) {
     let mut text = String::new();
     let mut end = None;
@@ -152,7 +152,7 @@ fn read(bytes: &[u8]) -> Answer {
             let from = end + 10;
             let to = end + 10 + number(bytes, end + 8);
             at = to;
-            // The OPT record is no record.
+            // Skip the OPT pseudo-record.
             if kind != 41 {
                 lines.push(format!("{owner} {ttl} {}", data(bytes, kind, from, to)));
             }
@@ -197,18 +197,18 @@ fn data(bytes: &[u8], kind: usize, from: usize, to: usize) -> String {
     }
 }
 
-/// What a recursor does with a question.
+/// The fake recursor's behavior for incoming queries.
 #[derive(Clone)]
 pub enum Does {
-    /// Answers these addresses (TTL 60); over UDP cut if they exceed 512 bytes.
+    /// Responds with these addresses (TTL 60). UDP responses over 512 bytes are truncated.
     Addresses(Vec<[u8; 4]>),
-    /// Answers this code.
+    /// Responds with this response code.
     Code(u8),
-    /// Says nothing.
+    /// Does not respond.
     Silence,
 }
 
-/// A question that reached a recursor.
+/// A query received by the fake recursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub name: String,
@@ -217,7 +217,7 @@ pub struct Seen {
     pub tcp: bool,
 }
 
-/// A recursor on loopback, UDP and TCP on one port, as long as the test runs.
+/// A fake recursor that listens on one loopback port, over both UDP and TCP, until the test process exits.
 pub struct Recursor {
     pub address: String,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -270,7 +270,7 @@ impl Recursor {
         *self.does.lock().unwrap() = does;
     }
 
-    /// The questions since the last call.
+    /// Returns the queries received since the previous call.
     pub fn seen(&self) -> Vec<Seen> {
         std::mem::take(&mut self.seen.lock().unwrap())
     }

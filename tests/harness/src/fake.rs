@@ -1,22 +1,21 @@
-//! An agent that answers as a test wants it to, or not at all.
+//! A fake agent with scripted HTTP responses, which can also leave requests unanswered.
 //!
-//! Owns: a listener, and what was asked for.
-//! Never: means anything by its answers.
+//! Records the requests that it receives. Implements none of the real API's logic.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// Serves until the test's process ends.
+/// A fake agent that runs until the test process exits.
 pub struct FakeAgent {
     address: String,
     received_requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl FakeAgent {
-    /// `answer` is given `METHOD target`, and chooses status and body; with `None` the connection stays open and
-    /// nothing comes.
+    /// Starts the server. `answer` receives `METHOD target` and returns the status and body. If it returns `None`, the
+    /// connection stays open without a response.
     pub fn start(answer: impl Fn(&str) -> Option<(u16, String)> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port of loopback");
         let address = listener.local_addr().expect("it is bound").to_string();
@@ -27,7 +26,7 @@ impl FakeAgent {
             for stream in listener.incoming().flatten() {
                 let answer = Arc::clone(&answer);
                 let received = Arc::clone(&received);
-                // Who hangs up early is a client that was stopped.
+                // Ignore errors, which occur when a client is stopped mid-request.
                 thread::spawn(move || drop(serve(stream, &*answer, &received)));
             }
         });
@@ -41,7 +40,7 @@ impl FakeAgent {
         &self.address
     }
 
-    /// How many requests began like this.
+    /// Returns the number of received requests that start with `begin`.
     pub fn requests(&self, begin: &str) -> usize {
         let received_requests = self
             .received_requests
@@ -87,7 +86,7 @@ fn serve(
             "HTTP/1.1 {status} Said\r\nX-Consul-Index: 5\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         ),
-        // Until the client has had enough.
+        // Keep the connection open until the client closes it.
         None => reader.read_to_end(&mut Vec::new()).map(drop),
     }
 }

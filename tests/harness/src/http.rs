@@ -1,6 +1,6 @@
-//! A blocking HTTP/1.1 client that sends the bytes it is given: odd targets, methods and bodies arrive as written.
+//! A blocking HTTP/1.1 client that sends requests verbatim, including unusual targets, methods and bodies.
 //!
-//! Never: retries, follows a redirect, or takes a response that was cut short for a whole one.
+//! Does not retry or follow redirects. A truncated response is an error.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
@@ -9,27 +9,27 @@ use std::time::Duration;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// One request, for a connection of its own.
+/// A request that is sent on a new connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub method: &'a str,
     pub target: &'a str,
     pub headers: &'a [(String, String)],
-    /// `None`: without `Content-Length`.
+    /// Request body. If `None`, no `Content-Length` header is sent.
     pub body: Option<&'a [u8]>,
 }
 
-/// A whole response.
+/// A complete HTTP response.
 #[derive(Clone, Debug)]
 pub struct Reply {
     pub status: u16,
-    /// In the sender's order and spelling.
+    /// Headers in their original order and case.
     pub headers: Vec<(String, String)>,
-    /// Without transfer coding, but still with its content coding.
+    /// Body with the transfer encoding removed. The content encoding is not decoded.
     pub body: Vec<u8>,
 }
 
-/// Opens a connection on which each read and write waits at most `limit`.
+/// Opens a connection with `limit` as its read and write timeout.
 pub fn connect(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&address, limit.min(CONNECT_LIMIT))?;
     stream.set_nodelay(true)?;
@@ -45,7 +45,8 @@ impl Request<'_> {
     }
 
     pub(crate) fn exchange(&self, mut stream: TcpStream, host: SocketAddr) -> io::Result<Reply> {
-        // A server that refuses a large body responds and closes before all of it is written: the response still counts.
+        // Parse the response even if the write fails, because a server that rejects a large body may respond and close
+        // the connection early.
         let written = stream.write_all(&self.encode(host));
         let mut received = Vec::new();
         let read = stream.read_to_end(&mut received);
@@ -69,10 +70,11 @@ impl Request<'_> {
 }
 
 impl Reply {
-    /// Reads a response. `head_only`: it answers `HEAD`.
+    /// Parses a response. Set `head_only` if the request method was `HEAD`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] if more bytes could complete it, else [`io::ErrorKind::InvalidData`].
+    /// Returns [`io::ErrorKind::UnexpectedEof`] if the response is incomplete, and [`io::ErrorKind::InvalidData`] if it
+    /// is malformed.
     pub fn parse(received: &[u8], head_only: bool) -> io::Result<Self> {
         let (head, rest) = split(received, b"\r\n\r\n").ok_or_else(|| cut_short("the head"))?;
         let head = String::from_utf8_lossy(head);
@@ -100,7 +102,7 @@ impl Reply {
         Ok(reply)
     }
 
-    /// Itself, if the status is 200.
+    /// Asserts that the status is 200 and returns the response.
     #[track_caller]
     pub fn ok(self) -> Self {
         assert_eq!(self.status, 200, "{}", self.text());
@@ -117,14 +119,14 @@ impl Reply {
             .unwrap_or_else(|cause| panic!("not JSON ({cause}): {}", self.text()))
     }
 
-    /// The first header of that name, whatever its case.
+    /// Returns the value of the first header named `name`, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         let (_, value) = headers.find(|(other, _)| other.eq_ignore_ascii_case(name))?;
         Some(value)
     }
 
-    /// `X-Consul-Index`.
+    /// Returns the value of the `X-Consul-Index` header.
     #[track_caller]
     pub fn index(&self) -> u64 {
         self.header("X-Consul-Index")
@@ -172,7 +174,7 @@ mod tests {
     const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-A: b\r\n\r\n2;x=y\r\nhi\r\n1\r\n!\r\n0\r\n";
 
     #[test]
-    fn a_response_is_read_only_when_it_is_whole() {
+    fn truncated_response_is_unexpected_eof() {
         for text in [WITH_LENGTH, CHUNKED] {
             for end in 0..text.len() {
                 let cause = Reply::parse(&text.as_bytes()[..end], false).unwrap_err();
@@ -184,13 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn a_response_to_head_has_a_length_without_a_body() {
+    fn head_response_has_content_length_but_no_body() {
         let head = WITH_LENGTH.strip_suffix("hi!").unwrap();
         assert_eq!(Reply::parse(head.as_bytes(), true).unwrap().body, b"");
     }
 
     #[test]
-    fn other_protocols_are_invalid() {
+    fn non_http_response_is_invalid_data() {
         let cause = Reply::parse(b"SSH-2.0\r\n\r\n", false).unwrap_err();
         assert_eq!(cause.kind(), io::ErrorKind::InvalidData);
     }

@@ -1,8 +1,8 @@
-//! An OpenID provider for logins: it signs any claims, replaces its key, and can stop working.
+//! A fake OpenID provider that signs arbitrary claims and can simulate key rotation and outages.
 //!
-//! Owns: the keys, and how often they were requested.
-//! Never: checks a password or a client.
-//! Source: OpenID Connect Discovery 1.0; RFC 7517 (JWK); RFC 8037 (Ed25519).
+//! Counts the requests for its keys. Does not authenticate users or clients.
+//!
+//! See OpenID Connect Discovery 1.0, RFC 7517 (JWK) and RFC 8037 (Ed25519).
 
 use std::sync::{Arc, Mutex};
 
@@ -16,7 +16,7 @@ use crate::fake::FakeAgent;
 const DISCOVERY: &str = "GET /.well-known/openid-configuration";
 const KEYS: &str = "GET /keys";
 
-/// Serves until the test's process ends.
+/// A fake OpenID provider that runs until the test process exits.
 pub struct TokenIssuer {
     server: FakeAgent,
     state: Arc<Mutex<IssuerState>>,
@@ -25,10 +25,10 @@ pub struct TokenIssuer {
 struct IssuerState {
     url: String,
     key: KeyPair,
-    /// Number of the key, which is its `kid`.
+    /// Sequence number of the current key, used as its `kid`.
     key_number: u32,
     works: bool,
-    /// Response to the next code that is exchanged.
+    /// ID token to return for the next authorization code exchange.
     id_token: String,
 }
 
@@ -48,40 +48,40 @@ impl TokenIssuer {
         Self { server, state }
     }
 
-    /// The issuer, as `OIDCDiscoveryURL` names it.
+    /// Returns the issuer URL, for use as `OIDCDiscoveryURL`.
     pub fn url(&self) -> String {
         self.state.lock().unwrap().url.clone()
     }
 
-    /// The current public key in PEM.
+    /// Returns the current public key as PEM.
     pub fn public_key(&self) -> String {
         self.state.lock().unwrap().key.public_key_pem()
     }
 
-    /// Replaces the key. The old one is gone at once.
+    /// Rotates the signing key. The old key is removed immediately.
     pub fn rotate(&self) {
         let mut state = self.state.lock().unwrap();
         state.key = new_key();
         state.key_number += 1;
     }
 
-    /// From now on, every request fails.
+    /// Makes all subsequent requests fail.
     pub fn stop(&self) {
         self.state.lock().unwrap().works = false;
     }
 
-    /// A token of the current key with these claims, and with the issuer's name.
+    /// Signs a JWT that contains `claims` and the issuer's URL, using the current key.
     pub fn sign(&self, claims: &Value) -> String {
         self.state.lock().unwrap().sign(claims)
     }
 
-    /// The next code that a server exchanges gives an ID token with these claims.
+    /// Sets the claims of the ID token returned by the next authorization code exchange.
     pub fn expect_code(&self, claims: &Value) {
         let mut state = self.state.lock().unwrap();
         state.id_token = state.sign(claims);
     }
 
-    /// How often the keys were requested.
+    /// Returns the number of requests for the key set.
     pub fn key_requests(&self) -> usize {
         self.server.requests(KEYS)
     }

@@ -1,6 +1,6 @@
-//! Starts clusters of real `weft` processes for tests, and calls them as their users do.
+//! Starts clusters of real `weft` processes for tests, and accesses them through their public interfaces.
 //!
-//! A test asks for a [`World`], which has the production [`Profile`] unless the test names another:
+//! A test creates a [`World`], which uses the production [`Profile`] by default:
 //!
 //! ```no_run
 //! let mut world = weft_harness::World::servers(3).clients(1).start();
@@ -9,8 +9,8 @@
 //! world.kill(world.leader());
 //! ```
 //!
-//! Programs that start other systems too (chaos, benchmarks, the comparison with Consul) use the parts below it, which
-//! return errors instead of panicking: [`process`], [`http`], [`netns`] and [`wait`].
+//! Tools that also start other systems (chaos tests, benchmarks, the differential tests against Consul) use the
+//! lower-level modules, which return errors instead of panicking: [`process`], [`http`], [`netns`] and [`wait`].
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
@@ -42,13 +42,13 @@ pub use process::{output_text, weft};
 pub use profile::Profile;
 pub use wait::TIME_LIMIT;
 
-/// `short`, or `long` in the long form of the tests (`WEFT_LONG=1`).
+/// Returns `long` if `WEFT_LONG=1` is set, and `short` otherwise.
 pub fn times(short: u32, long: u32) -> u32 {
     if is_long() { long } else { short }
 }
 
-/// Checks a promised duration in the long form, which has the machine to itself. Beside other tests, the time depends on
-/// their load, and is only printed.
+/// Prints a measured duration, and asserts that it is below `limit` if `WEFT_LONG=1` is set. Regular runs skip the
+/// assertion, because concurrent tests distort timings.
 #[track_caller]
 pub fn check_duration(what: &str, took: Duration, limit: Duration) {
     println!("{what} after {took:?}");
@@ -62,7 +62,7 @@ fn is_long() -> bool {
     std::env::var_os("WEFT_LONG").is_some_and(|value| value != "0")
 }
 
-/// Fails the test, because this machine lacks what it needs.
+/// Fails the test because the host does not meet one of its requirements.
 #[track_caller]
 pub fn cannot_run(reason: impl std::fmt::Display) -> ! {
     panic!("cannot run here: {reason}")

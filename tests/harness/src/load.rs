@@ -1,10 +1,10 @@
-//! Writers and readers beside a test, with an oracle on the client's side.
+//! Background writers and readers with a client-side consistency oracle.
 //!
-//! Owns: what was acknowledged, and the judgement of each read against it.
-//! Never: takes a write without an answer for a failed one; its outcome is unknown.
+//! Tracks acknowledged writes and checks each read against them. A write without a response is treated as having an
+//! unknown outcome, not as failed.
 //!
-//! Each key has one writer, whose values only grow. So a linearizable read that begins after value `v`
-//! was acknowledged, or after another such read has seen `v`, may answer `v` or more, never less.
+//! Each key has a single writer that writes increasing values. A linearizable read must therefore return at least `v`
+//! if it starts after `v` was acknowledged or was returned by another linearizable read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use crate::{Api, World};
 
-/// After this long without an answer a request's outcome is unknown.
+/// Request timeout, after which the outcome is treated as unknown.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Pause after a request that came to nothing.
+/// Backoff after a failed request.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Writers and readers at work.
+/// A running set of writer and reader threads.
 pub struct Load {
     stop: Arc<AtomicBool>,
     keys: Vec<Arc<Key>>,
@@ -27,9 +27,9 @@ pub struct Load {
 
 struct Key {
     name: String,
-    /// Last value acknowledged or seen by a finished linearizable read.
+    /// Highest value that was acknowledged or returned by a completed linearizable read.
     floor: AtomicU64,
-    /// Last value anybody tried to write.
+    /// Highest value that the writer has attempted to write.
     tried: AtomicU64,
     acknowledged: AtomicU64,
     unknown: AtomicU64,
@@ -38,7 +38,7 @@ struct Key {
     stale: AtomicU64,
 }
 
-/// What a load came to.
+/// Totals of a finished load run.
 #[derive(Debug, Default)]
 pub struct Figures {
     pub acknowledged: u64,
@@ -50,7 +50,7 @@ pub struct Figures {
 }
 
 impl Load {
-    /// One writer for each of `writers` keys, and a reader of each key at every server.
+    /// Starts one writer for each of `writers` keys, and one reader per key on every agent.
     pub fn start(world: &World, writers: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let apis: Vec<_> = world
@@ -86,7 +86,7 @@ impl Load {
         }
     }
 
-    /// Writes acknowledged so far.
+    /// Returns the number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
         self.keys
             .iter()
@@ -94,7 +94,7 @@ impl Load {
             .sum()
     }
 
-    /// Linearizable reads answered so far.
+    /// Returns the number of completed linearizable reads.
     pub fn reads(&self) -> u64 {
         self.keys
             .iter()
@@ -102,7 +102,7 @@ impl Load {
             .sum()
     }
 
-    /// Ends the load, reads every key again at every server, and adds up.
+    /// Stops the load, reads every key back from every running agent, and returns the totals.
     pub fn finish(self, world: &World) -> Figures {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
@@ -137,7 +137,7 @@ impl Load {
 }
 
 impl Figures {
-    /// Nothing lost, nothing stale, and the load was one.
+    /// Asserts that no write was lost, no read was stale, and at least one write and one read succeeded.
     #[track_caller]
     pub fn hold(&self) {
         assert_eq!((self.lost, self.stale_reads), (0, 0), "{self:?}");
@@ -200,7 +200,7 @@ impl Key {
         }
     }
 
-    /// One linearizable read; 0 if there is no value yet, `None` if there was no answer.
+    /// Performs a linearizable read. Returns 0 if the key does not exist yet, and `None` if the request fails.
     fn look(&self, api: &Api) -> Option<u64> {
         let reply = api.get(&format!("/v1/kv/{}?raw", self.name)).ok()?;
         match reply.status {

@@ -1,9 +1,9 @@
-//! Loopback addresses that no other test uses, so that tests and checkouts can run at the same time.
+//! Reserves unique loopback address ranges, so that multiple tests and checkouts can run concurrently.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A /24 of loopback that is reserved as long as this lives.
+/// A loopback /24 that stays reserved until this value is dropped.
 pub(crate) struct LoopbackNet {
     /// The first three octets.
     pub(crate) prefix: String,
@@ -11,7 +11,7 @@ pub(crate) struct LoopbackNet {
 }
 
 impl LoopbackNet {
-    /// The reservation is port 8299 of the net's last host.
+    /// Reserves a free /24 by binding port 8299 on its last host address.
     pub(crate) fn reserve() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let first = std::process::id().wrapping_mul(7);

@@ -1,4 +1,4 @@
-//! Machines for tests: each is a network namespace on a bridge, and its link can fail.
+//! Simulated machines for tests. Each is a network namespace attached to a bridge by a link that the test can disrupt.
 
 use std::process::Command;
 
@@ -6,12 +6,12 @@ use crate::netns::{self, BridgeLink};
 use crate::{cannot_run, output_text};
 
 const INSIDE: &str = "WEFT_TEST_INSIDE_NAMESPACES";
-/// A hardware address that no machine has.
+/// A MAC address that belongs to no machine.
 const NOWHERE: &str = "02:00:00:00:00:99";
 
-/// Runs a test in namespaces of its own, where it can make machines. For that, the test is started again in another process.
+/// Re-executes the current test in a new process with private namespaces, where it can create simulated machines.
 ///
-/// Mark the test `#[ignore = "needs network namespaces"]`: `tools/test.sh system` runs it.
+/// Mark the test with `#[ignore = "needs network namespaces"]`, so that it is run by `tools/test.sh system`.
 pub fn in_own_network(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         return test();
@@ -33,7 +33,7 @@ pub fn in_own_network(test: impl FnOnce()) {
     );
 }
 
-/// Runs a test in a network that has only loopback, so that nothing that it sends can leave the machine.
+/// Runs a test in a loopback-only network namespace, so that no traffic can leave the host.
 pub fn with_only_loopback(test: impl FnOnce()) {
     in_own_network(|| {
         netns::prepare().unwrap();
@@ -41,7 +41,7 @@ pub fn with_only_loopback(test: impl FnOnce()) {
     });
 }
 
-/// A bridge for machines.
+/// A bridge that connects simulated machines.
 #[derive(Clone, Copy)]
 pub struct Network {
     pub(crate) name: &'static str,
@@ -50,14 +50,14 @@ pub struct Network {
 }
 
 impl Network {
-    /// The first network of a test that runs [`in_own_network`]: 10.77.0.0/24.
+    /// Creates the first network (10.77.0.0/24) of a test that runs in [`in_own_network`].
     pub fn first() -> Self {
         assert!(std::env::var_os(INSIDE).is_some(), "use in_own_network");
         netns::prepare().unwrap();
         Self::bridged("lan", "10.77.0")
     }
 
-    /// Another network, without a connection to this one.
+    /// Creates another network that is isolated from this network.
     pub fn another(&self, name: &'static str, prefix: &'static str) -> Self {
         Self::bridged(name, prefix)
     }
@@ -67,7 +67,7 @@ impl Network {
         Self { name, prefix }
     }
 
-    /// A new machine; `host` is the last octet of its address.
+    /// Adds a machine. `host` is the last octet of its address.
     pub(crate) fn add_machine(&self, host: usize) -> Machine {
         let namespace = format!("{}-{host}", self.name);
         netns::add_namespace(&namespace).unwrap();
@@ -75,7 +75,7 @@ impl Network {
         Machine(Some((*self, host)))
     }
 
-    /// Connects a machine of another network to this one too.
+    /// Attaches a machine from another network to this network with a second interface.
     pub fn connect(&self, machine: &Machine, host: usize) {
         self.link(&machine.namespace(), "eth1", host);
     }
@@ -92,12 +92,13 @@ impl Network {
     }
 }
 
-/// Where an agent and its applications run. The default is the network of the test itself, whose links cannot fail.
+/// A simulated machine that runs an agent and its applications. The default value is the test's own network namespace,
+/// which does not support link faults.
 #[derive(Clone, Copy, Default)]
 pub struct Machine(Option<(Network, usize)>);
 
 impl Machine {
-    /// Does `work` as a process of this machine would. Threads that it starts are on the machine too.
+    /// Runs `work` in this machine's network namespace. Threads that it spawns inherit the namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         if self.0.is_none() {
             return work();
@@ -105,22 +106,22 @@ impl Machine {
         netns::in_namespace(&self.namespace(), work).unwrap()
     }
 
-    /// Pulls its cable, or plugs it in again.
+    /// Sets the machine's network link up or down.
     pub fn set_link(&self, is_up: bool) {
         self.set_port(if is_up { "up" } else { "down" });
     }
 
-    /// Drops all packets from and to it, which it does not notice.
+    /// Silently drops all packets to and from the machine, while its link stays up.
     pub fn cut_off(&self) {
         self.set_port("nomaster");
     }
 
-    /// Ends [`Machine::cut_off`].
+    /// Undoes [`Machine::cut_off`].
     pub fn reconnect(&self) {
         self.set_port(&format!("master {}", self.place().0.name));
     }
 
-    /// Drops the packets between two machines, or delivers them again. Neither notices.
+    /// Silently drops all packets between two machines, or restores connectivity.
     pub fn set_separated(&self, other: &Self, is_separated: bool) {
         for (from, to) in [(self, other), (other, self)] {
             let (network, host) = to.place();
@@ -135,7 +136,7 @@ impl Machine {
         }
     }
 
-    /// Sends packets to these addresses through its cable.
+    /// Adds a route to the destination `to` through the machine's `eth0`.
     pub fn add_route(&self, to: &str) {
         self.ip(&format!("route add {to} dev eth0"));
     }

@@ -1,7 +1,7 @@
-//! Services that talk through the mesh: their applications, their proxies' registrations, and what callers hear.
+//! Helpers for mesh tests: sample applications, proxy registrations and client connections.
 //!
-//! Owns: an application that answers each line with its name, and connections to it that stay open.
-//! Never: knows TLS or proxies: it is what an application sees.
+//! The sample application responds to each line with its name. Applications and clients use plain TCP and are unaware
+//! of TLS and proxies.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -15,21 +15,22 @@ use serde_json::{Value, json};
 
 use crate::{Api, World, acl};
 
-/// For an answer; who waits this long has failed.
+/// Timeout for connecting and for responses. Reaching it indicates a test failure.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// Answers `NAME WORD` to each line `WORD`, and `NAME` to each request of HTTP/1.1, until it is dropped.
+/// A TCP server that responds to each line `WORD` with `NAME WORD`, and to each HTTP/1.1 request with `NAME`. Stops
+/// when dropped.
 pub struct Application {
     address: SocketAddr,
     over: Arc<AtomicBool>,
     open: Open,
 }
 
-/// Connections, by whom they are with.
+/// Open connections, keyed by peer address.
 type Open = Arc<Mutex<BTreeMap<SocketAddr, TcpStream>>>;
 
 impl Application {
-    /// Listens at `address`, in the network of the calling thread.
+    /// Listens on `address` in the network namespace of the calling thread.
     pub fn start(name: &str, address: &str) -> Self {
         let listener = TcpListener::bind(address).expect("an address of the test's own");
         let address = listener.local_addr().expect("it is bound");
@@ -45,7 +46,7 @@ impl Application {
                 }
                 let name = name.clone();
                 let open = Arc::clone(&connections);
-                // Who hangs up has heard enough.
+                // Ignore errors, which occur when a client disconnects.
                 thread::spawn(move || drop(answer(&name, &stream, &open)));
             }
         });
@@ -67,7 +68,7 @@ impl Drop for Application {
         for stream in self.open.lock().expect("nobody panics with it").values() {
             let _ = stream.shutdown(Shutdown::Both);
         }
-        // Wakes the listener, which sees that it is over.
+        // Wake the accept loop so that it sees the shutdown flag.
         let _ = TcpStream::connect(self.address);
     }
 }
@@ -80,7 +81,7 @@ fn answer(name: &str, mut stream: &TcpStream, open: &Open) -> io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     while let Some(Ok(word)) = lines.next() {
         let answer = if word.ends_with(" HTTP/1.1") {
-            // None has a body.
+            // Skip the headers. Test requests never have a body.
             let _ = lines
                 .by_ref()
                 .find(|line| line.as_ref().is_ok_and(String::is_empty));
@@ -97,11 +98,11 @@ fn answer(name: &str, mut stream: &TcpStream, open: &Open) -> io::Result<()> {
     stream.shutdown(Shutdown::Both)
 }
 
-/// A connection of an application to a service it calls.
+/// A client connection from an application to an upstream service.
 pub struct Call(BufReader<TcpStream>);
 
 impl Call {
-    /// Connects to an upstream's local address. That it is there says nothing yet of who answers.
+    /// Connects to an upstream's local address. Success does not imply that the destination is reachable.
     pub fn open(address: &str) -> io::Result<Self> {
         let address = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, TIME_LIMIT)?;
@@ -110,7 +111,8 @@ impl Call {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Who answers `word`. An end without an answer is an error.
+    /// Sends `word` and returns the name of the application that responds. Fails if the connection closes without a
+    /// response.
     pub fn ask(&mut self, word: &str) -> io::Result<String> {
         self.0.get_mut().write_all(format!("{word}\n").as_bytes())?;
         let mut line = String::new();
@@ -120,7 +122,8 @@ impl Call {
         answer.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, format!("{line:?}")))
     }
 
-    /// Who answers a request of HTTP/1.1, and whether another may follow on this connection.
+    /// Sends an HTTP/1.1 request. Returns the name of the application that responds, and whether the connection can be
+    /// reused.
     pub fn get(&mut self) -> io::Result<(String, bool)> {
         let request = b"GET /again HTTP/1.1\r\nhost: db\r\n\r\n";
         self.0.get_mut().write_all(request)?;
@@ -145,7 +148,7 @@ impl Call {
         }
     }
 
-    /// Waits until the other side ends it. Whatever it says first is an error.
+    /// Waits until the peer closes the connection. Fails if any data arrives first.
     pub fn ended(&mut self) -> io::Result<()> {
         match self.0.fill_buf() {
             Ok([]) => Ok(()),
@@ -156,12 +159,13 @@ impl Call {
     }
 }
 
-/// Who answers at `address`, on a connection of its own.
+/// Opens a new connection to `address` and returns the name of the application that responds.
 pub fn ask(address: &str) -> io::Result<String> {
     Call::open(address)?.ask("hello")
 }
 
-/// The proxy of `service`, called at `port`; `upstreams` by name and local address.
+/// Builds the registration of a sidecar proxy for `service` that listens on `port`. `upstreams` are pairs of service
+/// name and local bind address.
 pub fn proxy(
     service: &str,
     port: u16,
@@ -182,11 +186,12 @@ pub fn proxy(
     })
 }
 
-/// Registers a service and its proxy at an agent, with a token for only this service. `agent` has the operator's token.
+/// Registers a service and its proxy, using a token scoped to that service. `agent` must use the operator's token.
 #[track_caller]
 pub fn register(agent: &Api, application: SocketAddr, proxy: &Value) {
     let name = proxy["Proxy"]["DestinationServiceName"].as_str().unwrap();
-    // A proxy for the agent's own API needs more than a token of its service.
+    // Keep the operator's token if the application is the agent's own API, because a service token may not register a
+    // proxy for that port.
     let agent = if application.port() == 8500 {
         agent.clone()
     } else {
@@ -196,11 +201,12 @@ pub fn register(agent: &Api, application: SocketAddr, proxy: &Value) {
     agent.register(proxy);
 }
 
-/// Registers a gateway at an agent, with a token for only this gateway. `agent` has the operator's token.
+/// Registers a gateway, using a token scoped to that gateway. `agent` must use the operator's token.
 #[track_caller]
 pub fn register_gateway(agent: &Api, gateway: &Value) {
     let name = gateway["Name"].as_str().unwrap();
-    // As the guide says: routes and certificates belong to no service, and every proxy uses any mesh gateway.
+    // As documented in the guide, these gateways also need a `mesh` rule: routes and certificates do not belong to a
+    // service, and any proxy may use any mesh gateway.
     let rules = match gateway["Kind"].as_str() {
         Some("api-gateway") => r#"mesh = "read""#,
         Some("mesh-gateway") if name != "mesh-gateway" => r#"mesh = "write""#,
@@ -215,14 +221,14 @@ pub fn register_gateway(agent: &Api, gateway: &Value) {
         .register(gateway);
 }
 
-/// Says who may call whom; `action`: `allow` or `deny`.
+/// Creates or replaces the intention from `source` to `destination`. `action` is `allow` or `deny`.
 pub fn intend(agent: &Api, source: &str, destination: &str, action: &str) {
     let path = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
     let printed = agent.put(&path, json!({"Action": action}).to_string());
     printed.expect("the agent answers").ok();
 }
 
-/// A metric's value; `labels` as `name="value"`, all of which it must carry.
+/// Returns the sum of the samples of a metric that have all of `labels`, each given as `name="value"`.
 pub fn counted(agent: &Api, name: &str, labels: &[&str]) -> u64 {
     let text = agent.get("/v1/agent/metrics?format=prometheus");
     let text = text.expect("the agent answers").ok().text();
@@ -234,7 +240,7 @@ pub fn counted(agent: &Api, name: &str, labels: &[&str]) -> u64 {
     values.map(|value| value.expect("a number") as u64).sum()
 }
 
-/// What is amiss with the proxies of an agent, by the ids of the reasons.
+/// Returns the problems reported by an agent's proxies, each formatted as a reason ID followed by details.
 pub fn problems(agent: &Api) -> Vec<String> {
     let proxies = agent.get("/v1/agent/connect/proxies");
     let proxies = proxies.expect("the agent answers").ok().json();
@@ -249,8 +255,8 @@ pub fn problems(agent: &Api) -> Vec<String> {
     found.collect()
 }
 
-/// Registers the API of server 1 as the service `keys`, and `web` at agent 11 with `keys` as its upstream. Returns the
-/// upstream, as `web` calls it. The test decides which requests the intentions allow.
+/// Registers the API of server 1 as the service `keys`, and `web` on agent 11 with `keys` as its upstream. Returns a
+/// client for that upstream. The caller is responsible for creating intentions.
 pub fn web_calls_keys(w: &World) -> Api {
     let application = format!("{}:8500", w.address(1)).parse().unwrap();
     let sidecar = proxy("keys", 21_000, application, &[]);

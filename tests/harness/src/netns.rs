@@ -1,6 +1,6 @@
-//! Network namespaces, bridges and the links between them, by `unshare` and `ip`.
+//! Creates network namespaces, bridges and links using `unshare` and `ip`.
 //!
-//! Never: changes the network of the machine. A program starts itself again by [`unshare`], and works there.
+//! The host's network is never modified, because a program first re-executes itself under [`unshare`].
 
 use std::fs::File;
 use std::io;
@@ -11,10 +11,11 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::process::output_of;
 
-/// `unshare` with the flags that give a program a network, mounts and processes of its own, which all end with it.
+/// Returns an `unshare` command that runs a program in private network, mount and PID namespaces, which are destroyed
+/// when the program exits.
 ///
 /// # Errors
-/// This user cannot make such namespaces here, or no network in them.
+/// Fails if the current user cannot create these namespaces or set up networking in them.
 pub fn unshare() -> io::Result<Command> {
     const OWN: &str = "--net --mount --pid --fork --kill-child --mount-proc";
     const TRIAL: &str = "mount -t tmpfs tmpfs /run && ip netns add try && ip link add br0 type bridge \
@@ -36,7 +37,7 @@ pub fn unshare() -> io::Result<Command> {
         })
 }
 
-/// Makes the namespaces of [`unshare`] ready for the functions below.
+/// Initializes the namespaces created by [`unshare`]. Must be called before the other functions in this module.
 pub fn prepare() -> io::Result<()> {
     // `ip netns` keeps its namespaces in /run.
     run("mount", "-t tmpfs tmpfs /run")?;
@@ -48,7 +49,7 @@ pub fn add_bridge(name: &str) -> io::Result<()> {
     ip(&format!("link set {name} up"))
 }
 
-/// A network namespace that has only loopback.
+/// Creates a network namespace with only a loopback interface.
 pub fn add_namespace(name: &str) -> io::Result<()> {
     ip(&format!("netns add {name}"))?;
     ip(&format!("-n {name} link set lo up"))
@@ -57,12 +58,12 @@ pub fn add_namespace(name: &str) -> io::Result<()> {
 /// A pair of virtual Ethernet devices between a namespace and a bridge.
 pub struct BridgeLink<'a> {
     pub namespace: &'a str,
-    /// The end in the namespace.
+    /// Device name inside the namespace.
     pub device: &'a str,
-    /// Its IPv4 address, in a /24.
+    /// IPv4 address of the device, with a /24 prefix.
     pub address: &'a str,
     pub bridge: &'a str,
-    /// The end on the bridge.
+    /// Device name on the bridge side.
     pub port: &'a str,
 }
 
@@ -86,7 +87,7 @@ impl BridgeLink<'_> {
     }
 }
 
-/// Runs `work` on a thread in a network namespace. Sockets that it opens and processes that it starts stay there.
+/// Runs `work` on a thread in a network namespace. Sockets and processes that it creates belong to that namespace.
 pub fn in_namespace<T: Send>(name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let namespace = File::open(format!("/run/netns/{name}"))?;
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! A proxy of somebody else's: it speaks TLS to ours, and shows what it is told to.
+//! A fake third-party proxy that connects to weft's proxies over TLS with a certificate chosen by the test.
 
 use std::io::{BufRead as _, BufReader, Error, Result, Write as _};
 use std::net::TcpStream;
@@ -15,14 +15,14 @@ use weft_proto::clock::{Clock as _, SystemClock};
 
 use crate::Api;
 
-/// What a caller shows: PEM.
+/// A client certificate chain and its private key, as PEM.
 pub struct Leaf {
     pub chain: String,
     pub key: String,
 }
 
 impl Leaf {
-    /// The present one of a service at an agent.
+    /// Fetches the current leaf certificate of `service` from an agent.
     pub fn of(agent: &Api, service: &str) -> Self {
         let path = format!("/v1/agent/connect/ca/leaf/{service}");
         let leaf = agent.get(&path).unwrap().ok().json();
@@ -34,13 +34,13 @@ impl Leaf {
     }
 }
 
-/// A proxy of somebody else's, with the roots that it knew once.
+/// A fake third-party proxy with a fixed snapshot of the trusted roots.
 pub struct Peer {
     verifier: Arc<MeshVerifier>,
 }
 
 impl Peer {
-    /// One that trusts what `agent` trusts now, and calls `service`.
+    /// Creates a peer that trusts the agent's current roots and expects the server to be `service`.
     pub fn knowing(agent: &Api, service: &str) -> Self {
         let roots = agent.get("/v1/agent/connect/ca/roots").unwrap().ok().json();
         let domain = TrustDomain::parse(roots["TrustDomain"].as_str().unwrap()).unwrap();
@@ -59,13 +59,13 @@ impl Peer {
         }
     }
 
-    /// One handshake with `proxy` and a line to the application behind it; the number of the certificate that the proxy
-    /// showed.
+    /// Performs a handshake with `proxy` and exchanges one line with its application. Returns the serial number of the
+    /// proxy's certificate.
     pub fn ask(&self, proxy: &str, leaf: &Leaf) -> Result<String> {
         self.ask_by_name(proxy, leaf, "service.mesh")
     }
 
-    /// As [`Peer::ask`], with this server name (SNI).
+    /// Like [`Peer::ask`], but with a custom server name (SNI).
     pub fn ask_by_name(&self, proxy: &str, leaf: &Leaf, name: &str) -> Result<String> {
         let chain = CertificateDer::pem_slice_iter(leaf.chain.as_bytes());
         let chain: Vec<_> = chain.map(|der| der.unwrap()).collect();
@@ -86,7 +86,7 @@ impl Peer {
         let mut stream = BufReader::new(StreamOwned::new(client, TcpStream::connect(proxy)?));
         stream.get_mut().write_all(b"hello\n")?;
         let mut line = String::new();
-        // Only an answer proves that the proxy took our certificate, too.
+        // Wait for a response, because only that proves that the proxy accepted the client certificate.
         if stream.read_line(&mut line)? == 0 {
             return Err(Error::other("closed without an answer"));
         }

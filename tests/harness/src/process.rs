@@ -1,4 +1,4 @@
-//! Child processes that write to a log and end with their handle, and the command line of an agent.
+//! Child processes that log to a file and are killed on drop, and a builder for agent command lines.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The program under test: the `weft` that cargo has built with the running test.
+/// Returns the path of the `weft` binary that Cargo built together with the running test.
 pub fn weft() -> &'static str {
     static PROGRAM: LazyLock<String> = LazyLock::new(|| {
         let program = build_folder().join("weft");
@@ -18,21 +18,22 @@ pub fn weft() -> &'static str {
     &PROGRAM
 }
 
-/// A folder for the data of tests. It is on the disk of the build, because `/tmp` may be in memory and ignore syncs.
+/// Returns a folder for test data. It is inside the build directory, because `/tmp` may be a tmpfs that ignores
+/// `fsync`.
 pub fn scratch_folder() -> PathBuf {
     let folder = build_folder().with_file_name("tmp");
     std::fs::create_dir_all(&folder).expect("the build's folder is writable");
     folder
 }
 
-/// `target/debug`, of which cargo's test programs are in `deps`.
+/// Returns the build directory, e.g. `target/debug`. Test binaries are in its `deps` subdirectory.
 fn build_folder() -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
     let folder = test.ancestors().nth(2);
     folder.expect("a test that cargo has built").to_owned()
 }
 
-/// `PROGRAM agent`, of weft or Consul. It gets nothing of this process's environment, which could name other agents.
+/// Builds the `agent` command for weft or Consul. Clears the environment, which could point to other agents.
 pub fn agent_command(
     program: impl AsRef<Path>,
     node: &str,
@@ -48,7 +49,7 @@ pub fn agent_command(
     command
 }
 
-/// A running program. It is killed when this is dropped.
+/// A child process that is killed on drop.
 #[derive(Debug)]
 pub struct Process(Child);
 
@@ -72,7 +73,7 @@ impl Process {
         Ok(kill_process(Pid::from_child(&self.0), signal)?)
     }
 
-    /// `None` while it runs.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().expect("the state of our own child")
     }
@@ -80,25 +81,25 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Errors mean that the process has already ended.
+        // Ignore errors, which mean that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The text of a log; empty if there is none.
+/// Returns the contents of a log file, or an empty string if it does not exist.
 pub fn read_log(log: &Path) -> String {
     String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default()).into_owned()
 }
 
-/// The last lines of a log.
+/// Returns the last `lines_max` lines of a log file.
 pub fn log_tail(log: &Path, lines_max: usize) -> String {
     let text = read_log(log);
     let lines: Vec<_> = text.lines().collect();
     lines[lines.len().saturating_sub(lines_max)..].join("\n")
 }
 
-/// What a command printed, both streams.
+/// Returns a command's stdout followed by its stderr.
 pub fn output_text(output: &Output) -> String {
     format!(
         "{}{}",
@@ -107,7 +108,8 @@ pub fn output_text(output: &Output) -> String {
     )
 }
 
-/// Runs a command to its end, and returns its standard output. The error of one that fails has all of its output.
+/// Runs a command to completion and returns its stdout. If the command fails, the error contains both stdout and
+/// stderr.
 pub fn output_of(command: &mut Command) -> io::Result<String> {
     let output = command.output();
     let failed = |cause: &dyn Display| io::Error::other(format!("{command:?}: {cause}"));

@@ -1,4 +1,4 @@
-//! How the cluster of a test is secured, and the files that an operator creates for that.
+//! Security profiles for test clusters, and the files that an operator would create for them.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -11,8 +11,8 @@ use crate::process::{output_of, weft};
 /// The kind of cluster that a test runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// What users run: the files of `weft init` (TLS, gossip key, ACLs that deny), client agents that have joined with a
-    /// token, and secrets that are sealed on disk.
+    /// A production setup: the files from `weft init` (TLS, gossip key, default-deny ACLs), client agents that join
+    /// with a token, and secrets sealed on disk.
     Production,
     /// No keys and no ACLs, unless the test configures them.
     Plain,
@@ -28,9 +28,9 @@ impl Profile {
 
 /// The output of `weft init`.
 pub struct ClusterFiles {
-    /// Has the CA, the certificate for the command line, and the files of the first server.
+    /// Directory with the CA, the CLI certificate, and the files of the first server.
     pub folder: PathBuf,
-    /// The management token; empty without ACLs.
+    /// The management token, or an empty string if ACLs are disabled.
     pub token: String,
     datacenter: String,
     servers: Vec<String>,
@@ -57,31 +57,31 @@ impl ClusterFiles {
         }
     }
 
-    /// The files of a cluster with one server, which has nothing in common with any other.
+    /// Creates the files of an unrelated single-server cluster, with its own CA and gossip key.
     pub fn unrelated(folder: &Path, server: &str, address: &str) -> Self {
         let servers = [(server.to_owned(), address.to_owned())];
         Self::init(folder, "dc1", &servers, false)
     }
 
-    /// The directory that `weft init` has written.
+    /// Returns the output directory of `weft init`.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The key that the cluster began with.
+    /// Returns the cluster's initial gossip key.
     pub fn gossip_key(&self) -> String {
         let text = fs::read_to_string(self.folder.join("weft.hcl")).unwrap();
         let line = text.lines().find(|line| line.starts_with("encrypt"));
         line.unwrap().split('"').nth(1).unwrap().to_owned()
     }
 
-    /// Whether `weft init` has created files and a token for this server.
+    /// Returns `true` if `weft init` created files and a token for this server.
     pub(crate) fn has_server(&self, name: &str) -> bool {
         self.servers.iter().any(|server| server == name)
     }
 
-    /// Copies the files of a server to its machine, without the CA's key. A server that is added later gets those of the
-    /// first one, with a certificate of its own.
+    /// Copies a server's files to its machine, except for the CA key. A server added after `weft init` gets the first
+    /// server's files and a new certificate.
     pub(crate) fn install(&self, name: &str, address: &str, to: &Path) {
         let own = self.folder.join(name);
         let from = if own.exists() { &own } else { &self.folder };
@@ -117,7 +117,7 @@ impl ClusterFiles {
     }
 }
 
-/// Adds a new key for `sealing_key_file` to a folder of configuration.
+/// Generates a sealing key in a config directory and sets `sealing_key_file` to it.
 pub(crate) fn create_sealing_key(folder: &Path) {
     let key = output_of(Command::new(weft()).arg("keygen"));
     let file = folder.join("sealing.key");

@@ -1,14 +1,15 @@
-//! Waits for a condition. No test decides by the clock: a wait has a generous limit, and names what it waited for.
+//! Polls for a condition instead of sleeping for a fixed time. Each wait has a generous timeout and reports what it was
+//! waiting for.
 
 use std::time::Duration;
 
 use weft_proto::clock::{Clock as _, SystemClock};
 
-/// Long enough for a slow machine under load; a test that waits this long has failed.
+/// Timeout for waits. Long enough for a slow machine under load, so reaching it indicates a test failure.
 pub const TIME_LIMIT: Duration = Duration::from_secs(120);
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Calls `probe` until it returns a value; `None` if it has not within `limit`.
+/// Calls `probe` until it returns a value. Returns `None` if `limit` elapses first.
 pub fn within<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let clock = SystemClock::new();
     let end = clock.monotonic() + limit;

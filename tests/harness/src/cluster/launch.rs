@@ -1,4 +1,4 @@
-//! Starts and stops the agents of a world, with the keys and tokens of its profile.
+//! Starts and stops the agents of a test cluster, with the keys and tokens that its profile requires.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus};
@@ -12,11 +12,11 @@ use crate::profile::{Profile, create_sealing_key, write_secret};
 use crate::{Api, acl};
 
 impl World {
-    /// Starts every agent, and waits until each answers reads and is a node that passes, as sessions need it.
+    /// Starts every agent and waits until each serves reads and has a passing node check, which sessions require.
     pub fn start(mut self) -> Self {
         let names = self.names().into_iter();
         let (servers, clients): (Vec<_>, Vec<_>) = names.partition(|n| self.agents[n].is_server);
-        // Client agents need a cluster that gives them join tokens.
+        // Start the servers first, because client agents need them to issue join tokens.
         for agents in [servers, clients] {
             agents.into_iter().for_each(|n| self.launch(n));
             self.settle();
@@ -25,7 +25,8 @@ impl World {
         self
     }
 
-    /// The command line of an agent. One that is new to a running cluster gets its tokens from there.
+    /// Builds the command line for agent `n`. For an agent that is new to a running cluster, this also requests its
+    /// tokens from the cluster.
     pub fn command(&self, n: usize) -> Command {
         let agent = &self.agents[&n];
         let bind = self.address(n);
@@ -37,7 +38,7 @@ impl World {
             command.arg("-dev");
         } else {
             command.arg(format!("-data-dir={}", agent.data_dir.display()));
-            // A join token has the addresses of the servers.
+            // Client agents with a join token need no join flags, because the token contains the server addresses.
             if agent.is_server || !has_keys {
                 command.args(self.role_arguments(n));
             }
@@ -46,7 +47,7 @@ impl World {
             command.args(self.key_arguments(n));
         }
         command.arg("-hcl=retry_interval = \"1s\"");
-        // The whole suite against another log: `WEFT_LOGSTORE=sled cargo test`.
+        // `WEFT_LOGSTORE=sled cargo test` runs the whole suite against a different Raft log backend.
         if let Ok(backend) = std::env::var("WEFT_LOGSTORE") {
             command.arg(format!("-hcl=raft_logstore {{ backend = \"{backend}\" }}"));
         }
@@ -71,7 +72,8 @@ impl World {
         arguments
     }
 
-    /// What an operator puts on the agent's machine, once, and the arguments that name it.
+    /// Installs the agent's keys and tokens on first use, as an operator would, and returns the arguments that
+    /// reference them.
     fn key_arguments(&self, n: usize) -> Vec<String> {
         let agent = &self.agents[&n];
         let folder = self.config_dir(n);
@@ -102,12 +104,12 @@ impl World {
             });
             let secret = acl::create(&self.at_leader(), &token).secret;
             let tokens = format!("acl {{ tokens {{ agent = \"{secret}\" dns = \"{secret}\" }} }}");
-            // Files are read in the order of their names, and later ones take precedence.
+            // Config files are read in alphabetical order, and later files take precedence.
             write_secret(&folder.join("zz-tokens.hcl"), &tokens);
         }
     }
 
-    /// A new join token for a node.
+    /// Creates a join token for `node`.
     pub fn join_token(&self, node: &str) -> String {
         let body = json!({"Node": node, "TTL": "1h"}).to_string();
         self.until(&format!("a join token for {node}"), || {
@@ -126,7 +128,7 @@ impl World {
         self.launch_as(n, self.command(n));
     }
 
-    /// Starts an agent with a command line that was made of [`World::command`].
+    /// Starts an agent with a custom command, usually derived from [`World::command`].
     pub fn launch_as(&mut self, n: usize, mut command: Command) {
         assert!(self.agents[&n].process.is_none(), "{n} is running already");
         let log = self.log_path(n);
@@ -134,13 +136,13 @@ impl World {
         self.agent(n).process = Some(process.unwrap());
     }
 
-    /// Starts an agent and waits until it answers a linearizable read.
+    /// Starts an agent and waits until it serves a linearizable read.
     pub fn restart(&mut self, n: usize) {
         self.launch(n);
         self.wait_ready(n);
     }
 
-    /// Runs an agent that must end by itself, and returns its log.
+    /// Runs an agent that is expected to exit on its own. Returns its exit status and log output.
     pub fn run_to_end(&mut self, n: usize) -> (ExitStatus, String) {
         let before = self.log(n).len();
         self.launch(n);
@@ -154,19 +156,19 @@ impl World {
         self.until(&what, || process.exit_status())
     }
 
-    /// How the process of an agent ended, once it has; the agent is not among the running ones then.
+    /// Returns the agent's exit status if it has exited, and then no longer counts the agent as running.
     pub fn ended(&mut self, n: usize) -> Option<ExitStatus> {
         let status = self.agent(n).process.as_mut()?.exit_status()?;
         self.agent(n).process = None;
         Some(status)
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self, n: usize) {
         drop(self.agent(n).process.take().expect("a running agent"));
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(&mut self, n: usize) -> ExitStatus {
         self.signal(n, Signal::TERM);
         self.wait_exit(n)

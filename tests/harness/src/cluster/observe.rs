@@ -1,4 +1,4 @@
-//! Waits until the agents of a world report a state: ready, alive, leading.
+//! Helpers that wait for agents to become ready, alive or leader.
 
 use std::time::Duration;
 
@@ -6,19 +6,19 @@ use serde_json::Value;
 
 use super::World;
 
-/// A paused server accepts connections and never responds.
+/// Timeout for probes, needed because a paused server accepts connections but never responds.
 const PROBE_LIMIT: Duration = Duration::from_secs(2);
-/// Statuses in `/v1/agent/members`.
+/// Member status codes in `/v1/agent/members`.
 const ALIVE: u64 = 1;
 const FAILED: u64 = 4;
 
 impl World {
-    /// Waits until every running agent answers a linearizable read.
+    /// Waits until every running agent serves a linearizable read.
     pub fn settle(&self) {
         self.running().into_iter().for_each(|n| self.wait_ready(n));
     }
 
-    /// Waits until an agent answers a linearizable read.
+    /// Waits until agent `n` serves a linearizable read.
     pub fn wait_ready(&self, n: usize) {
         let api = self.at(n);
         let node = self.node(n);
@@ -28,14 +28,14 @@ impl World {
         });
     }
 
-    /// Waits until an agent serves HTTP, which it does without servers too.
+    /// Waits until agent `n` serves HTTP. This does not require any server to be reachable.
     pub fn wait_serving(&self, n: usize) {
         self.until(&format!("{} to serve HTTP", self.node(n)), || {
             self.at(n).try_json("/v1/agent/version")
         });
     }
 
-    /// Waits until the catalog has the node as alive.
+    /// Waits until the node's `serfHealth` check is passing in the catalog.
     pub fn wait_passing(&self, n: usize) {
         let node = self.node(n);
         self.until(&format!("the node {node} to pass"), || {
@@ -46,14 +46,14 @@ impl World {
         });
     }
 
-    /// Waits until every running agent has all running ones as alive members.
+    /// Waits until all running agents report each other as alive.
     pub fn wait_all_alive(&self) {
         for member in self.running() {
             self.wait_status(&self.running(), member, ALIVE);
         }
     }
 
-    /// Waits until all other running agents have this one as a failed member.
+    /// Waits until all other running agents report `member` as failed.
     pub fn wait_failed(&self, member: usize) {
         let mut others = self.running();
         others.retain(|n| *n != member);
@@ -72,14 +72,15 @@ impl World {
         }
     }
 
-    /// The leader, once a running server names itself.
+    /// Waits until a running server reports itself as the leader, and returns its number.
     pub fn leader(&self) -> usize {
         self.until("a leader", || {
             self.running().into_iter().find(|n| self.names_itself(*n))
         })
     }
 
-    /// The one of these servers that leads and can prove it: one that is cut off may still name itself.
+    /// Returns the server in `among` that is the leader, confirmed by a consistent read. A partitioned server may still
+    /// report itself as the leader.
     pub fn confirmed_leader(&self, among: &[usize]) -> usize {
         let confirms = |n: usize| {
             let read = self.at(n).within(PROBE_LIMIT).get("/v1/kv/x?consistent");
@@ -96,7 +97,7 @@ impl World {
         leader.is_some_and(|leader| leader == format!("{}:8300", self.address(n)))
     }
 
-    /// Some running server that does not lead.
+    /// Returns a running server that is not the leader.
     pub fn follower(&self) -> usize {
         let leader = self.leader();
         let mut running = self.running().into_iter();
@@ -104,7 +105,7 @@ impl World {
         follower.expect("more than one server")
     }
 
-    /// The servers in the membership of Raft, as server `n` shows them.
+    /// Returns the servers in the Raft configuration, as reported by server `n`.
     pub fn raft_servers(&self, n: usize) -> Vec<Value> {
         let reply = self.at(n).get("/v1/operator/raft/configuration").unwrap();
         reply.ok().json()["Servers"].as_array().unwrap().clone()
