@@ -1,7 +1,7 @@
-//! The command line: which binaries, which families, which form of report.
+//! Command-line interface: selects the binaries, the test families and the report format.
 //!
-//! Exit codes: 0 all equal or explained; 1 a mismatch, a family that broke off or an unused known difference; 2 the run
-//! could not begin.
+//! Exit codes: 0 if all responses match or differ in known ways; 1 for a mismatch, an aborted family or an unused known
+//! difference; 2 if the run could not start.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -150,7 +150,8 @@ fn run(arguments: &Arguments) -> Result<Report> {
     });
     let (known, mut report) = book.into_inner().expect("no worker panics");
     report.sort();
-    // What is said of the only node does not explain what is said of two.
+    // When running through a client agent, only `client-*` entries must be used, because entries written for a single
+    // node may not apply.
     let counts = |d: &&Difference| {
         let always = d.id.starts_with("client-") && !d.id.starts_with("client-maybe-");
         !arguments.through_client || always
@@ -181,7 +182,7 @@ fn default_consul() -> Result<PathBuf> {
     Ok(peers.join("consul/usr/bin/consul"))
 }
 
-/// All families, in the order of their files, with the stories the filter asks for.
+/// Loads all families in file name order, keeping only the scenarios that match the filter.
 fn load(arguments: &Arguments) -> Result<Vec<Family>> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(&arguments.cases)
         .with_context(|| arguments.cases.display().to_string())?
@@ -269,8 +270,8 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
     ended
 }
 
-/// Plays the family on Consul once more, and keeps the mismatches that remain: Consul does not always answer alike, for
-/// example just after its start. weft has no second try.
+/// Reruns the family against Consul and keeps only the mismatches that recur, because Consul is not fully deterministic
+/// (e.g. right after startup). weft is not rerun.
 fn confirm_mismatches(
     family: &Family,
     consul: &Recipe,
@@ -318,7 +319,7 @@ fn print_outcomes(family: &Family, story: &Story, outcomes: &[serde_json::Value]
     }
 }
 
-/// Compares the outcomes of one story and books every difference as known or as a mismatch.
+/// Compares the outcomes of one scenario and records each difference as either known or a mismatch.
 pub(crate) fn judge(
     family: &Family,
     story: &Story,
@@ -331,7 +332,8 @@ pub(crate) fn judge(
         counts.steps += 1;
         report.distinct.count(step);
         let mut deltas = compare(ours, theirs);
-        // A step neither side could play proves nothing.
+        // Report a step that failed on both sides as a mismatch, because it would otherwise pass without testing
+        // anything.
         if deltas.is_empty() && (ours.get("failed").is_some() || ours.get("until").is_some()) {
             deltas.push(crate::compare::Delta {
                 path: "both failed".to_owned(),

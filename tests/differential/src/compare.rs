@@ -1,22 +1,22 @@
-//! The comparison: two documents of one step yield the places where they differ.
+//! Computes the differences between the two JSON outcomes of a step.
 //!
-//! Owns: the walk over two documents. Never: knows which differences are expected.
+//! Filtering out known differences is left to the caller.
 
 use serde_json::Value;
 
-/// How an absent value is written in a [`Delta`].
+/// Placeholder for a missing value in a [`Delta`].
 pub(crate) const ABSENT: &str = "<absent>";
 
-/// One place where the two answers differ.
+/// A JSON path at which the two responses differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Delta {
-    /// For example `status`, `headers.Allow` or `body.0.Service.Tags`.
+    /// Dot-separated path, for example `status`, `headers.Allow` or `body.0.Service.Tags`.
     pub(crate) path: String,
     pub(crate) consul: String,
     pub(crate) weft: String,
 }
 
-/// All places where the documents differ; none when they are equal.
+/// Returns all paths at which the documents differ. The result is empty if they are equal.
 pub(crate) fn compare(consul: &Value, weft: &Value) -> Vec<Delta> {
     let mut deltas = Vec::new();
     walk("", Some(consul), Some(weft), &mut deltas);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn every_place_is_named() {
+    fn compare_reports_every_differing_path() {
         check(json!({"a": [1, 2]}), json!({"a": [1, 2]}), &[]);
         check(
             json!({"status": 200}),

@@ -1,17 +1,17 @@
-//! The known differences: one file, each with the places it explains and its reason.
+//! Parses and matches the file of known differences. Each entry lists the paths that it covers and a reason.
 //!
 //! ```text
 //! [id-of-the-difference]
-//! step: PUT /v1/agent/service/deregister/*     (`*` matches anything; several lines: any of them)
-//! at: status                                   (the place in the answer; several lines: any of them)
-//! at: body "" => "Unknown service ID *"        (a place with what Consul and weft say there)
-//! consul: 200                                  (optional: only when Consul says this, at places that do not say it)
-//! weft: 404                                    (optional, likewise)
+//! step: PUT /v1/agent/service/deregister/*     (`*` is a wildcard; repeat the key for alternatives)
+//! at: status                                   (path in the response; repeat the key for alternatives)
+//! at: body "" => "Unknown service ID *"        (path with the values from Consul and weft)
+//! consul: 200                                  (optional: Consul's value, for `at` lines without values)
+//! weft: 404                                    (optional: weft's value, likewise)
 //! reason: why weft differs, and where that was decided
-//! rare: yes                                    (optional: it depends on Consul's timing, and may explain nothing)
+//! rare: yes                                    (optional: depends on Consul's timing, so may be unused)
 //! ```
-//! Owns: that file's grammar and matching. Never: explains more than it says: an entry nothing needed is an error,
-//! and so is a place that is everywhere: it would excuse whatever goes wrong in its step.
+//! An unused entry is an error. A path that matches everything is also an error, because it would hide any regression
+//! in its step.
 
 use anyhow::{Context, Result, bail};
 
@@ -25,13 +25,13 @@ pub(crate) struct Difference {
     consul: Option<String>,
     weft: Option<String>,
     pub(crate) reason: String,
-    /// It may explain nothing in a run.
+    /// True if the entry is allowed to be unused in a run.
     pub(crate) is_rare: bool,
-    /// How many deltas it explained in this run.
+    /// Number of deltas that the entry matched in this run.
     pub(crate) used: usize,
 }
 
-/// A place of an entry, and what is said there when the entry is about that.
+/// A path pattern of an entry, optionally with patterns for the Consul and weft values at that path.
 #[derive(Debug)]
 struct Place {
     path: String,
@@ -62,7 +62,7 @@ impl Place {
     }
 }
 
-/// Reads the list. Errors name the line or the entry.
+/// Parses the list of known differences. Errors include the line number or the entry ID.
 pub(crate) fn parse(text: &str) -> Result<Vec<Difference>> {
     let mut list: Vec<Difference> = Vec::new();
     for (number, line) in text.lines().enumerate().map(|(n, l)| (n + 1, l.trim())) {
@@ -119,7 +119,7 @@ impl Difference {
     }
 }
 
-/// The first entry that explains the delta, counted as used.
+/// Returns the ID of the first entry that matches the delta, and increments that entry's use count.
 pub(crate) fn explain<'l>(
     list: &'l mut [Difference],
     step: &str,
@@ -130,7 +130,7 @@ pub(crate) fn explain<'l>(
     Some(&entry.id)
 }
 
-/// Whether the text fits the pattern; `*` stands for any text, also none.
+/// Returns `true` if `text` matches `pattern`, where `*` matches any string, including the empty string.
 fn matches(pattern: &str, text: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else {
         return pattern == text;
@@ -156,7 +156,7 @@ mod tests {
     const LIST: &str = "# known\n[gone]\nstep: PUT /v1/agent/service/deregister/*\nat: status\nconsul: 200\nweft: 404\nreason: asked for\n";
 
     #[test]
-    fn an_entry_explains_only_its_own_differences() {
+    fn entry_matches_only_its_step_path_and_values() {
         let mut list = parse(LIST).unwrap();
         let delta = |path: &str, weft: &str| Delta {
             path: path.into(),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_needs_values_and_cannot_match_everything() {
+    fn path_matches_by_values_and_catch_all_path_is_rejected() {
         let entry = |at: &str| parse(&format!("[x]\nstep: *\nat: {at}\nreason: r\n"));
         let mut list = entry("body \"*\" => true").unwrap();
         let delta = |consul: &str, weft: &str| Delta {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn wildcard_matches_any_substring() {
         for (pattern, text, want) in [
             ("a*c", "abc", true),
             ("a*c", "ac", true),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_without_reason_is_refused() {
+    fn incomplete_or_malformed_entry_is_rejected() {
         assert!(parse("[x]\nstep: *\nat: status\n").is_err());
         assert!(parse("step: *\n").is_err());
         assert!(parse("[x]\nwhat: *\n").is_err());

@@ -1,8 +1,7 @@
-//! How much was asked: every step as what it asks for, without the names and numbers that make no other question of it.
+//! Counts the distinct requests among the executed steps, as a measure of coverage.
 //!
-//! Owns: what counts as the same request. Two requests are one when method, path, parameters, sent headers and the shape
-//! of the body agree; names of things in paths, variables and numbers of indexes and waits do not count.
-//! Never: counts what was not played.
+//! Two requests are considered the same if their method, path, parameters, headers and body shape are equal. Object
+//! names in paths, variables, and the numeric values of `index` and `wait` are ignored.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +9,11 @@ use serde_json::Value;
 
 use crate::script::{Body, Request, Step, Verb};
 
-/// What a full run must have asked at least, so that cases cannot get lost unseen.
+/// Minimum coverage of a full run, so that test cases cannot be dropped unnoticed.
 pub(crate) const LEAST_REQUESTS: usize = 600;
 pub(crate) const LEAST_STORIES: usize = 40;
 
-/// Paths behind which a name stands.
+/// Path prefixes that are followed by an object name.
 const NAMED: [&str; 37] = [
     "/v1/acl/auth-method/",
     "/v1/acl/policy/name/",
@@ -55,10 +54,10 @@ const NAMED: [&str; 37] = [
     "/v1/config/service-splitter/",
 ];
 
-/// Fields whose value chooses what is done, as a path does.
+/// Body fields that select an operation, so their values are part of the request's identity.
 const CHOOSING: [&str; 4] = ["verb", "kind", "protocol", "provider"];
 
-/// Distinct questions of every kind.
+/// The distinct HTTP requests, DNS queries and CLI commands seen in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Distinct {
     requests: BTreeSet<String>,
@@ -125,7 +124,7 @@ fn key(request: &Request, headers: &[(String, String)]) -> String {
     )
 }
 
-/// `wait` and `index` count as given, whatever their number.
+/// Normalizes a query parameter. The numeric values of `wait` and `index` are ignored.
 fn parameter(text: &str) -> String {
     let text = without_variables(text);
     match text.split_once('=') {
@@ -141,7 +140,8 @@ fn parameter(text: &str) -> String {
     }
 }
 
-/// A plain name at the end of a path is any name; one with signs that have a meaning is its own question.
+/// Replaces a plain object name at the end of a path with `*`. A name with special characters is kept, so it counts as
+/// a distinct request.
 fn place(path: &str) -> String {
     let Some(prefix) = NAMED.iter().find(|prefix| path.starts_with(*prefix)) else {
         return path.to_owned();
@@ -175,7 +175,7 @@ fn body(body: &Body) -> String {
     }
 }
 
-/// The fields and kinds of values of a JSON text; other texts are all one.
+/// Returns the field names and value types of a JSON body. All non-JSON bodies have the same shape.
 fn shape_of(text: &str) -> String {
     match serde_json::from_str(&without_variables(text).replace('*', "0")) {
         Ok(value) => shape("", &value),
@@ -208,7 +208,7 @@ fn shape(name: &str, value: &Value) -> String {
     }
 }
 
-/// `{name}` → `*`, where a variable stands.
+/// Replaces each `{name}` variable with `*`.
 fn without_variables(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_make_no_other_request() {
+    fn requests_differing_only_in_names_or_numbers_count_once() {
         for same in [
             ["GET /v1/kv/a", "GET /v1/kv/b/c"],
             ["GET /v1/kv/a?recurse&raw", "GET /v1/kv/a?raw&recurse"],
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn other_questions_count() {
+    fn structurally_different_requests_count_separately() {
         for other in [
             ["GET /v1/kv/a", "GET /v1/kv/"],
             ["GET /v1/kv/a", "GET /v1/kv/a/"],
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_that_are_no_requests_are_not_counted() {
+    fn non_request_steps_are_not_counted() {
         assert_eq!(
             count(&["PAUSE 1ms", "JOIN", "RESTART", "FILE a b"]),
             (0, 0, 0)

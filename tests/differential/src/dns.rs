@@ -1,6 +1,7 @@
-//! A DNS client for one question: UDP or TCP, with or without EDNS; the answer becomes a document to compare.
+//! A DNS client that sends one query over UDP or TCP, with or without EDNS, and converts the response to JSON for
+//! comparison.
 //!
-//! Owns: which parts of an answer matter. Never: retries, and never follows a truncated answer to TCP by itself.
+//! Does not retry, and does not fall back to TCP on a truncated response.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -17,17 +18,18 @@ use crate::normal::Names;
 const TIMEOUT: Duration = Duration::from_secs(3);
 const QUESTION_ID: u16 = 0x5eed;
 
-/// One question and how it travels.
+/// A DNS query and its transport options.
 #[derive(Debug)]
 pub(crate) struct Question<'q> {
     pub(crate) name: &'q str,
     pub(crate) kind: &'q str,
     pub(crate) tcp: bool,
-    /// The client's payload size in bytes, which also adds the OPT record.
+    /// EDNS payload size in bytes. If set, the query includes an OPT record.
     pub(crate) edns: Option<u16>,
 }
 
-/// Asks, and turns the answer into a document. `count` keeps only how many records there are.
+/// Sends the query and converts the response to JSON. If `count` is set, each section is reduced to its number of
+/// records.
 pub(crate) fn ask(
     server: SocketAddr,
     question: &Question<'_>,
@@ -57,7 +59,8 @@ pub(crate) fn ask(
     ))
 }
 
-/// Sends bytes that need not be a message; the document tells the answer's code, or that none came.
+/// Sends raw bytes over UDP. The returned JSON contains the response code, or indicates that there was no valid
+/// response.
 pub(crate) fn packet(server: SocketAddr, bytes: &[u8]) -> Result<Value> {
     Ok(match over_udp(server, bytes)? {
         None => json!("no answer"),
@@ -112,7 +115,7 @@ fn document(message: &Message, names: &Names, count: bool) -> Value {
         if count {
             json!(records.len())
         } else {
-            // Servers shuffle: order is no part of the answer.
+            // Sort the records, because servers shuffle them.
             let mut lines: Vec<String> = records.iter().map(|r| names.text(&line(r))).collect();
             lines.sort();
             json!(lines)
@@ -131,7 +134,7 @@ fn document(message: &Message, names: &Names, count: bool) -> Value {
 
 fn line(record: &Record) -> String {
     let data = match &record.data {
-        // The serial is the server's clock.
+        // Mask the SOA serial, which is derived from the server's clock.
         RData::SOA(soa) => format!(
             "{} {} <serial> {} {} {} {}",
             soa.mname, soa.rname, soa.refresh, soa.retry, soa.expire, soa.minimum

@@ -1,4 +1,4 @@
-//! The requests of stories, each with the token of its side.
+//! Sends a scenario's HTTP requests with the ACL token of the server under test.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use weft_harness::http::{Reply, Request};
 
-/// Adds an ACL token, unless it is empty or the headers have one already.
+/// Adds the ACL token header, unless `token` is empty or `headers` already contains a token.
 pub(crate) fn with_token(mut headers: Vec<(String, String)>, token: &str) -> Vec<(String, String)> {
     const TOKEN: &str = "X-Consul-Token";
     let has_one = headers.iter().any(|(name, _)| {
@@ -18,7 +18,7 @@ pub(crate) fn with_token(mut headers: Vec<(String, String)>, token: &str) -> Vec
     headers
 }
 
-/// Sends one request and reads its answer; `timeout` bounds each read and write.
+/// Sends one request and reads the response. `timeout` applies to each read and write.
 pub(crate) fn send(
     address: SocketAddr,
     method: &str,
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_added_unless_the_step_has_its_own() {
+    fn token_header_is_added_unless_already_present() {
         let header = |name: &str| vec![(name.to_owned(), "x".to_owned())];
         assert_eq!(with_token(header("A"), "t").len(), 2);
         assert_eq!(with_token(header("A"), "").len(), 1);

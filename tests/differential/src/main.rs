@@ -1,7 +1,8 @@
-//! The differential harness: the same requests and stories go to Consul and to weft; the answers are compared.
+//! Differential tests: runs the same scenarios against Consul and weft and compares the responses.
 //!
-//! Owns: the cases (`cases/*.case`), the normaliser, the comparison and the list of known differences.
-//! Never: judges which side is right, reads weft's code, or leaves a process behind. Only loopback is spoken to.
+//! Contains the test cases (`cases/*.case`), the normalizer, the comparison and the list of known differences. Treats
+//! both servers as black boxes and does not decide which is correct. Uses only loopback addresses and leaves no
+//! processes running.
 #![forbid(unsafe_code)]
 
 mod cli;

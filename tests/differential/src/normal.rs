@@ -1,31 +1,35 @@
-//! The normaliser: takes out of an answer what two right servers may say differently.
+//! Normalizes the parts of a response that may legitimately differ between two correct servers.
 //!
-//! Owns: addresses, saved ids, other UUIDs, times, versions, content hashes and indexes. Never: drops a field, a status or a word.
-//! An id saved by the story becomes `{its name}`, so answers must still agree on *which* id they carry.
+//! Covers addresses, saved IDs, other UUIDs, timestamps, versions, content hashes and indexes. Values are replaced, but
+//! fields, statuses and words are never dropped. An ID that the scenario saved in a variable becomes `{variable}`, so
+//! the responses must still refer to the *same* object.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// The texts of one side that stand for the same thing on the other: (what it says, the common name).
+/// Server-specific strings, each paired with the placeholder that replaces it on both sides.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Names {
     texts: Vec<(String, String)>,
-    /// Indexes up to here come from the server's start, whose steps may interleave: their order means nothing.
+    /// Highest index written during server startup. The order of indexes up to this value is ignored, because startup
+    /// writes may interleave.
     pub(crate) start_index: u64,
-    /// A client agent is asked: Consul's tell errors of a server from their own.
+    /// True if requests go through a client agent. Consul's client agents add a prefix to errors that come from a
+    /// server.
     pub(crate) through_client: bool,
 }
 
-/// Namespace and partition in the names of a discovery chain. Consul has partitions since 1.11.
+/// Namespace and partition suffix in discovery chain names. Consul has had partitions since 1.11.
 const SCOPE: &str = ".default.default";
-/// The same in 1.8.7.
+/// Equivalent of `SCOPE` in Consul 1.8.7, which has no partitions.
 const NAMESPACE: &str = ".default";
-/// What Consul's client agents put before the words of a server.
+/// Prefix that Consul's client agents add to an error message from a server.
 const OF_SERVER: &str = "rpc error making call: ";
 
 impl Names {
-    /// Adds a text to recognise. Short texts (indexes, flags) would match by accident and are left alone.
+    /// Registers `text` to be replaced with `{name}`. Short strings (indexes, flags) are ignored, because they would
+    /// match by accident.
     pub(crate) fn add(&mut self, text: &str, name: &str) {
         if text.len() >= 5 && !self.texts.iter().any(|(t, _)| t == text) {
             self.texts.push((text.to_owned(), format!("{{{name}}}")));
@@ -33,12 +37,12 @@ impl Names {
         }
     }
 
-    /// Takes an id for any other, although a part of it has a name.
+    /// Replaces `id` with the generic `<uuid>` placeholder, even if a substring of it has a named placeholder.
     pub(crate) fn hide(&mut self, id: &str) {
         self.texts.insert(0, (id.to_owned(), "<uuid>".to_owned()));
     }
 
-    /// The text with names, UUIDs and times replaced.
+    /// Returns `text` with registered names, UUIDs and timestamps replaced by placeholders.
     pub(crate) fn text(&self, text: &str) -> String {
         let mut out = if self.through_client {
             text.replace(OF_SERVER, "")
@@ -52,7 +56,7 @@ impl Names {
         replace_named_index(&replace_times(&replace_uuids(&out)))
     }
 
-    /// The document with every text normalised, keys of objects included.
+    /// Returns the document with every string normalized, including object keys.
     pub(crate) fn value(&self, value: &Value) -> Value {
         match value {
             Value::String(s) => Value::String(self.text(s)),
@@ -60,7 +64,7 @@ impl Names {
             Value::Object(map) => Value::Object(
                 map.iter()
                     .map(|(k, v)| match v {
-                        // Opaque by contract; that it changes with the content is what stories ask.
+                        // Hashes are opaque by contract. Scenarios only check that a hash changes with the content.
                         Value::String(hash)
                             if HASH_FIELDS.contains(&k.as_str()) && !hash.is_empty() =>
                         {
@@ -81,8 +85,8 @@ const HASH_FIELDS: [&str; 3] = ["ContentHash", "CustomizationHash", "Hash"];
 /// Fields that hold a Raft index.
 const INDEX_FIELDS: [&str; 4] = ["CreateIndex", "ModifyIndex", "Index", "LastIndex"];
 
-/// Replaces each index by its rank within the answer (`#1` the oldest), so that order and equality are still compared.
-/// Those up to `start` are `#start`. Returns the highest index found.
+/// Replaces each index with its rank within the response (`#1` is the oldest), so that order and equality are still
+/// compared. Indexes up to `start` become `#start`. Returns the highest index found.
 pub(crate) fn rank_indexes(value: &mut Value, start: u64) -> Option<u64> {
     let mut ranks = BTreeMap::new();
     visit_indexes(value, &mut |index| {
@@ -125,7 +129,7 @@ fn visit_indexes(value: &mut Value, visit: &mut impl FnMut(&mut Value)) {
     }
 }
 
-/// Sorts every array of the document by its text, for answers whose order is free.
+/// Sorts every array in the document by its JSON text, for responses with unspecified order.
 pub(crate) fn sort_arrays(value: &mut Value) {
     match value {
         Value::Array(items) => {
@@ -137,7 +141,7 @@ pub(crate) fn sort_arrays(value: &mut Value) {
     }
 }
 
-/// Sorts gossip members by name: each agent lists them as it came to know them.
+/// Sorts gossip members by name, because each agent lists them in discovery order.
 pub(crate) fn sort_members(value: &mut Value) {
     if let Value::Array(items) = value
         && items.iter().all(|item| item.get("DelegateCur").is_some())
@@ -146,7 +150,8 @@ pub(crate) fn sort_members(value: &mut Value) {
     }
 }
 
-/// Replaces a text where it stands for itself: dotted numbers also occur inside longer ones (`0.1.0` in `10.1.0.1`).
+/// Replaces `found` with `name`. A dotted number is not replaced inside a longer number (such as `0.1.0` in
+/// `10.1.0.1`).
 fn replace_whole(text: &str, found: &str, name: &str) -> String {
     if !found.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return text.replace(found, name);
@@ -172,7 +177,7 @@ fn replace_whole(text: &str, found: &str, name: &str) -> String {
 }
 
 const UUID_SHAPE: &[u8] = b"xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
-/// In JSON, and as commands print it.
+/// Timestamp formats used in JSON and in CLI output.
 const TIME_SHAPES: [&[u8]; 2] = [b"dddd-dd-ddTdd:dd:dd", b"dddd-dd-dd dd:dd:dd"];
 
 fn replace_uuids(text: &str) -> String {
@@ -180,7 +185,7 @@ fn replace_uuids(text: &str) -> String {
 }
 
 fn replace_times(text: &str) -> String {
-    // Fractions and zone belong to the time.
+    // Include fractional seconds and the time zone in the match.
     let tail = |rest: &[u8]| {
         rest.iter()
             .take_while(|b| b.is_ascii_digit() || matches!(b, b'.' | b'Z' | b'+' | b':'))
@@ -191,7 +196,7 @@ fn replace_times(text: &str) -> String {
     })
 }
 
-/// `… modify index 12 != 1` in messages: the number is the server's own.
+/// Masks server-specific index numbers in messages such as `… modify index 12 != 1`.
 fn replace_named_index(text: &str) -> String {
     const BEFORE: [&str; 3] = [
         "current modify index ",
@@ -246,7 +251,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn texts_lose_what_is_free() {
+    fn server_specific_values_are_replaced_with_placeholders() {
         let mut names = Names::default();
         names.add("127.0.0.11", "addr");
         names.add("0f0c1111-2222-3333-4444-555566667777", "sid");
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_become_ranks() {
+    fn indexes_are_replaced_with_ranks() {
         let mut value = json!([{"CreateIndex": 9, "ModifyIndex": 40}, {"CreateIndex": 9, "ModifyIndex": 12, "LockIndex": 2}]);
         let mut late = value.clone();
         assert_eq!(rank_indexes(&mut late, 9), Some(40));

@@ -1,6 +1,6 @@
-//! What a step yielded on one side, as one JSON document ready to be compared.
+//! Converts the result of a step on one server into a JSON document for comparison.
 //!
-//! Owns: which headers matter and how a body is read. Never: compares.
+//! Selects the relevant headers and decodes the body.
 
 use std::io::Read;
 
@@ -11,7 +11,7 @@ use weft_harness::http::Reply;
 use crate::normal::{Names, rank_indexes, sort_arrays, sort_members};
 use crate::script::Qualifiers;
 
-/// Headers compared word for word.
+/// Headers that are compared by value.
 const COMPARED: [&str; 12] = [
     "Content-Type",
     "Allow",
@@ -27,7 +27,7 @@ const COMPARED: [&str; 12] = [
     "X-Cache",
 ];
 
-/// Headers of which only the presence is compared: their values are measurements or indexes.
+/// Headers that are compared only by presence, because their values are measurements or indexes.
 const PRESENT: [&str; 5] = [
     "X-Consul-Index",
     "X-Consul-Lastcontact",
@@ -36,10 +36,10 @@ const PRESENT: [&str; 5] = [
     "Age",
 ];
 
-/// First words of output lines whose number differs between two right servers.
+/// Labels of CLI output lines with a numeric value that may legitimately differ between servers.
 const COUNTED: [&str; 6] = ["CreateIndex", "ModifyIndex", "Index", "Term", "Size", "ID"];
 
-/// The document of an HTTP answer: status, headers, form and body.
+/// Converts an HTTP response to JSON: status, headers, JSON formatting and body.
 pub(crate) fn of_answer(answer: &Reply, names: &Names, with: &Qualifiers) -> Value {
     let mut headers = Map::new();
     for name in COMPARED {
@@ -48,7 +48,7 @@ pub(crate) fn of_answer(answer: &Reply, names: &Names, with: &Qualifiers) -> Val
             .iter()
             .find(|(n, _)| n.eq_ignore_ascii_case(name))
         {
-            // Scripts grep for Consul's own headers: their spelling counts.
+            // Preserve the case of Consul's own header names, because scripts grep for them.
             let shown = if name.starts_with("X-Consul") {
                 spelled
             } else {
@@ -101,12 +101,12 @@ pub(crate) fn of_answer(answer: &Reply, names: &Names, with: &Qualifiers) -> Val
     out
 }
 
-/// The answer's `X-Consul-Index`.
+/// Returns the response's `X-Consul-Index` header.
 pub(crate) fn index_of(answer: &Reply) -> Option<u64> {
     answer.header("X-Consul-Index").and_then(|v| v.parse().ok())
 }
 
-/// The body without its content coding.
+/// Returns the body, decompressed if it is gzip-encoded.
 pub(crate) fn plain_body(answer: &Reply) -> Vec<u8> {
     if answer.header("Content-Encoding") != Some("gzip") {
         return answer.body.clone();
@@ -118,8 +118,8 @@ pub(crate) fn plain_body(answer: &Reply) -> Vec<u8> {
     }
 }
 
-/// The lines of a command's output, normalised; columns are aligned to the longest word, so spaces are counted as one.
-/// Numbers that follow one of [`COUNTED`] are indexes, terms or sizes of the server's own.
+/// Returns the normalized lines of a command's output. Runs of whitespace are collapsed, because column widths depend
+/// on the content. Numbers that follow a label in [`COUNTED`] are masked, because they are server-specific.
 pub(crate) fn of_output(text: &[u8], names: &Names, with: &Qualifiers) -> Value {
     if with.no_body {
         return Value::String(
@@ -157,7 +157,7 @@ fn json_body(answer: &Reply, body: &[u8]) -> Option<Value> {
     is_json.then(|| serde_json::from_slice(body).ok()).flatten()
 }
 
-/// `compact` when no space stands between tokens, `pretty` when lines are broken; a last newline is told apart.
+/// Classifies JSON formatting as `compact` (no whitespace between tokens) or `pretty`, and notes a trailing newline.
 fn form(body: &[u8]) -> &'static str {
     let mut quoted = false;
     let mut escaped = false;
@@ -219,7 +219,7 @@ fn select(mut value: Value, with: &Qualifiers) -> Value {
     Value::Object(parts.collect())
 }
 
-/// Calls `visit` on every value at `path`; `*` stands for any element.
+/// Calls `visit` on every value at `path`, where `*` matches any element.
 fn for_each(value: &mut Value, path: &str, visit: &mut impl FnMut(&mut Value)) {
     if path.is_empty() {
         return visit(value);
@@ -246,7 +246,7 @@ fn for_each(value: &mut Value, path: &str, visit: &mut impl FnMut(&mut Value)) {
     }
 }
 
-/// The value at `.a.0.b`.
+/// Returns the value at a path such as `.a.0.b`.
 pub(crate) fn find<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.')
         .filter(|part| !part.is_empty())
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_keeps_what_matters() {
+    fn outcome_applies_drop_and_only_qualifiers() {
         let with = Qualifiers {
             drop: vec![".*.Gone".into()],
             ..Qualifiers::default()

@@ -1,6 +1,6 @@
-//! Plays one story against one side and writes down what came back.
+//! Runs one scenario against one server and records the outcome of each step.
 //!
-//! Owns: the story's variables and its waiting requests. Never: looks at the other side.
+//! Tracks the scenario's variables and its pending blocking queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -21,21 +21,21 @@ use crate::script::{Body, Qualifiers, Request, Source, Step, Story, Until, Verb}
 use crate::side::{NODE, Side, hex_of};
 use crate::stopwatch::Stopwatch;
 
-/// How long `until` keeps asking; anti-entropy and check timers are far below.
+/// Timeout for `until` polling. Much longer than the anti-entropy and health check intervals.
 pub(crate) const UNTIL_LIMIT: Duration = Duration::from_secs(15);
 const UNTIL_PAUSE: Duration = Duration::from_millis(40);
 const ANSWER_LIMIT: Duration = Duration::from_secs(40);
 
-/// Length of `{long}`, in bytes: above the limits of check outputs (4,096) and of metadata (512).
+/// Length of `{long}` in bytes. Exceeds the limits for check output (4,096) and metadata (512).
 const LONG: usize = 5_000;
 
-/// A request left waiting: when it was sent, how long it may wait, and where its answer arrives.
+/// A pending blocking query: the channel that delivers its response and duration, and its `wait` time.
 struct Waiting {
     receiver: mpsc::Receiver<(Result<Reply>, Duration)>,
     wait: Option<Duration>,
 }
 
-/// Where a story's requests go: real servers in the harness, small stand-ins in its tests.
+/// The target of a scenario's requests: a real server, or a stub in the harness's own tests.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) http: SocketAddr,
@@ -43,7 +43,7 @@ pub(crate) struct Place {
     pub(crate) binary: PathBuf,
     pub(crate) folder: PathBuf,
     pub(crate) names: Names,
-    /// The ACL token of steps that set none; empty: none.
+    /// Default ACL token for steps that do not set a token. If empty, no token is sent.
     pub(crate) token: String,
 }
 
@@ -67,7 +67,8 @@ struct Player<'s> {
     waiting: VecDeque<Waiting>,
 }
 
-/// The outcome of every step, in order. A step that could not be played is an outcome too (`failed`), so it is compared.
+/// Runs a scenario and returns the outcome of every step, in order. A step that cannot be executed yields a `failed`
+/// outcome, which is also compared.
 pub(crate) fn play(place: Place, side: Option<&mut Side>, story: &Story) -> Vec<Value> {
     let address = place.http.ip();
     let variables = [
@@ -128,7 +129,7 @@ impl Player<'_> {
         }
     }
 
-    /// One try: the document to compare, and the text `until` looks at.
+    /// Executes a step once. Returns the document to compare and the raw text that `until` inspects.
     fn once(&mut self, step: &Step) -> Result<(Value, String)> {
         match &step.verb {
             Verb::Http(request) => {
@@ -190,15 +191,15 @@ impl Player<'_> {
         }
     }
 
-    /// An agent that is no server answers from views, which a change reaches some milliseconds after its writer
-    /// has been answered. Stories are not about that: they go on when the views are as of now.
+    /// Waits for a client agent's views to catch up. Views lag a few milliseconds behind acknowledged writes, and
+    /// scenarios are not intended to test that lag.
     fn views_of_now(&self) {
         if !self.place.names.through_client {
             return;
         }
         let headers = vec![("Cache-Control".to_owned(), "must-revalidate".to_owned())];
         let headers = http::with_token(headers, &self.place.token);
-        // An agent that cannot is told by what it answers next.
+        // Ignore errors. If the agent cannot revalidate, the next step's response will show it.
         let _ = http::send(
             self.place.http,
             "GET",
@@ -215,7 +216,7 @@ impl Player<'_> {
         if target.contains("cached") {
             self.views_of_now();
         }
-        // A PUT or POST without a body still says so, as real clients do.
+        // Send `Content-Length: 0` for a PUT or POST without a body, as real clients do.
         let body =
             body.or_else(|| matches!(request.method.as_str(), "PUT" | "POST").then(Vec::new));
         http::send(
@@ -305,11 +306,11 @@ impl Player<'_> {
                 body.as_deref(),
                 ANSWER_LIMIT,
             );
-            // The story may have ended without asking; then nobody needs the answer.
+            // Ignore send errors, because the scenario may have finished without joining this request.
             let _ = sender.send((answer, clock.elapsed()));
         });
         self.waiting.push_back(Waiting { receiver, wait });
-        // The request should be waiting at the server before the next step changes something.
+        // Give the request time to reach the server and block before the next step changes state.
         std::thread::sleep(Duration::from_millis(150));
         Ok((json!("sent"), String::new()))
     }

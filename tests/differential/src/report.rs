@@ -1,6 +1,4 @@
-//! What a run found: counts per family, and each mismatch with both answers.
-//!
-//! Owns: the words of the report, as a table or as JSON. Never: changes a verdict.
+//! Formats the results of a run as a table or as JSON: counts per family, and each mismatch with both responses.
 
 use std::fmt::Write;
 
@@ -9,10 +7,10 @@ use serde_json::{Value, json};
 use crate::compare::Delta;
 use crate::distinct::{Distinct, LEAST_REQUESTS, LEAST_STORIES};
 
-/// Places shown of one mismatch; the JSON form has all.
+/// Maximum number of differing paths printed per mismatch. The JSON report includes all paths.
 const DELTAS_SHOWN: usize = 12;
 
-/// A step whose answers differ in a way nothing explains.
+/// A step with a difference that no known-difference entry covers.
 #[derive(Debug)]
 pub(crate) struct Mismatch {
     pub(crate) family: String,
@@ -27,7 +25,7 @@ pub(crate) struct Counts {
     pub(crate) family: String,
     pub(crate) stories: usize,
     pub(crate) steps: usize,
-    /// Places that differ as the list of known differences says.
+    /// Number of differing paths that are covered by known differences.
     pub(crate) known: usize,
     pub(crate) mismatches: usize,
     pub(crate) seconds: f64,
@@ -37,13 +35,13 @@ pub(crate) struct Counts {
 pub(crate) struct Report {
     pub(crate) counts: Vec<Counts>,
     pub(crate) mismatches: Vec<Mismatch>,
-    /// Families that broke off, and why: what they did not play is not proven.
+    /// Families that were aborted, each with the reason. Their remaining steps were not tested.
     pub(crate) broken: Vec<(String, String)>,
-    /// Known differences nothing needed: each is an error of a full run.
+    /// IDs of known differences that matched nothing. Each is an error in a full run.
     pub(crate) unused: Vec<String>,
-    /// What was asked.
+    /// The distinct requests that were sent.
     pub(crate) distinct: Distinct,
-    /// What a full run should have asked and did not.
+    /// Description of the missing coverage, if a full run sent too few requests or scenarios.
     pub(crate) too_few: Option<String>,
 }
 
@@ -59,7 +57,7 @@ impl Report {
         self.counts.iter().map(|counts| counts.stories).sum()
     }
 
-    /// Why this is no full run, if it is none.
+    /// Returns a description of the missing coverage, or `None` if the run meets the minimum for a full run.
     pub(crate) fn shortfall(&self) -> Option<String> {
         let requests = self.distinct.requests();
         let stories = self.stories();
@@ -71,7 +69,7 @@ impl Report {
         })
     }
 
-    /// Brings everything into the order of the files, whoever was done first.
+    /// Sorts the results by family and line, so that the report does not depend on worker completion order.
     pub(crate) fn sort(&mut self) {
         self.counts.sort_by(|a, b| a.family.cmp(&b.family));
         self.mismatches

@@ -1,27 +1,27 @@
-//! The case files: one family a file, one request a line.
+//! Parses the case files. Each file defines one family, with one request per line.
 //!
 //! ```text
-//! config {"enable_script_checks":true}      (before the first story: extra configuration of both servers)
-//! == a lock is exclusive                     (a story: its steps run in order, variables live as long as it)
+//! config {"enable_script_checks":true}      (before the first scenario: extra configuration for both servers)
+//! == a lock is exclusive                     (starts a scenario: steps run in order and share variables)
 //! PUT /v1/session/create {"Name":"x"}
 //!   save sid .ID                             (indented lines qualify the step above)
 //! PUT /v1/kv/lock?acquire={sid} mine
 //! DIG web.service.consul SRV edns=4096
 //! CLI kv get lock
 //! ```
-//! Owns: the grammar. Never: runs anything. `README.md` beside the cases is the reference of the grammar.
+//! See `README.md` next to the cases for the full grammar.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-/// The stories about one part of the API, run against a fresh pair of servers.
+/// A group of scenarios for one part of the API, run against a fresh pair of servers.
 #[derive(Debug, Default)]
 pub(crate) struct Family {
     pub(crate) name: String,
     /// Extra configuration objects (JSON) given to both servers.
     pub(crate) config: Vec<String>,
-    /// A second datacenter on each side, with one server.
+    /// Name of an optional second datacenter, started with one server on each side.
     pub(crate) datacenter: Option<String>,
     pub(crate) stories: Vec<Story>,
 }
@@ -34,9 +34,9 @@ pub(crate) struct Story {
 
 #[derive(Debug)]
 pub(crate) struct Step {
-    /// Line number in the case file, from 1.
+    /// 1-based line number in the case file.
     pub(crate) line: usize,
-    /// The line as written: names the step in reports and in the list of differences.
+    /// Source text of the line. Identifies the step in reports and in the list of known differences.
     pub(crate) text: String,
     pub(crate) verb: Verb,
     pub(crate) with: Qualifiers,
@@ -44,11 +44,11 @@ pub(crate) struct Step {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// One HTTP request; the answer is compared.
+    /// Sends an HTTP request and compares the response.
     Http(Request),
-    /// A request left waiting in the background until [`Verb::Join`].
+    /// Starts a request in the background. [`Verb::Join`] collects its response.
     Watch(Request),
-    /// The answer of the oldest waiting request, and whether it came before its `wait` ended.
+    /// Compares the response to the oldest background request, and whether it arrived before its `wait` time expired.
     Join,
     Dig {
         name: String,
@@ -56,21 +56,21 @@ pub(crate) enum Verb {
         tcp: bool,
         edns: Option<u16>,
     },
-    /// Bytes sent to the DNS port over UDP, be they a message or not.
+    /// Sends raw bytes, which need not be a valid message, to the DNS port over UDP.
     Packet(Vec<u8>),
-    /// The server's own binary, run as a command.
+    /// Runs the server's binary as a CLI command.
     Cli(Vec<String>),
-    /// Writes a file into the story's directory (`{dir}`).
+    /// Writes a file to the scenario's directory (`{dir}`).
     File {
         name: String,
         content: String,
     },
     Pause(Duration),
-    /// SIGKILL, start again on the same data directory, wait until ready.
+    /// Kills the server with SIGKILL, restarts it with the same data directory, and waits until it is ready.
     Restart,
-    /// SIGHUP to the server.
+    /// Sends SIGHUP to the server.
     Reload,
-    /// The ACL token of the steps that follow; empty: none.
+    /// Sets the ACL token for subsequent steps. An empty string means no token.
     Token(String),
 }
 
@@ -85,13 +85,14 @@ pub(crate) struct Request {
 pub(crate) enum Body {
     None,
     Text(String),
-    /// `@repeat x 600000`: one character many times.
+    /// A character repeated many times, written as `@repeat x 600000`.
     Repeat(char, usize),
-    /// `@hex 00ff80`: bytes that are no text.
+    /// Binary data, written as `@hex 00ff80`.
     Hex(Vec<u8>),
-    /// `@file NAME`: a file of the story's directory.
+    /// The contents of a file in the scenario's directory, written as `@file NAME`.
     File(String),
-    /// `@txn 129 {op}`: a JSON array of the operation many times, `#` in it counting from 0.
+    /// A JSON array that repeats an operation, written as `@txn 129 {op}`. `#` in the operation is replaced with its
+    /// 0-based position.
     Many(usize, String),
 }
 
@@ -99,31 +100,32 @@ pub(crate) enum Body {
 pub(crate) struct Qualifiers {
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) saves: Vec<(String, Source)>,
-    /// Compare the answer's index with the saved one: `same`, `higher` or `lower`.
+    /// Name of a saved index to compare the response's index with. The result is `same`, `higher` or `lower`.
     pub(crate) relate: Option<String>,
     pub(crate) until: Option<Until>,
     /// Compare arrays as sets.
     pub(crate) unordered: bool,
     /// Compare only these parts of the body.
     pub(crate) only: Vec<String>,
-    /// Leave these parts of the body out.
+    /// Omit these parts of the body from the comparison.
     pub(crate) drop: Vec<String>,
-    /// Compare everything but the body.
+    /// Compare everything except the body.
     pub(crate) no_body: bool,
-    /// DNS: compare how many records there are, not which (several are right).
+    /// For DNS, compare only the number of records, because the server may return any subset.
     pub(crate) count: bool,
-    /// Write the body to a file of the story's directory.
+    /// Write the body to this file in the scenario's directory.
     pub(crate) keep: Option<String>,
 }
 
-/// Where a saved variable comes from.
+/// The part of a response that a variable is saved from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
     Path(String),
     Header(String),
 }
 
-/// Repeat the step until this holds (at most [`crate::play::UNTIL_LIMIT`]).
+/// Condition for retrying a step. The step is repeated until the condition holds, for at most
+/// [`crate::play::UNTIL_LIMIT`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Until {
     Status(u16),
@@ -133,7 +135,7 @@ pub(crate) enum Until {
     Items(usize),
 }
 
-/// Reads one case file. Errors name the line.
+/// Parses one case file. Errors include the line number.
 pub(crate) fn parse(name: &str, text: &str) -> Result<Family> {
     let mut family = Family {
         name: name.to_owned(),
@@ -185,7 +187,8 @@ fn parse_line(family: &mut Family, number: usize, line: &str) -> Result<()> {
     Ok(())
 }
 
-/// How reports and the list of differences call a step: the line, a `FILTER` as the request it is.
+/// Returns the name of a step in reports and in the list of known differences. This is the source line, except that
+/// `FILTER` is expanded to the equivalent GET request.
 fn shown(line: &str) -> String {
     match line.strip_prefix("FILTER ").and_then(|l| l.split_once(' ')) {
         Some((target, expression)) => {
@@ -195,7 +198,7 @@ fn shown(line: &str) -> String {
     }
 }
 
-/// What stands before one more parameter.
+/// Returns the separator (`?` or `&`) needed to append a query parameter to `target`.
 fn joint(target: &str) -> char {
     if target.contains('?') { '&' } else { '?' }
 }
@@ -245,7 +248,7 @@ fn parse_request(line: &str) -> Result<Request> {
     })
 }
 
-/// Percent-encoded, but for the variables in it.
+/// Percent-encodes `text`, leaving `{variable}` references intact.
 fn encoded(text: &str) -> String {
     let mut out = String::new();
     for (at, c) in text.char_indices() {
@@ -350,7 +353,7 @@ fn parse_until(rest: &str) -> Result<Until> {
     })
 }
 
-/// Splits a command line at spaces; single quotes keep them.
+/// Splits a command line on spaces, except inside single quotes.
 fn words(line: &str) -> Result<Vec<String>> {
     let mut out = Vec::new();
     let mut word = String::new();
@@ -410,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_a_request() {
+    fn parses_http_request_with_qualifiers() {
         let step = only_step(
             "PUT /v1/kv/a?cas=0 two words\n  save i index\n  until status 200\n  > X-A: b: c",
         );
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn other_verbs() {
+    fn parses_other_step_types() {
         let verb = |line: &str| only_step(line).verb;
         assert_eq!(
             verb("CLI kv put 'a b' ''"),
@@ -464,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_the_line() {
+    fn parse_errors_include_line_location() {
         for text in [
             "stray",
             "== s\nfrobnicate",

@@ -1,8 +1,8 @@
-//! One side of the comparison: a server of our own on its own loopback address, in its own temporary folder; or an
-//! agent of it that is no server, and is asked in its place.
+//! Runs one side of the comparison (Consul or weft) on a dedicated loopback address and in a temporary directory.
+//! Requests go either to a server or to a client agent in front of that server.
 //!
-//! Owns: the process (killed by its handle when the side is dropped) and how it is started.
-//! Never: touches a process it did not start, or a port that is in use.
+//! The processes are killed when the side is dropped. Only processes started here are signaled, and startup fails if a
+//! port is already in use.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -22,30 +22,30 @@ use crate::script::Family;
 use crate::stopwatch::Stopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(30);
-/// The name of the only node of each side.
+/// Name of the node that receives the requests on each side.
 pub(crate) const NODE: &str = "s1";
-/// The server behind it, when that is an agent.
+/// Name of the server node when requests go through a client agent.
 const SERVER_NODE: &str = "s0";
-/// The server of the second datacenter.
+/// Name of the server node in the second datacenter.
 const REMOTE_NODE: &str = "s2";
-/// HTTP, DNS, RPC and gossip as every Consul user knows them.
+/// Consul's default ports for HTTP, DNS, RPC and gossip.
 const PORTS: [u16; 5] = [8500, 8600, 8300, 8301, 8302];
 
-/// What to start, and where.
+/// Specifies which binary to start and on which address.
 #[derive(Debug, Clone)]
 pub(crate) struct Recipe {
     /// `consul` or `weft`, for reports.
     pub(crate) label: &'static str,
     pub(crate) binary: PathBuf,
     pub(crate) address: IpAddr,
-    /// The version the binary prints, without `v`.
+    /// Version reported by the binary, without the `v` prefix.
     pub(crate) version: String,
-    /// Ask an agent that is no server, with a server behind it.
+    /// If set, requests go to a client agent instead of directly to the server.
     pub(crate) through_client: bool,
 }
 
 impl Recipe {
-    /// Reads the version out of `BINARY version`.
+    /// Creates a recipe, reading the version from the output of `BINARY version`.
     pub(crate) fn new(label: &'static str, binary: &Path, address: IpAddr) -> Result<Self> {
         let binary = binary
             .canonicalize()
@@ -70,7 +70,7 @@ impl Recipe {
 }
 
 impl Recipe {
-    /// The same on an address so many further.
+    /// Returns a copy with the address incremented by `by`.
     pub(crate) fn moved(&self, by: u8) -> Self {
         Self {
             address: further(self.address, u32::from(by)),
@@ -78,12 +78,12 @@ impl Recipe {
         }
     }
 
-    /// Where the server behind an agent listens: in the next network of 256.
+    /// Returns the address of the server behind a client agent, in the next /24.
     fn server_address(&self) -> IpAddr {
         further(self.address, 256)
     }
 
-    /// Where the server of the second datacenter listens: another network further.
+    /// Returns the address of the second datacenter's server, two /24 networks higher.
     fn remote_address(&self) -> IpAddr {
         further(self.address, 512)
     }
@@ -96,7 +96,7 @@ fn further(address: IpAddr, by: u32) -> IpAddr {
     }
 }
 
-/// `v1.8.7` or `0.1.0,` → the bare number.
+/// Extracts the version number from a word such as `v1.8.7` or `0.1.0,`.
 fn version_in(word: &str) -> Option<String> {
     let bare = word
         .trim_start_matches(['v', '('])
@@ -110,19 +110,19 @@ fn version_in(word: &str) -> Option<String> {
     (numbers.len() == 3).then(|| bare.to_owned())
 }
 
-/// A running server and the names its answers use.
+/// A running server, and the server-specific strings to normalize in its responses.
 #[derive(Debug)]
 pub(crate) struct Side {
     pub(crate) recipe: Recipe,
     pub(crate) names: Names,
-    /// The management token of the configuration; empty without ACLs.
+    /// The configured management token, or an empty string if ACLs are disabled.
     pub(crate) token: String,
     child: Option<Process>,
-    /// The server behind an agent that is none. It is never restarted.
+    /// The server process, if requests go through a client agent. Never restarted.
     server: Option<Process>,
     /// The server of the second datacenter. It is never restarted.
     remote: Option<Process>,
-    /// Last: the processes end before their data is removed.
+    /// Declared last, so that the processes are killed before their data is removed.
     dir: TempDir,
 }
 
@@ -174,7 +174,7 @@ impl Side {
         Ok(side)
     }
 
-    /// Starts the second datacenter, and waits until it is known and its node is complete.
+    /// Starts the second datacenter and waits until it is reachable and its node is fully registered.
     fn launch_remote(&mut self, datacenter: &str, config: &[String]) -> Result<()> {
         let address = self.recipe.remote_address();
         must_be_free(&self.recipe, address)?;
@@ -210,7 +210,7 @@ impl Side {
         self.wait_ready()
     }
 
-    /// Starts the server behind the agent, and waits until it leads and its node is complete.
+    /// Starts the server behind the client agent and waits until it is the leader and its node is fully registered.
     fn launch_server(&mut self) -> Result<()> {
         let address = self.recipe.server_address();
         self.names.add(&address.to_string(), "serveraddr");
@@ -232,13 +232,13 @@ impl Side {
             .context("no /v1/agent/self")?;
         let about: serde_json::Value = serde_json::from_str(&about)?;
         let id = about["Config"]["NodeID"].as_str().unwrap_or_default();
-        // Consul takes it for the Raft id too, weft does not.
+        // Mask the full node ID, because Consul also uses it as the Raft ID and weft does not.
         self.names.hide(id);
         self.names.add(id.get(..8).unwrap_or_default(), "serverid8");
         Ok(())
     }
 
-    /// `prefix`: of its folders.
+    /// Spawns an agent. `prefix` is prepended to the names of its data and config directories.
     fn spawn(&self, node: &str, address: IpAddr, prefix: &str, role: &[String]) -> Result<Process> {
         let dir = |name: &str| self.dir.path().join(format!("{prefix}{name}"));
         let mut command = agent_command(&self.recipe.binary, node, address, address);
@@ -249,8 +249,8 @@ impl Side {
         Ok(Process::spawn(&mut command, &self.log_path())?)
     }
 
-    /// Ready: a leader is known, the node is healthy, the servers' own service is in the catalog and the agent has
-    /// brought its node there (only an agent knows the tagged addresses). Then the node's id has a name.
+    /// Waits until there is a leader, the node is healthy, the `consul` service is in the catalog, and the agent has
+    /// synced its node (as shown by the tagged addresses). Then registers the node ID with the normalizer.
     fn wait_ready(&mut self) -> Result<()> {
         let waited = Stopwatch::start();
         while waited.elapsed() < READY_LIMIT {
@@ -259,7 +259,7 @@ impl Side {
             if self.body_contains("/v1/health/service/consul", "serfHealth")
                 && self.body_contains(&synced, "\"lan\"")
                 && self.body_contains(&alive, "serfHealth")
-                // With ACLs, an agent of Consul may not know the anonymous token yet.
+                // With ACLs enabled, a Consul agent may not have resolved the anonymous token yet.
                 && self.body_contains("/v1/agent/self", "NodeID")
             {
                 return self.name_node();
@@ -281,7 +281,8 @@ impl Side {
     }
 
     fn name_node(&mut self) -> Result<()> {
-        // After a restart the stories' own indexes lie below: they keep their order.
+        // Set the start index only on the first start. After a restart it would be above the indexes written by
+        // scenarios, which must keep their order.
         if self.names.start_index == 0 {
             self.names.start_index = self.settled_index()?;
         }
@@ -291,14 +292,14 @@ impl Side {
             .as_str()
             .context("/v1/agent/self has no Config.NodeID")?;
         self.names.add(id, "nodeid");
-        // Commands print the first eight digits.
+        // CLI commands print only the first eight digits of the ID.
         self.names
             .add(id.get(..8).context("a node id is a UUID")?, "nodeid8");
         Ok(())
     }
 
-    /// The newest index of what the start wrote, once it stays the same: the leader and the agent both write of a
-    /// node that joins, in any order.
+    /// Waits until the writes made during startup have settled, and returns their highest index. The leader and the
+    /// agent both write the joining node, in either order.
     fn settled_index(&self) -> Result<u64> {
         let mut before = 0;
         for _ in 0..40 {
@@ -312,8 +313,8 @@ impl Side {
         Ok(before)
     }
 
-    /// Whether the catalog has the node metadata of the agent. If the leader has written the node last, the agent will
-    /// write it again.
+    /// Returns `true` if the catalog contains the agent's node metadata. If the leader wrote the node last, the
+    /// metadata is missing and the agent will write the node again.
     fn has_agents_metadata(&self) -> Result<bool> {
         let read = |target: &str| -> Result<serde_json::Value> {
             Ok(serde_json::from_slice(
@@ -332,7 +333,7 @@ impl Side {
             "/v1/catalog/nodes",
             "/v1/catalog/services",
             "/v1/health/state/any",
-            // Without ACLs there is no index.
+            // This endpoint returns no index if ACLs are disabled.
             "/v1/acl/tokens",
         ] {
             let answer = self.get(self.http(), target)?;
@@ -352,13 +353,13 @@ impl Side {
         (answer.status == 200).then(|| String::from_utf8_lossy(&answer.body).into_owned())
     }
 
-    /// A request of the harness itself, with the management token if there is one.
+    /// Sends a GET request on behalf of the harness, with the management token if there is one.
     fn get(&self, at: SocketAddr, target: &str) -> Result<Reply> {
         let headers = http::with_token(Vec::new(), &self.token);
         http::send(at, "GET", target, &headers, None, Duration::from_secs(2))
     }
 
-    /// SIGKILL, then the same command again on the same data.
+    /// Kills the process with SIGKILL and restarts it with the same command and data.
     pub(crate) fn restart(&mut self) -> Result<()> {
         self.child = None;
         self.launch()
@@ -377,7 +378,7 @@ impl Side {
         SocketAddr::new(self.recipe.address, 8600)
     }
 
-    /// The folder for the files of stories.
+    /// Returns the directory for files created by scenarios.
     pub(crate) fn folder(&self) -> &Path {
         self.dir.path()
     }
@@ -386,12 +387,12 @@ impl Side {
         self.dir.path().join("server.log")
     }
 
-    /// The last lines the server wrote.
+    /// Returns the last lines of the server's log.
     pub(crate) fn log_tail(&self) -> String {
         log_tail(&self.log_path(), 20)
     }
 
-    /// Whether the process is still there.
+    /// Returns `true` if the process is still running.
     pub(crate) fn alive(&mut self) -> bool {
         self.child
             .as_mut()
@@ -424,7 +425,7 @@ fn write_config(dir: &Path, texts: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// What a configuration with ACLs has as `acl.tokens.master`; empty: none.
+/// Returns `acl.tokens.master` from the given configs, or an empty string if it is not set.
 fn management_token(texts: &[String]) -> Result<String> {
     let mut token = String::new();
     for text in texts {
@@ -436,7 +437,8 @@ fn management_token(texts: &[String]) -> Result<String> {
     Ok(token)
 }
 
-/// The server's part of a configuration: what is registered and watched is the agent's.
+/// Returns the config for the server behind a client agent, without the services, checks, watches and node metadata
+/// that belong to the agent.
 fn of_server(text: &str) -> Result<String> {
     let mut config: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text)?;
     for key in [
@@ -452,7 +454,7 @@ fn of_server(text: &str) -> Result<String> {
     Ok(serde_json::Value::from(config).to_string())
 }
 
-/// The address as DNS spells it in `.addr` names.
+/// Returns the address in the hex encoding used by `.addr` DNS names.
 pub(crate) fn hex_of(address: IpAddr) -> String {
     match address {
         IpAddr::V4(v4) => v4.octets().iter().map(|b| format!("{b:02x}")).collect(),
@@ -465,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_management_token_is_that_of_the_configuration() {
+    fn management_token_is_read_from_config() {
         let with = r#"{"acl":{"enabled":true,"tokens":{"master":"m"}}}"#;
         let token = |texts: &[&str]| {
             let texts: Vec<_> = texts.iter().map(|text| (*text).to_owned()).collect();
@@ -476,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_found() {
+    fn version_is_extracted_from_word() {
         assert_eq!(version_in("v1.8.7").as_deref(), Some("1.8.7"));
         assert_eq!(version_in("(0.1.0-dev)").as_deref(), Some("0.1.0-dev"));
         assert_eq!(version_in("Protocol"), None);

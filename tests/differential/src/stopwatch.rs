@@ -1,8 +1,8 @@
-//! The one place where this harness reads the clock: it times real processes, so real time is its subject.
+//! The harness's only access to the system clock. It needs real time because it measures real processes.
 
 use std::time::{Duration, Instant};
 
-/// Runs from the moment it is made.
+/// Measures the time elapsed since its creation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Instant);
 

@@ -1,5 +1,5 @@
-//! The harness against itself: two small stand-in servers, one of which lies.
-//! If a lie of any kind went unseen, the comparison with weft would prove nothing.
+//! Self-tests that run the harness against two stub servers, one of which returns an altered response. Every kind of
+//! alteration must be detected, or the comparison with weft would be meaningless.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -18,7 +18,8 @@ const TRUTH: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nVary: 
     X-Consul-Knownleader: true\r\nX-Consul-Lastcontact: 0\r\nContent-Length: LEN\r\n\r\n\
     [{\"Node\":\"s1\",\"ID\":\"0f0c1111-2222-3333-4444-555566667777\",\"Tags\":[\"a\",\"b\"],\"CreateIndex\":9,\"ModifyIndex\":12}]";
 
-/// Answers every connection with these bytes until the test ends. `LEN` becomes the body's length.
+/// Starts a stub server that sends `answer` on every connection until the test exits. `LEN` is replaced with the body
+/// length.
 fn stand_in(answer: &str) -> SocketAddr {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let answer = format!(
@@ -60,7 +61,7 @@ fn outcomes(address: SocketAddr, story: &str) -> Vec<Value> {
     play(place, None, &family.stories[0])
 }
 
-/// The mismatching places when the second server answers `lie`.
+/// Returns the mismatching paths when the second server responds with `lie`.
 fn flagged(lie: &str, known: &mut [Difference]) -> Vec<String> {
     const STORY: &str = "== s\nGET /v1/x";
     let sides = [
@@ -102,13 +103,13 @@ fn values_that_may_differ_are_not_flagged() {
         let lie = TRUTH.replace(truth, other);
         assert_ne!(lie, TRUTH, "{truth}");
         let found = flagged(&lie, &mut []);
-        // The last row is a lie: the loop must be able to fail.
+        // The last case is a real difference, which verifies that this test can detect a mismatch.
         assert_eq!(found.is_empty(), !other.is_empty(), "{other}: {found:?}");
     }
 }
 
 #[test]
-fn every_lie_is_flagged() {
+fn every_altered_response_is_flagged() {
     for (truth, lie, place) in [
         ("200 OK", "404 Not Found", "status"),
         (
@@ -163,7 +164,7 @@ fn every_lie_is_flagged() {
 }
 
 #[test]
-fn a_known_difference_covers_its_place_and_no_other() {
+fn known_difference_suppresses_only_matching_value() {
     let list = "[other-node]\nstep: GET /v1/x\nat: body.*.Node\nweft: \"s2\"\nreason: a test\n";
     let mut known = differences::parse(list).unwrap();
     assert!(flagged(&TRUTH.replace("\"s1\"", "\"s2\""), &mut known).is_empty());
@@ -175,14 +176,14 @@ fn a_known_difference_covers_its_place_and_no_other() {
 }
 
 #[test]
-fn an_id_saved_is_followed() {
+fn saved_id_is_replaced_with_variable_name() {
     let story = "== s\nGET /v1/x\n  save id .0.ID\nGET /v1/{id}";
     let outcome = outcomes(stand_in(TRUTH), story);
     assert_eq!(outcome[1]["body"][0]["ID"], "{id}");
 }
 
 #[test]
-fn a_server_that_does_not_answer_is_no_match() {
+fn failure_on_both_sides_counts_as_mismatch() {
     let story = "== s\nGET /v1/x";
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let unused = listener.local_addr().unwrap();
@@ -206,7 +207,7 @@ fn a_server_that_does_not_answer_is_no_match() {
 }
 
 #[test]
-fn a_run_that_lost_its_cases_is_not_clean() {
+fn run_with_too_few_cases_is_not_clean() {
     let mut report = Report::default();
     assert!(report.is_clean());
     report.too_few = report.shortfall();
