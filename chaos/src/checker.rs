@@ -1,10 +1,11 @@
-//! Checks whether the operations on one key are linearizable: whether each can have taken effect at one moment between
-//! its start and its end, in an order that explains all results.
+//! Checks whether the operations on one key are linearizable: each must appear to take effect at one instant between
+//! its start and end, in an order that is consistent with all results.
 //!
-//! Owns: the search for such an order, its limit, and the description of the result that has none.
-//! Never: knows a key's behaviour; [`KeyModel`] does.
-//! Source: Wing and Gong, "Testing and Verifying Concurrent Objects"; Lowe, "Testing for Linearizability", for not
-//! searching again from the same state with the same operations placed.
+//! Implements a bounded search for such an order and describes the first result that has no valid order. The semantics
+//! of a key are defined by [`KeyModel`].
+//!
+//! See Wing and Gong, "Testing and Verifying Concurrent Objects". The memoization of visited configurations follows
+//! Lowe, "Testing for Linearizability".
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -14,9 +15,10 @@ use std::time::Duration;
 use crate::history::{KvOperation, KvOutcome, KvRequest};
 use crate::model::KeyModel;
 
-/// Combinations of placed operations and state that a search visits before it gives up. Each takes some 100 bytes.
+/// Maximum number of configurations (set of placed operations plus model state) that a search visits before giving up.
+/// Each uses about 100 bytes.
 pub const SEARCH_LIMIT: usize = 300_000;
-/// Operations shown with a violation.
+/// Maximum number of surrounding operations reported with a violation.
 const NEARBY_MAX: usize = 12;
 
 /// The result of a check.
@@ -28,15 +30,17 @@ pub enum KeyVerdict {
     Undecided,
 }
 
-/// The first result that no order of the operations explains. Everything that ended earlier has an explanation.
+/// The first operation with a result that no linearization allows. The history of all operations that ended earlier is
+/// linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderViolation {
     pub operation: KvOperation,
-    /// The last operations that began before its end, and the write of the value that it returned.
+    /// Context for the report: the most recent operations that started before `operation` ended, and the write of the
+    /// value that it returned.
     pub nearby: Vec<KvOperation>,
 }
 
-/// Checks the operations on one key, which did not exist before them.
+/// Checks the operations on one key for linearizability. The key is assumed not to exist initially.
 #[must_use]
 pub fn check_key(operations: &[KvOperation], search_limit: usize) -> KeyVerdict {
     let search = |until| find_order(&steps_until(operations, until), search_limit);
@@ -45,7 +49,7 @@ pub fn check_key(operations: &[KvOperation], search_limit: usize) -> KeyVerdict 
         SearchResult::LimitReached => return KeyVerdict::Undecided,
         SearchResult::NoOrder => (),
     }
-    // What is explained up to some moment is explained up to every earlier one.
+    // Binary search for the first violation. This works because every prefix of a linearizable history is linearizable.
     let mut known: Vec<_> = operations.iter().filter(|o| has_result(o)).collect();
     known.sort_by_key(|operation| operation.end);
     let first = known.partition_point(|o| search(o.end) != SearchResult::NoOrder);
@@ -91,13 +95,14 @@ impl fmt::Display for OrderViolation {
     }
 }
 
-/// An operation as the search sees it.
+/// The search's internal representation of an operation.
 #[derive(Clone, Copy)]
 struct SearchStep {
     request: KvRequest,
     outcome: KvOutcome,
     start: Duration,
-    /// [`Duration::MAX`] if the result is unknown: it may take effect at any later time.
+    /// End time, or [`Duration::MAX`] if the result is unknown, since the operation may then take effect at any later
+    /// time.
     end: Duration,
 }
 
@@ -106,13 +111,15 @@ impl SearchStep {
         self.outcome != KvOutcome::Unknown
     }
 
-    /// A successful write is not such a step, even if it would change nothing now.
+    /// Returns `true` for reads and failed conditional writes. A successful write never qualifies, even if it would be
+    /// a no-op in the current state.
     fn never_changes_a_key(&self) -> bool {
         matches!(self.outcome, KvOutcome::Read(_) | KvOutcome::Written(false))
     }
 }
 
-/// The operations as they were known at `until`, by start. Reads without a result and refused requests explain nothing.
+/// Returns the history as it was known at time `until`, sorted by start time. Omits rejected requests and reads without
+/// a result, which do not constrain the order.
 fn steps_until(operations: &[KvOperation], until: Duration) -> Vec<SearchStep> {
     let begun = operations.iter().filter(|o| o.start <= until);
     let mut steps: Vec<_> = begun
@@ -147,7 +154,7 @@ enum SearchResult {
     LimitReached,
 }
 
-/// The steps that were placed, as a set of bits.
+/// Bit set of the steps that have been placed in the candidate order.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct PlacedSteps(Vec<u64>);
 
@@ -164,7 +171,7 @@ impl PlacedSteps {
         self.0[step / 64] & (1 << (step % 64)) != 0
     }
 
-    /// All steps before this one are placed.
+    /// Returns the index of the first step that has not been placed.
     fn first_missing(&self) -> usize {
         let full = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let rest = self.0.get(full).map_or(0, |word| word.trailing_ones());
@@ -172,7 +179,7 @@ impl PlacedSteps {
     }
 }
 
-/// A placed step, and the steps that may follow it; the best ones last.
+/// A stack frame of the search: a placed step and its candidate successors, with the most promising candidate last.
 struct SearchFrame {
     placed: Option<usize>,
     next: Vec<(usize, KeyModel)>,
@@ -219,7 +226,7 @@ fn find_order(steps: &[SearchStep], limit: usize) -> SearchResult {
     SearchResult::NoOrder
 }
 
-/// The steps that can take effect next, with the state after each.
+/// Returns the steps that can take effect next, each with the resulting state.
 fn next_steps(
     steps: &[SearchStep],
     placed: &PlacedSteps,
@@ -238,7 +245,7 @@ fn next_steps(
         let Some(after) = state.apply(step.request, step.outcome) else {
             continue;
         };
-        // A read that shows the index of a value may belong to a later write of the same value.
+        // A read that pins the index of a value is ambiguous if an unplaced step writes the same value again.
         let is_written_again = |value| {
             let mut unplaced = steps
                 .iter()
@@ -249,15 +256,17 @@ fn next_steps(
         let is_ambiguous = after != state
             && matches!(step.outcome, KvOutcome::Read(Some(record)) if is_written_again(record.value));
         if step.never_changes_a_key() && !is_ambiguous {
-            // If there is an order with this step later, there is one with it here.
+            // Place read-only steps greedily: if a valid order has this step later, it is also valid with the step
+            // here.
             return vec![(number, after)];
         }
-        // Without an effect, a write with an unknown result need not be placed.
+        // Skip a write with an unknown result if it would not change the state.
         if after != state || step.must_be_placed() {
             next.push((number, after));
         }
     }
-    // Unknown results have the latest end and come last: most of them explain nothing.
+    // Try steps with unknown results last (they have the latest end time), because most of them are not needed for a
+    // valid order.
     next.sort_by_key(|(number, _)| Reverse(steps[*number].end));
     next
 }
@@ -270,7 +279,7 @@ mod tests {
     use crate::history::KvRecord;
 
     #[test]
-    fn a_lock_gets_another_holder_only_after_the_session_of_the_first_has_ended() {
+    fn lock_changes_holder_only_after_holding_session_ends() {
         let acquire = |at, session| {
             operation(
                 (at, at + 1),
@@ -319,7 +328,7 @@ mod tests {
     const DONE: KvOutcome = KvOutcome::Written(true);
 
     #[test]
-    fn results_are_explained_or_named() {
+    fn checker_reports_first_non_linearizable_operation() {
         let cas = |at, value, index, done| {
             operation(
                 at,
@@ -328,7 +337,7 @@ mod tests {
             )
         };
         let missing = |at| operation(at, KvRequest::Get, KvOutcome::Read(None));
-        // The operations, and the position of the first one without an explanation.
+        // Each case lists a name, the operations, and the index of the first violating operation.
         let cases: [(&str, Vec<KvOperation>, Option<usize>); 9] = [
             (
                 "a read during a write returns either value",
@@ -410,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_is_bounded() {
+    fn search_is_undecided_when_limit_is_reached() {
         let mut operations: Vec<_> = (0..40)
             .map(|value| put((1, 2), value, KvOutcome::Unknown))
             .collect();
@@ -418,7 +427,7 @@ mod tests {
         assert_eq!(check_key(&operations, 1_000), KeyVerdict::Undecided);
     }
 
-    /// Tries every order of every subset that has all known results.
+    /// Brute-force reference: tries every order of every subset that includes all steps with known results.
     fn has_order_by_trying_all(left: &[SearchStep], state: KeyModel) -> bool {
         if !left.iter().any(SearchStep::must_be_placed) {
             return true;
@@ -469,7 +478,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_agrees_with_trying_all_orders(
+        fn search_agrees_with_brute_force(
             operations in proptest::collection::vec(any_operation(), 1..7)
         ) {
             let steps = steps_until(&operations, Duration::MAX);

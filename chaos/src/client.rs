@@ -1,6 +1,7 @@
-//! A client of one server's KV store that keeps its connection and never repeats a request.
+//! A KV client for one server that reuses its connection and never retries a request.
 //!
-//! Owns: requests and responses as HTTP, and which errors guarantee that a write had no effect.
+//! Translates requests and responses to and from HTTP, and identifies the errors that guarantee that a write had no
+//! effect.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -15,7 +16,7 @@ use weft_proto::clock::{Clock as _, SystemClock};
 use crate::history::{KvOutcome, KvRecord, KvRequest};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Errors after which nothing was proposed and nothing will be.
+/// Reason IDs that guarantee that the write was not and will never be proposed to Raft.
 const WITHOUT_EFFECT: [&str; 5] = [
     "raft.no_leader",
     "raft.disk_full",
@@ -32,9 +33,9 @@ pub(crate) struct KvClient<'a> {
 
 pub(crate) struct KvResponse {
     pub(crate) status: u16,
-    /// `X-Consul-Index`.
+    /// Value of the `X-Consul-Index` header.
     pub(crate) index: Option<u64>,
-    /// `X-Weft-Reason`.
+    /// Value of the `X-Weft-Reason` header.
     reason: String,
     body: Vec<u8>,
 }
@@ -42,7 +43,7 @@ pub(crate) struct KvResponse {
 pub(crate) enum KvRequestError {
     /// The server did not accept a connection.
     NotSent,
-    /// The response is missing: the server may have executed the request.
+    /// No response was received, so the server may or may not have executed the request.
     NoResponse,
 }
 
@@ -55,7 +56,8 @@ impl<'a> KvClient<'a> {
         }
     }
 
-    /// Sends a request for a key. `options`: further query parameters. `sessions`: ids by number.
+    /// Sends a request for `key`. `options` contains additional query parameters, and `sessions` maps session numbers
+    /// to IDs.
     pub(crate) fn execute(
         &mut self,
         key: &str,
@@ -68,7 +70,7 @@ impl<'a> KvClient<'a> {
         let (method, condition) = match request {
             KvRequest::Get => ("GET", String::new()),
             KvRequest::Delete => ("DELETE", String::new()),
-            // It is no request for a key, and only recorded histories have it.
+            // `EndSession` is not a KV request. It only appears in histories recorded by other clients.
             KvRequest::EndSession { .. } => return (KvOutcome::Refused, None),
             KvRequest::Put { .. } => ("PUT", String::new()),
             KvRequest::Cas { index, .. } => ("PUT", format!("cas={index}")),
@@ -174,7 +176,7 @@ impl KvResponse {
             number.unwrap_or(usize::MAX)
         });
         Some(KvRecord {
-            // A value that no client wrote is a violation, not an unknown result.
+            // Map an unparsable value to one that no client wrote, so that the checker reports a violation.
             value: value.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX),
             index: row["ModifyIndex"].as_u64()?,
             session,
@@ -182,7 +184,8 @@ impl KvResponse {
     }
 }
 
-/// The response, once it is complete. weft sends a length with each response of the KV store.
+/// Parses a response, or returns `None` if it is still incomplete. Relies on weft sending `Content-Length` with every
+/// KV response.
 fn parse(received: &[u8]) -> io::Result<Option<KvResponse>> {
     let reply = match Reply::parse(received, false) {
         Err(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -202,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_is_read_once_it_is_complete() {
+    fn parse_returns_none_until_response_is_complete() {
         let text = "HTTP/1.1 200 OK\r\nX-Consul-Index: 7\r\nContent-Length: 4\r\n\r\ntrue";
         for cut in 0..text.len() {
             assert!(parse(&text.as_bytes()[..cut]).unwrap().is_none(), "{cut}");
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_guarantee_makes_a_failed_write_one_without_effect() {
+    fn failed_write_is_unknown_unless_reason_guarantees_no_effect() {
         for (reason, outcome) in [
             ("raft.no_leader", KvOutcome::Refused),
             ("raft.outcome_unknown", KvOutcome::Unknown),

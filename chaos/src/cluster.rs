@@ -1,7 +1,7 @@
-//! The servers under test: real processes, each in its network namespace.
+//! The servers under test, each a real process in its own network namespace.
 //!
-//! Owns: their command line, data and logs; signals; when they are ready.
-//! Never: leaves a process behind.
+//! Manages their command lines, data and logs, sends signals, and waits for readiness. All processes are killed on
+//! drop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ use crate::sessions::{SESSION_NAME, SESSION_TTL};
 
 const HTTP_PORT: u16 = 8500;
 const RPC_PORT: u16 = 8300;
-/// A server on a busy machine is ready far earlier.
+/// Timeout for a server to become ready. Generous even for a busy machine.
 const READY_LIMIT: Duration = Duration::from_secs(90);
 const REQUEST_LIMIT: Duration = Duration::from_secs(2);
-/// Far more than ending a session takes.
+/// Extra time allowed for an abandoned session to expire. Much longer than normally needed.
 const SESSION_GRACE: Duration = Duration::from_secs(30);
 const LOG_LINES: usize = 40;
 
@@ -33,9 +33,9 @@ pub(crate) struct ChaosCluster<'a> {
     weft: PathBuf,
     servers: u8,
     lease_reads: bool,
-    /// Before `dir`: the servers end before their data is removed.
+    /// Declared before `dir`, so that the servers are killed before their data is removed.
     running: BTreeMap<u8, Process>,
-    /// Servers that ended before they were killed.
+    /// Descriptions of servers that exited unexpectedly.
     crashes: Vec<String>,
     dir: TempDir,
     pub(crate) clock: &'a SystemClock,
@@ -80,7 +80,7 @@ impl<'a> ChaosCluster<'a> {
         self.names().into_iter().map(http_address).collect()
     }
 
-    /// Starts a server. `faketime`: the library that changes its clock, and by how much: `+3600`.
+    /// Starts a server. `faketime` optionally specifies the path of libfaketime and a clock offset such as `+3600`.
     pub(crate) fn launch(&mut self, server: u8, faketime: Option<(&Path, &str)>) -> Result<()> {
         let address = server_address(server);
         let data = self.dir.path().join(format!("s{server}"));
@@ -93,7 +93,8 @@ impl<'a> ChaosCluster<'a> {
             .arg("-hcl=allow_open_http = true")
             .arg("-hcl=retry_interval = \"1s\"")
             .arg(format!("-hcl=session_ttl_min = \"{SESSION_TTL:?}\""))
-            // A server that was away for some seconds needs a snapshot.
+            // Compact the log aggressively, so that a server that was down for a few seconds must catch up from a
+            // snapshot.
             .args([
                 "-hcl=raft_snapshot_threshold = 1000",
                 r#"-hcl=raft_snapshot_interval = "100ms""#,
@@ -109,7 +110,7 @@ impl<'a> ChaosCluster<'a> {
             command
                 .env("LD_PRELOAD", library)
                 .env("FAKETIME", shift)
-                // Only the wall clock jumps on a real machine, too.
+                // Shift only the wall clock, because the monotonic clock never jumps on a real machine.
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         let log = self.log_path(server);
@@ -118,7 +119,7 @@ impl<'a> ChaosCluster<'a> {
         Ok(())
     }
 
-    /// Kills a server with SIGKILL. Its data remain.
+    /// Kills a server with SIGKILL, keeping its data.
     pub(crate) fn kill(&mut self, server: u8) {
         let process = self.running.remove(&server);
         if let Some(status) = process.and_then(|mut process| process.exit_status()) {
@@ -131,8 +132,10 @@ impl<'a> ChaosCluster<'a> {
         process.signal(signal).context("send a signal to a server")
     }
 
+    /// Checks that no server has crashed.
+    ///
     /// # Errors
-    /// A server has ended by itself.
+    /// Fails if a server has exited unexpectedly.
     fn check_running(&mut self) -> Result<()> {
         for (server, process) in &mut self.running {
             if let Some(status) = process.exit_status() {
@@ -147,7 +150,7 @@ impl<'a> ChaosCluster<'a> {
         Ok(())
     }
 
-    /// Waits until every server answers a linearizable read.
+    /// Waits until every server serves a linearizable read.
     pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
         let begun = self.clock.monotonic();
         self.check_running()?;
@@ -163,7 +166,7 @@ impl<'a> ChaosCluster<'a> {
         Ok(())
     }
 
-    /// The server that leads according to itself.
+    /// Returns a server that reports itself as the leader.
     pub(crate) fn leader(&self) -> Option<u8> {
         self.names().into_iter().find(|server| {
             let address = format!("{}:{RPC_PORT}", server_address(*server));
@@ -172,7 +175,7 @@ impl<'a> ChaosCluster<'a> {
         })
     }
 
-    /// The highest Raft term that a server reports.
+    /// Returns the highest Raft term reported by any server.
     pub(crate) fn term(&self) -> u64 {
         let term = |server| {
             let about = self.get(server, "/v1/agent/self")?;
@@ -182,7 +185,7 @@ impl<'a> ChaosCluster<'a> {
         terms.max().unwrap_or(0)
     }
 
-    /// Time until every server has acknowledged a write, up to [`READY_LIMIT`].
+    /// Returns the time it takes until every server has acknowledged a write, capped at [`READY_LIMIT`].
     pub(crate) fn time_to_write(&self) -> Duration {
         let begun = self.clock.monotonic();
         let waited = || self.clock.monotonic() - begun;
@@ -198,7 +201,7 @@ impl<'a> ChaosCluster<'a> {
         waited()
     }
 
-    /// Creates a session that ends only with the cluster. It fails until the first server is in the catalog.
+    /// Creates a session that never expires. Retries, because creation fails until the first server is in the catalog.
     pub(crate) fn create_session(&self) -> Result<String> {
         let body = r#"{"Checks": [], "LockDelay": "0s"}"#;
         let id = wait::within(READY_LIMIT, || {
@@ -209,7 +212,7 @@ impl<'a> ChaosCluster<'a> {
         id.context("no session could be created")
     }
 
-    /// Waits until the abandoned sessions have ended. Returns those that have not.
+    /// Waits for the abandoned sessions to expire. Returns the sessions that still exist after the deadline.
     pub(crate) fn endless_sessions(&self) -> Vec<String> {
         let begun = self.clock.monotonic();
         loop {
@@ -229,7 +232,7 @@ impl<'a> ChaosCluster<'a> {
         }
     }
 
-    /// The JSON of a successful response; null for a missing key.
+    /// Sends a GET request. Returns the JSON body on success, `Null` for a 404, and `None` on any other failure.
     fn get(&self, server: u8, path: &str) -> Option<Value> {
         let response = send(server, "GET", path, "")?;
         match response.status {
@@ -243,7 +246,7 @@ impl<'a> ChaosCluster<'a> {
         self.dir.path().join(format!("s{server}.log"))
     }
 
-    /// The last lines of all logs.
+    /// Returns the last `lines_max` lines of each server's log.
     pub(crate) fn logs(&self, lines_max: usize) -> String {
         let mut text = String::new();
         for server in self.names() {

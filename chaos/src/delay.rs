@@ -1,7 +1,7 @@
-//! Packets of one server that arrive later.
+//! Injects packet delay on one server's link.
 //!
-//! Owns: both ways to delay them. The kernel's netem does it on the server's link. Where the kernel lacks netem, wirefilter
-//! forwards the packets between two bridges, and the link moves to the second one.
+//! Uses the kernel's netem if it is available. Otherwise, the link is moved to a second bridge, and wirefilter forwards
+//! packets between the two bridges.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -15,11 +15,11 @@ use weft_harness::netns::run;
 
 use crate::network::{SERVERS_BRIDGE, is_installed, link_of, namespace};
 
-/// A link starts within milliseconds.
+/// Number of times to poll for a helper program to start. Startup normally takes milliseconds.
 const START_TRIES: u32 = 1_000;
 const START_PAUSE: Duration = Duration::from_millis(10);
 
-/// Mean delay of the packets to and from a server. That of a single packet differs by up to half of it.
+/// Mean delay of the packets to and from a server. Individual packets have up to 50% jitter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LinkDelay {
     pub(crate) inward_ms: u32,
@@ -32,13 +32,13 @@ enum DelayTool {
     Wirefilter,
 }
 
-/// Delays the packets of a server until it is ended.
+/// An active packet delay on a server's link, which lasts until `end` is called.
 pub(crate) enum DelayedLink {
     Netem(u8),
     Wirefilter(u8, [Child; 2]),
 }
 
-/// Whether packets can be delayed here. Works only in a network namespace of the caller's own.
+/// Returns `true` if this host can delay packets. Must be called inside a private network namespace.
 pub(crate) fn is_available() -> bool {
     find_tool().is_some()
 }
@@ -51,7 +51,7 @@ fn find_tool() -> Option<DelayTool> {
     }
     let is_complete = is_installed("vde_switch")
         && is_installed("wirefilter")
-        // Some machines permit tap devices to root only.
+        // Some hosts allow only root to create tap devices.
         && File::options().read(true).write(true).open("/dev/net/tun").is_ok();
     is_complete.then_some(DelayTool::Wirefilter)
 }
@@ -64,7 +64,7 @@ impl DelayedLink {
         }
     }
 
-    /// Packets on their way are lost.
+    /// Removes the delay. Packets in flight are dropped.
     pub(crate) fn end(self) -> Result<()> {
         match self {
             Self::Netem(server) => {
@@ -93,7 +93,7 @@ impl DelayedLink {
 fn start_netem(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     let name = namespace(server);
     let link = link_of(server);
-    // The usual limit of 1,000 packets would lose some of a busy server.
+    // Raise the queue limit, because the default of 1,000 packets would cause drops on a busy server.
     let netem = |ms: u32| format!("root netem limit 100000 delay {ms}ms {}ms", ms / 2);
     let outward = netem(delay.outward_ms);
     run("tc", &format!("-n {name} qdisc add dev eth0 {outward}"))?;
@@ -102,8 +102,8 @@ fn start_netem(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     Ok(DelayedLink::Netem(server))
 }
 
-/// The link's bridge, then vde_switch, wirefilter and the servers' bridge. wirefilter cannot open two tap devices, so
-/// vde_switch has one of them.
+/// Routes the server's link through a dedicated bridge, vde_switch and wirefilter to the servers' bridge. vde_switch is
+/// needed because wirefilter cannot open two tap devices.
 fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     let bridge = near_bridge(server);
     let near = near_tap(server);
@@ -125,7 +125,8 @@ fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
         return Err(cause).context("remove the socket of an earlier delay");
     }
     let switch = start_program("vde_switch", &["--hub", "--tap", &near, "--sock", &socket])?;
-    // The file exists a moment before the switch listens, and wirefilter tries only once.
+    // Wait until the switch accepts connections, because the socket file appears slightly earlier and wirefilter does
+    // not retry.
     let control = Path::new(&socket).join("ctl");
     wait_until("vde_switch", || UnixStream::connect(&control).is_ok())?;
     let range = |way: &str, ms: u32| format!("{way}{ms}+{}", ms / 2);
@@ -133,7 +134,7 @@ fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     let inward = range("RL", delay.inward_ms);
     let ends = format!("{socket}:tap://{far}");
     let filter = start_program("wirefilter", &["-v", &ends, "-d", &outward, "-d", &inward])?;
-    // A tap device has a carrier while a program uses it.
+    // A tap device reports a carrier once a program has opened it.
     wait_until("wirefilter", || {
         let shown = Command::new("ip").args(["link", "show", &far]).output();
         shown.is_ok_and(|shown| String::from_utf8_lossy(&shown.stdout).contains("LOWER_UP"))
@@ -145,7 +146,8 @@ fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     Ok(DelayedLink::Wirefilter(server, [switch, filter]))
 }
 
-/// Both programs end when their input does: a pipe, which stays open as long as the `Child`.
+/// Starts a helper program with a piped stdin. Both helpers exit on EOF, and the pipe stays open as long as the `Child`
+/// exists.
 fn start_program(program: &str, arguments: &[&str]) -> Result<Child> {
     Command::new(program)
         .args(arguments)

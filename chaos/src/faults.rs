@@ -1,6 +1,6 @@
-//! Faults, one after another.
+//! Injects faults, one at a time.
 //!
-//! Owns: what each kind does to servers and links, for how long, and how it ends.
+//! Defines how each kind of fault affects servers and links, how long it lasts, and how it is healed.
 
 use std::fmt;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::network::{ChaosNetwork, LinkFault, LinkFaults, faketime_library};
 
 const FAULT_MIN: Duration = Duration::from_millis(300);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// From less than a heartbeat interval to several election timeouts.
+/// Packet delays to choose from, ranging from less than a heartbeat interval to several election timeouts.
 const DELAYS_MS: [u32; 4] = [10, 50, 200, 1_000];
 const FLAP_LENGTH: Duration = Duration::from_secs(10);
 /// Half of a flapping link's period.
@@ -54,24 +54,25 @@ pub enum FaultKind {
     Skew,
 }
 
-/// Maximum lengths of faults. A flapping link always lasts ten seconds.
+/// Maximum fault durations. A flapping link always lasts ten seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct FaultLengths {
     pub pause: Duration,
     pub other: Duration,
 }
 
-/// What a fault was and did.
+/// Description of an injected fault and its observed effect.
 pub(crate) struct FaultEffect {
-    /// The affected servers, the first one first.
+    /// The affected servers, starting with the primary target.
     pub(crate) servers: Vec<u8>,
     pub(crate) details: String,
-    /// A promise that the cluster has broken.
+    /// Description of a guarantee that the cluster violated during the fault.
     pub(crate) violation: Option<String>,
 }
 
 impl FaultKind {
-    /// What this kind needs and this machine lacks. Works only in a network namespace of the caller's own.
+    /// Returns the missing prerequisite if this host cannot inject this kind of fault. Must be called inside a private
+    /// network namespace.
     #[must_use]
     pub fn missing(self) -> Option<&'static str> {
         match self {
@@ -88,7 +89,8 @@ impl FaultLengths {
     fn choose(self, kind: FaultKind, rng: &mut StdRng) -> Duration {
         match kind {
             FaultKind::Flap => FLAP_LENGTH,
-            // Half of the pauses take less than 3 s of 60 s, and one in eleven more than 30 s.
+            // Favor short pauses. With a maximum of 60 s, half of the pauses are under 3 s and one in eleven is over 30
+            // s.
             FaultKind::Pause => {
                 let ratio = self.pause.as_secs_f64() / PAUSE_MIN.as_secs_f64();
                 PAUSE_MIN.mul_f64(ratio.max(1.0).powf(rng.random::<f64>().powi(2)))
@@ -105,7 +107,7 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// Injects a fault, waits and ends it.
+/// Injects a fault, waits for a random duration, and heals the fault.
 pub(crate) fn inject(
     kind: FaultKind,
     cluster: &mut ChaosCluster<'_>,
@@ -178,7 +180,7 @@ fn choose_delay(rng: &mut StdRng) -> LinkDelay {
     }
 }
 
-/// Cuts a server off and connects it again until `length` is over, and measures what that causes.
+/// Repeatedly disconnects and reconnects a server for `length`, and measures the resulting elections and recovery time.
 fn flap(
     server: u8,
     cluster: &ChaosCluster<'_>,
@@ -186,7 +188,7 @@ fn flap(
     length: Duration,
     effect: &mut FaultEffect,
 ) -> Result<()> {
-    // Elections of an earlier fault do not count.
+    // Wait for the cluster to recover first, so that elections caused by an earlier fault are not counted.
     cluster.time_to_write();
     let clock = cluster.clock;
     let first_term = cluster.term();
@@ -219,7 +221,8 @@ fn restart(
     cluster.launch(server, faketime)
 }
 
-/// The servers that a fault affects. Half of the faults affect the leader, which matters most, and most pauses do.
+/// Chooses the servers that a fault affects. The leader is the most important target, so it is picked explicitly for
+/// 80% of pauses and 50% of other faults.
 fn choose_servers(kind: FaultKind, cluster: &ChaosCluster<'_>, rng: &mut StdRng) -> Vec<u8> {
     let mut servers = cluster.names();
     servers.shuffle(rng);
@@ -232,7 +235,7 @@ fn choose_servers(kind: FaultKind, cluster: &ChaosCluster<'_>, rng: &mut StdRng)
     } else {
         None
     };
-    // A stable sort: the others stay shuffled.
+    // Move the leader to the front. The sort is stable, so the other servers remain shuffled.
     servers.sort_by_key(|server| Some(*server) != leader);
     let minority = (servers.len() - 1) / 2;
     let count = match kind {
@@ -291,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_takes_up_to_a_minute_but_rarely() {
+    fn pause_durations_are_bounded_and_mostly_short() {
         let lengths = FaultLengths {
             pause: Duration::from_secs(60),
             other: Duration::from_secs(5),

@@ -1,21 +1,21 @@
-//! What clients requested from the KV store, and the results they received.
+//! Types for recording the KV requests that clients sent and the results that they received.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::Deserialize;
 
-/// An existing key, as a read returned it.
+/// A key's entry as returned by a read.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 pub struct KvRecord {
     pub value: u64,
-    /// `ModifyIndex`.
+    /// The entry's `ModifyIndex`.
     pub index: u64,
     /// The session that holds the lock.
     pub session: Option<usize>,
 }
 
-/// A request for one key. Every write of a history has a value of its own.
+/// A request for one key. Every write in a history uses a unique value.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum KvRequest {
     Get,
@@ -23,7 +23,8 @@ pub enum KvRequest {
         value: u64,
     },
     Delete,
-    /// Writes if `index` is the key's `ModifyIndex`; 0: if the key does not exist.
+    /// Writes the value if `index` equals the key's `ModifyIndex`. An `index` of 0 requires that the key does not
+    /// exist.
     Cas {
         value: u64,
         index: u64,
@@ -36,7 +37,7 @@ pub enum KvRequest {
         value: u64,
         session: usize,
     },
-    /// The session ends, which frees the key if it holds it.
+    /// Invalidates the session, which releases the key's lock if the session holds it.
     EndSession {
         session: usize,
     },
@@ -45,12 +46,12 @@ pub enum KvRequest {
 /// The result of a request.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum KvOutcome {
-    /// No response, or one that leaves the result open. A write may take effect at any later time, or never.
+    /// There was no response, or the response was inconclusive. A write may take effect at any later time, or never.
     Unknown,
     /// The store guarantees that the request had no effect, and never will.
     Refused,
     Read(Option<KvRecord>),
-    /// `false`: the condition of the write was not met.
+    /// A completed write. Contains `false` if the write's condition was not met.
     Written(bool),
 }
 
@@ -65,7 +66,7 @@ pub struct KvOperation {
 }
 
 impl KvRequest {
-    /// The value that the key gets if this takes effect.
+    /// Returns the value that this request writes, if any.
     #[must_use]
     pub fn value(&self) -> Option<u64> {
         match *self {
@@ -79,7 +80,7 @@ impl KvRequest {
 }
 
 impl KvOperation {
-    /// Whether this gave the key a new value, and the client knows it.
+    /// Returns `true` if this operation wrote a value and the write was acknowledged.
     #[must_use]
     pub fn is_acknowledged_change(&self) -> bool {
         self.outcome == KvOutcome::Written(true) && self.request.value().is_some()

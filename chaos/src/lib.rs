@@ -1,8 +1,8 @@
-//! Proves under faults that the KV store is linearizable: real servers in network namespaces, clients that record every
-//! result, and a checker of these histories.
+//! Tests that the KV store is linearizable under faults. Runs real servers in network namespaces, records the result of
+//! every client request, and checks the resulting histories.
 //!
-//! Owns: histories, the checker of one key, the rules for blocking queries, and the run that produces all of it.
-//! Never: sends a request to a server that it did not start. [`run()`] works only in namespaces of its own.
+//! Contains the history types, a per-key linearizability checker, the rules for blocking queries, and the test driver.
+//! Requests are only sent to servers that this crate started, and [`run()`] works only inside private namespaces.
 
 pub mod checker;
 pub mod history;

@@ -1,6 +1,8 @@
-//! `weft-chaos`: tests a weft program under faults. It starts itself again in namespaces of its own, which end with it.
+//! The `weft-chaos` binary, which tests a weft build under faults. It re-executes itself in private namespaces that are
+//! destroyed on exit.
 //!
-//! Exit code: 0 without a violation, 1 with one, 2 for wrong use or a missing tool, 3 if the test could not run.
+//! Exit codes: 0 if no violation was found, 1 for a violation, 2 for a usage error or a missing tool, 3 if the test
+//! could not run.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,13 +15,13 @@ use weft_chaos::checker::{KeyVerdict, SEARCH_LIMIT, check_key};
 use weft_chaos::history::KvOperation;
 use weft_chaos::{ChaosPlan, FaultKind, FaultLengths, RATE_MAX, is_installed, run};
 
-/// Set for the process in the namespaces.
+/// Environment variable that marks the re-executed process inside the namespaces.
 const INSIDE: &str = "WEFT_CHAOS_INSIDE_NAMESPACES";
 const VIOLATION: u8 = 1;
 const WRONG_USE: u8 = 2;
 const NOT_RUN: u8 = 3;
 const INTERRUPTED: i32 = 130;
-/// Programs, and the Debian packages that have them.
+/// Required programs and the Debian packages that provide them.
 const TOOLS: [(&str, &str); 4] = [
     ("unshare", "util-linux"),
     ("mount", "mount"),
@@ -125,7 +127,7 @@ fn check_file(file: &Path) -> Result<ExitCode> {
     Ok(ExitCode::from(code))
 }
 
-/// What prevents a run.
+/// Returns an error message if the weft binary or a required tool is missing.
 fn obstacle(arguments: &ChaosArguments) -> Option<String> {
     if let Some(weft) = arguments.weft.as_ref().filter(|weft| !weft.is_file()) {
         return Some(format!("there is no program {}", weft.display()));
@@ -134,10 +136,10 @@ fn obstacle(arguments: &ChaosArguments) -> Option<String> {
     missing.map(|(tool, package)| format!("{tool} is missing; the package {package} has it"))
 }
 
-/// The kinds that the arguments name, or else all that are possible here.
+/// Returns the requested fault kinds, or all kinds that this host supports if `named` is empty.
 ///
 /// # Errors
-/// A named one is not possible.
+/// Fails if a requested kind is not supported on this host.
 fn choose_faults(named: &[FaultKind]) -> Result<Vec<FaultKind>, String> {
     let kinds = match named {
         [] => FaultKind::value_variants(),
@@ -175,15 +177,15 @@ fn start_in_namespaces(arguments: &ChaosArguments) -> Result<ExitCode> {
         .stdin(Stdio::piped())
         .spawn()
         .context("start unshare")?;
-    // Open until this process ends: see `end_with_starter`.
+    // Keep the child's stdin open until this process exits. See `end_with_starter`.
     let _input = inside.stdin.take();
     let status = inside.wait().context("wait for unshare")?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(NOT_RUN)))
 }
 
-/// Ends this process when the one that started it has ended, however that happened. All servers end with it, because it
-/// is the first process of their namespace.
+/// Exits this process when its parent exits for any reason. This also kills all servers, because this process is PID 1
+/// of their namespace.
 fn end_with_starter() {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());

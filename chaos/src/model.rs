@@ -1,8 +1,9 @@
-//! The sequential behaviour of one key of Consul's KV store.
+//! A sequential model of one key in Consul's KV store.
 //!
-//! Owns: which results are possible in which state. A write does not return its `ModifyIndex`, so the state holds a lower
-//! bound until a read or a compare-and-set shows the index.
-//! Source: Consul HTTP API, "KV Store".
+//! Defines which results are possible in each state. Writes do not return their `ModifyIndex`, so the model tracks a
+//! lower bound until a read or a compare-and-set reveals the exact index.
+//!
+//! See the Consul HTTP API documentation, "KV Store".
 
 use crate::history::{KvOutcome, KvRequest};
 
@@ -19,7 +20,7 @@ struct ModelEntry {
     session: Option<usize>,
 }
 
-/// What is known about the index of the last change.
+/// The exact index of the last change, or a lower bound for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum ModelIndex {
     Exactly(u64),
@@ -27,7 +28,7 @@ enum ModelIndex {
 }
 
 impl ModelIndex {
-    /// The index after it was shown to be `index`; `None` if it cannot be that.
+    /// Refines the index with the observed value `index`. Returns `None` if the observation contradicts the model.
     fn learn(self, index: u64) -> Option<Self> {
         let is_possible = match self {
             Self::Exactly(known) => index == known,
@@ -50,8 +51,9 @@ impl KeyModel {
         index: ModelIndex::Above(0),
     };
 
-    /// The state after a request with this result; `None` if the result is impossible in this state. A write with an
-    /// unknown result takes effect here: without an effect, it need not be applied at all.
+    /// Returns the state after applying a request with the given result, or `None` if the result is impossible in this
+    /// state. A write with an unknown result is treated as successful, because the checker can omit it to model
+    /// failure.
     #[must_use]
     pub fn apply(self, request: KvRequest, outcome: KvOutcome) -> Option<Self> {
         let succeeds = match outcome {
@@ -125,7 +127,7 @@ impl KeyModel {
         Some(Self { index, ..self })
     }
 
-    /// An equal entry is not written again and keeps its index.
+    /// Returns the state after a write. Writing an identical entry is a no-op and keeps the index.
     fn changed(self, value: u64, session: Option<usize>) -> Self {
         let entry = Some(ModelEntry { value, session });
         if entry == self.entry {

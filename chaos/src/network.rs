@@ -1,7 +1,8 @@
-//! A network of our own: one namespace for each server, all on a bridge, and on a second one with the clients.
+//! A private test network with one namespace per server. One bridge connects the servers to each other, and a second
+//! bridge connects them to the clients.
 //!
-//! Owns: the namespaces, and the packets that are dropped or delayed between servers. Clients always reach every server.
-//! Never: works in the network of the machine; [`ChaosNetwork::new`] refuses that.
+//! Faults drop or delay packets between servers only, so clients can always reach every server. [`ChaosNetwork::new`]
+//! refuses to run in the host's network namespace.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,11 +22,11 @@ pub(crate) const SERVERS_BRIDGE: &str = "servers";
 const CLIENTS_BRIDGE: &str = "clients";
 /// Host part of the clients' address.
 const CLIENTS: u8 = 254;
-/// Nothing listens there.
+/// A port with no listener, used to measure round-trip time.
 const CLOSED_PORT: u16 = 9;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(20);
 
-/// What happens to packets from one server to another.
+/// A fault applied to packets from one server to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkFault {
     Cut,
@@ -33,7 +34,7 @@ pub(crate) enum LinkFault {
     Loss(u8),
 }
 
-/// Faults by sender and receiver.
+/// Link faults, keyed by sender and receiver.
 pub(crate) type LinkFaults = BTreeMap<(u8, u8), LinkFault>;
 
 pub(crate) struct ChaosNetwork {
@@ -41,17 +42,17 @@ pub(crate) struct ChaosNetwork {
     delayed: Vec<DelayedLink>,
 }
 
-/// For the other servers.
+/// Returns the address at which other servers reach `server`.
 pub(crate) fn server_address(server: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, server)
 }
 
-/// For clients.
+/// Returns the address at which clients reach `server`.
 pub(crate) fn client_address(server: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 1, server)
 }
 
-/// The library that changes a program's clock, if it is installed.
+/// Returns the path of libfaketime, if it is installed.
 pub(crate) fn faketime_library() -> Option<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
     folders
@@ -60,7 +61,7 @@ pub(crate) fn faketime_library() -> Option<PathBuf> {
 }
 
 impl ChaosNetwork {
-    /// Makes the network of servers 1 to `servers`.
+    /// Creates the network for servers 1 to `servers`.
     pub(crate) fn new(servers: u8) -> Result<Self> {
         let routes = std::fs::read_to_string("/proc/net/route").context("read /proc/net/route")?;
         ensure!(
@@ -100,7 +101,8 @@ impl ChaosNetwork {
             }
             let hardware = hardware_address(server);
             ip(&format!("-n {name} link set eth0 address {hardware}"))?;
-            // The kernel looks for a neighbour for three seconds only, which is too short for long delays.
+            // Add static ARP entries, because neighbor resolution times out after three seconds, which long delays
+            // would exceed.
             for other in (1..=servers).filter(|other| *other != server) {
                 let address = server_address(other);
                 let hardware = hardware_address(other);
@@ -115,10 +117,10 @@ impl ChaosNetwork {
         })
     }
 
-    /// Replaces all faults. Receivers drop the packets, so that senders notice nothing.
+    /// Replaces all link faults. Packets are dropped at the receiver, so that senders see no error.
     pub(crate) fn set_faults(&self, faults: &LinkFaults) -> Result<()> {
         for receiver in 1..=self.servers {
-            // Added first, because a table that does not exist cannot be deleted.
+            // Add the table first, because deleting a table that does not exist is an error.
             let mut rules = "add table ip chaos\ndelete table ip chaos\n".to_owned();
             rules += "table ip chaos {\n chain input {\n  type filter hook input priority 0;\n";
             for ((from, to), fault) in faults {
@@ -140,7 +142,7 @@ impl ChaosNetwork {
         Ok(())
     }
 
-    /// Connects a server to the others, or takes it off their bridge. Neither side notices.
+    /// Attaches a server to the servers' bridge or detaches it, without changing its link state.
     pub(crate) fn set_connected(&self, server: u8, is_connected: bool) -> Result<()> {
         let bridge = if is_connected {
             format!("master {SERVERS_BRIDGE}")
@@ -150,10 +152,10 @@ impl ChaosNetwork {
         Ok(ip(&format!("link set {} {bridge}", link_of(server)))?)
     }
 
-    /// Delays the packets between each of `servers` and the others until [`Self::end_delays`].
+    /// Delays the packets between each of `servers` and all other servers, until [`Self::end_delays`] is called.
     ///
     /// # Errors
-    /// Packets arrive sooner than they should.
+    /// Fails if the measured round-trip time shows that the delay is not in effect.
     pub(crate) fn delay(
         &mut self,
         servers: &[u8],
@@ -180,12 +182,12 @@ impl ChaosNetwork {
     }
 }
 
-/// Time until a server receives the answer of another one's kernel, which refuses the connection.
+/// Measures the round-trip time between two servers by connecting to a closed port.
 fn round_trip(from: u8, to: u8, clock: &SystemClock) -> Result<Duration> {
     let address = SocketAddr::from((server_address(to), CLOSED_PORT));
     in_namespace(from, || {
         let begun = clock.monotonic();
-        // The result is an error in any case.
+        // The connection is expected to fail. Only the elapsed time matters.
         let _ = TcpStream::connect_timeout(&address, ROUND_TRIP_MAX);
         clock.monotonic() - begun
     })
@@ -209,7 +211,7 @@ fn load_rules(rules: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `work` on a thread in the network namespace of a server. Processes that it starts stay there.
+/// Runs `work` on a thread in a server's network namespace. Processes that it spawns inherit the namespace.
 pub(crate) fn in_namespace<T: Send>(server: u8, work: impl FnOnce() -> T + Send) -> Result<T> {
     netns::in_namespace(&namespace(server), work).context("enter a network namespace")
 }
@@ -218,7 +220,7 @@ pub(crate) fn namespace(server: u8) -> String {
     format!("s{server}")
 }
 
-/// The end of a server's link that is on a bridge.
+/// Returns the name of the bridge-side device of a server's link.
 pub(crate) fn link_of(server: u8) -> String {
     format!("to-{}", namespace(server))
 }
@@ -227,7 +229,7 @@ fn hardware_address(server: u8) -> String {
     format!("02:00:00:00:00:{server:02x}")
 }
 
-/// Whether `PATH` has a program.
+/// Returns `true` if `program` is found in `PATH`.
 #[must_use]
 pub fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();

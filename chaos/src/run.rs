@@ -1,6 +1,5 @@
-//! A run: one cluster, and one history after the other, each with new keys, faults and a verdict.
-//!
-//! Owns: the order of these steps, and the report.
+//! Drives a chaos run and builds its report. A run uses one cluster for a sequence of histories, each with fresh keys,
+//! its own faults and its own verdict.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,26 +27,27 @@ use crate::workload::{KeyedOperations, KvUser, KvWorkload, WATCHED_KEYS};
 
 const CLIENTS: usize = 12;
 const SESSION_HOLDERS: usize = 4;
-/// Maximum rate of a plan, in requests per second. Blocking queries add at most 200.
+/// Maximum request rate of a plan, per second. Blocking queries add at most 200 requests per second.
 pub const RATE_MAX: u32 = 1_200;
-/// Far more than a server takes to answer a blocking query, and half of the longest wait.
+/// Slack allowed for a blocking query's response. Much longer than a normal response takes, and half of the longest
+/// `wait`.
 const WATCH_GRACE: Duration = Duration::from_secs(15);
-/// Time for the blocking queries to begin again between their two last changes.
+/// Pause between the last two writes to the watched keys, so that the blocking queries can be reissued.
 const BETWEEN_LAST_CHANGES: Duration = Duration::from_millis(300);
 const LAST_TRIES: usize = 5;
-/// Limits the rate of the last reads.
+/// Pause between the final reads, to limit their rate.
 const LAST_READ_PAUSE: Duration = Duration::from_millis(2);
 
-/// What a run does.
+/// Configuration of a chaos run.
 #[derive(Clone, Debug)]
 pub struct ChaosPlan {
     /// The program under test.
     pub weft: PathBuf,
     /// Number of servers.
     pub servers: u8,
-    /// The first history always runs. No other begins after this time.
+    /// Time after which no new history is started. The first history always runs.
     pub length: Duration,
-    /// How long faults are injected in each history.
+    /// Duration of fault injection in each history.
     pub history: Duration,
     pub fault_lengths: FaultLengths,
     pub seed: u64,
@@ -60,44 +60,44 @@ pub struct ChaosPlan {
     pub data: PathBuf,
 }
 
-/// A fault that has ended. Times are relative to the begin of the history.
+/// A completed fault. Times are relative to the start of the history.
 #[derive(Clone, Debug)]
 pub struct ChaosFault {
     pub kind: FaultKind,
     pub servers: Vec<u8>,
-    /// Its length or strength, or what it has caused.
+    /// Human-readable duration, intensity or effect of the fault.
     pub details: String,
     pub start: Duration,
     pub end: Duration,
 }
 
-/// Counts of one history.
+/// Statistics and violations of one history.
 #[derive(Clone, Debug, Default)]
 pub struct HistorySummary {
     pub number: u64,
-    /// Wall-clock time, as in the servers' logs.
+    /// Wall-clock start time, for correlation with the server logs.
     pub began: String,
     pub operations: usize,
-    /// Operations whose result the client does not know.
+    /// Number of operations with an unknown result.
     pub unanswered: usize,
     /// Longest time without an acknowledged write.
     pub write_gap: Duration,
     pub faults: Vec<ChaosFault>,
-    /// Sessions that ended after their holders had stopped to renew them.
+    /// Number of sessions that expired after their holders stopped renewing them.
     pub ended_sessions: usize,
-    /// Keys for which the checker reached its limit.
+    /// Number of keys for which the checker reached its search limit.
     pub undecided: usize,
-    /// Each with all operations on its key.
+    /// Descriptions of the violations, each including all operations on the affected key.
     pub violations: Vec<String>,
 }
 
-/// Counts of a run.
+/// Statistics and violations of a whole run.
 #[derive(Clone, Debug, Default)]
 pub struct ChaosReport {
     pub histories: u64,
     pub operations: usize,
     pub unanswered: usize,
-    /// Killed processes.
+    /// Number of server processes that were killed.
     pub kills: usize,
     pub faults: BTreeMap<FaultKind, usize>,
     pub elections: u64,
@@ -110,10 +110,10 @@ pub struct ChaosReport {
     pub logs: String,
 }
 
-/// Starts a cluster and judges one history after the other, until the time is over or a violation is found.
+/// Starts a cluster, then records and checks histories until the time is up or a violation is found.
 ///
 /// # Errors
-/// This process has no namespaces of its own, or the cluster or the faults cannot be set up.
+/// Fails if this process is not running in private namespaces, or if the cluster or a fault cannot be set up.
 pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Result<ChaosReport> {
     let rates = 1..=RATE_MAX;
     ensure!(rates.contains(&plan.rate), "the rate must be in {rates:?}");
@@ -162,7 +162,7 @@ struct ChaosRun<'a> {
     cluster: ChaosCluster<'a>,
     sessions: Vec<String>,
     rng: StdRng,
-    /// Every kind comes once before one comes again.
+    /// Remaining fault kinds in the current round. Every kind is injected once before any kind is repeated.
     next_faults: Vec<FaultKind>,
 }
 
@@ -189,7 +189,7 @@ impl<'a> ChaosRun<'a> {
                 let holders: Vec<_> = (0..SESSION_HOLDERS)
                     .map(|holder| scope.spawn(move || hold_sessions(workload, holder)))
                     .collect();
-                // An error must not end this before the clients stop.
+                // Defer error handling until the clients have been stopped.
                 let injected = self.inject_faults(workload.begun, &mut summary);
                 let recovered = self.cluster.wait_until_ready();
                 let calm_since = self.clock.monotonic() - workload.begun;
@@ -288,7 +288,8 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Writes each watched key twice, the second time while all queries wait undisturbed, and reads every key.
+/// Writes each watched key twice and then reads every key. The second write happens while all blocking queries are
+/// waiting and no fault is active.
 fn finish(workload: &KvWorkload<'_>) -> KeyedOperations {
     let mut user = KvUser::new(workload, CLIENTS);
     for is_last in [false, true] {
@@ -320,7 +321,8 @@ fn write_gap(operations: &[(u64, KvOperation)]) -> Duration {
 }
 
 impl HistorySummary {
-    /// `is_complete`: the last operation on each watched key is a read of its last value.
+    /// Checks the operations and blocking queries, and records any violations. `is_complete` indicates that the last
+    /// operation on each watched key is a read of its final value.
     fn judge(
         &mut self,
         operations: KeyedOperations,
@@ -432,7 +434,8 @@ impl ChaosReport {
         }
     }
 
-    /// The counts as JSON. `unknown`: keys for which the checker reached its limit.
+    /// Returns the statistics as JSON. The `unknown` field is the number of keys for which the checker reached its
+    /// limit.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let faults = self.faults.iter();
@@ -474,7 +477,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_write_gap_is_between_acknowledged_writes_of_any_key() {
+    fn write_gap_is_measured_between_acknowledged_writes_across_keys() {
         let operation = |end, outcome| KvOperation {
             client: 0,
             start: Duration::ZERO,

@@ -1,8 +1,9 @@
-//! Sessions with a TTL, which their holders renew for a while and then abandon.
+//! A workload of TTL sessions that are renewed for a while and then abandoned.
 //!
-//! Owns: the promises about their end. A session lives at least for its TTL after each renewal, whatever the clocks and
-//! the leaders do, and every abandoned session ends.
-//! Source: docs/src/how-to/kv-and-locks.md, "Hold a lock with a session".
+//! Checks two guarantees: a session survives for at least its TTL after each renewal, despite clock skew and leader
+//! changes, and every abandoned session eventually expires.
+//!
+//! See `docs/src/how-to/kv-and-locks.md`, "Hold a lock with a session".
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use weft_proto::clock::Clock as _;
 use crate::client::{KvClient, KvResponse};
 use crate::workload::KvWorkload;
 
-/// Short, so that many end in each history.
+/// Session TTL. Kept short so that many sessions expire in each history.
 pub(crate) const SESSION_TTL: Duration = Duration::from_secs(2);
 pub(crate) const SESSION_NAME: &str = "abandoned";
 const RENEWALS_MAX: u32 = 12;
@@ -23,15 +24,15 @@ const RENEWAL_PAUSE: Duration = Duration::from_millis(600);
 const READ_PAUSE: Duration = Duration::from_millis(100);
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
 
-/// What the holder of sessions saw in one history.
+/// Results of one session holder in one history.
 #[derive(Default)]
 pub(crate) struct SessionCounts {
     pub(crate) ended: usize,
-    /// Sessions that ended too early.
+    /// Descriptions of sessions that expired too early.
     pub(crate) violations: Vec<String>,
 }
 
-/// Creates sessions, one after the other, until the workload stops.
+/// Creates and holds sessions sequentially until the workload stops.
 pub(crate) fn hold_sessions(workload: &KvWorkload<'_>, holder: usize) -> SessionCounts {
     let seed = workload.seed ^ (holder as u64).rotate_left(48);
     let mut holder = SessionHolder {
@@ -54,17 +55,18 @@ struct SessionHolder<'a> {
     rng: StdRng,
 }
 
-/// A session that has ended. Times are relative to the begin of the history.
+/// An expired session. Times are relative to the start of the history.
 struct EndedSession {
     id: String,
-    /// When the last renewal that a server confirmed was sent.
+    /// Send time of the last acknowledged renewal.
     renewed: Duration,
-    /// When a server had answered that the session does not exist.
+    /// Time at which a server reported that the session no longer exists.
     missing: Duration,
 }
 
 impl SessionHolder<'_> {
-    /// `None` if no session was created, or if the workload stops before it ends.
+    /// Creates a session, renews it a random number of times, and waits for it to expire. Returns `None` if creation
+    /// fails or the workload stops first.
     fn hold_session(&mut self) -> Option<EndedSession> {
         let mut renewed = self.now();
         let body =
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_session_that_ends_within_its_ttl_is_a_violation() {
+    fn session_expiring_before_ttl_is_violation() {
         let renewed = Duration::from_secs(7);
         for (lived, is_violation) in [
             (SESSION_TTL - Duration::from_millis(1), true),

@@ -1,8 +1,9 @@
 //! Checks the blocking queries of one client for one key.
 //!
-//! Owns: the rules for indexes and waking. Whether the returned values are current is for [`crate::checker`]: a blocking
-//! query is also a read between its start and its end.
-//! Source: Consul HTTP API, "Blocking queries".
+//! Enforces the rules for indexes and wake-ups. The returned values are checked separately by [`crate::checker`], which
+//! treats each blocking query as a read.
+//!
+//! See the Consul HTTP API documentation, "Blocking queries".
 
 use std::fmt;
 use std::time::Duration;
@@ -14,29 +15,29 @@ use crate::history::{KvOperation, KvRecord};
 pub struct WatchAnswer {
     pub start: Duration,
     pub end: Duration,
-    /// The requested limit. Servers add up to 1/16.
+    /// The requested `wait` time. Servers add up to 1/16 as jitter.
     pub wait: Duration,
-    /// 0: no wait.
+    /// The `index` parameter of the request. 0 means that the request does not block.
     pub sent_index: u64,
     pub index: u64,
     pub record: Option<KvRecord>,
-    /// The store was restored meanwhile, so that indexes begin again.
+    /// True if the store was restored during the query, so that the index may decrease.
     pub is_reset: bool,
-    /// No fault was in effect: only then must the response be in time.
+    /// True if no fault was active. Timing rules apply only to such responses.
     pub is_calm: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchFault {
-    /// The index is lower than the one sent, without a reset.
+    /// The returned index is lower than the requested index, although there was no reset.
     IndexDecreased,
-    /// The index does not belong to the returned value: the next query would miss a change, or see one twice.
+    /// The index does not match the returned value, so the next query would miss a change or see it twice.
     IndexOfAnotherValue,
-    /// The key had changed long before the response.
+    /// The response arrived long after the key had changed.
     WokenTooLate,
-    /// The response came long after the end of the wait.
+    /// The response arrived long after the `wait` time had expired.
     BeyondItsLimit,
-    /// The last response does not have the last change.
+    /// The final response does not reflect the final write.
     LastChangeLost,
 }
 
@@ -47,10 +48,11 @@ pub struct WatchViolation {
     pub answer: WatchAnswer,
 }
 
-/// Checks the responses that one client received for one key, in their order.
+/// Checks the responses that one client received for one key, in order.
 ///
-/// `operations`: all requests of other clients for the key. `last_index`: the key's index after the last of them, if
-/// the client continued until then. `grace`: what a response may take in addition, far more than it usually does.
+/// `operations` contains all requests of other clients for the key. `last_index` is the key's index after the last of
+/// those requests, if the client kept watching until then. `grace` is the extra latency allowed for a response, and
+/// should be much longer than the typical latency.
 #[must_use]
 pub fn check_watch(
     answers: &[WatchAnswer],
@@ -106,7 +108,8 @@ fn fault_of(
     if answer.end > answer.start + limit + grace {
         return Some(WatchFault::BeyondItsLimit);
     }
-    // A change that began after the previous response cannot be in it, so this query had to return it.
+    // A write that started after the previous response cannot have been included in that response, so it must wake this
+    // query.
     let mut changes = operations
         .iter()
         .filter(|o| o.is_acknowledged_change() && o.start > known_since);

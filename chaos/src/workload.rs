@@ -1,7 +1,6 @@
-//! The clients of one history: most read and write keys, some wait for changes by blocking queries.
+//! The clients of one history. Most read and write keys, and some watch keys with blocking queries.
 //!
-//! Owns: which keys and requests they choose, their rate, and what they record.
-//! Never: judges a result.
+//! Chooses keys and requests, limits the request rate, and records the results without checking them.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,31 +14,31 @@ use crate::client::KvClient;
 use crate::history::{KvOperation, KvOutcome, KvRequest};
 use crate::watch::WatchAnswer;
 
-/// Keys 0 to 3 have a blocking query each, and are in use all the time.
+/// Number of watched keys. Keys 0 to 3 each have a blocking query and are used throughout the history.
 pub(crate) const WATCHED_KEYS: u64 = 4;
-/// Further keys that the clients share for a second, so that their requests compete.
+/// Number of new keys per second. All clients share these keys, so that their requests contend.
 const KEYS_PER_SECOND: u64 = 8;
-/// Later than this, the result of a request is unknown.
+/// Request timeout, after which the result is recorded as unknown.
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
-/// Far longer than a change takes to wake a query, also on a busy machine.
+/// `wait` time of blocking queries. Much longer than a wake-up takes, even on a busy machine.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
-/// For the first watched key: these waits end without a change now and then.
+/// Shorter `wait` time for the first watched key, so that some queries time out without a change.
 const SHORT_WATCH_WAIT: Duration = Duration::from_secs(1);
-/// Limits the rate of queries for a key that changes all the time.
+/// Pause between blocking queries, to limit their rate on a frequently changing key.
 const WATCH_PAUSE: Duration = Duration::from_millis(20);
-/// Queries that may still miss the last value before a client gives up.
+/// Maximum number of additional queries that a watcher makes for the final value before giving up.
 const LAST_QUERIES_MAX: usize = 3;
 
 /// Operations with their keys.
 pub(crate) type KeyedOperations = Vec<(u64, KvOperation)>;
 
-/// What the clients of one history share.
+/// State shared by the clients of one history.
 pub(crate) struct KvWorkload<'a> {
     pub(crate) clock: &'a SystemClock,
     pub(crate) servers: &'a [SocketAddr],
     pub(crate) sessions: &'a [String],
-    /// Prefix of the keys: no history finds keys of another.
+    /// Key prefix, which is unique to each history.
     pub(crate) prefix: String,
     pub(crate) seed: u64,
     pub(crate) begun: Duration,
@@ -47,9 +46,9 @@ pub(crate) struct KvWorkload<'a> {
     pub(crate) interval: Duration,
     pub(crate) next_value: AtomicU64,
     pub(crate) stops: AtomicBool,
-    /// The last value of each watched key; 0: not written yet.
+    /// Final value of each watched key, or 0 if it has not been written yet.
     pub(crate) last_values: [AtomicU64; WATCHED_KEYS as usize],
-    /// Nothing is written any more.
+    /// Set once all writes have finished.
     pub(crate) is_over: AtomicBool,
 }
 
@@ -62,7 +61,7 @@ impl KvWorkload<'_> {
         format!("{}/{key}", self.prefix)
     }
 
-    /// Number of keys that were used so far.
+    /// Returns the number of keys introduced since the start of the history.
     pub(crate) fn keys_in_use(&self) -> u64 {
         let seconds = (self.clock.monotonic() - self.begun).as_secs();
         WATCHED_KEYS + KEYS_PER_SECOND * (seconds + 1)
@@ -80,14 +79,14 @@ impl KvWorkload<'_> {
                 std::thread::sleep(PAUSE_AFTER_ERROR);
             }
             let now = self.clock.monotonic();
-            // Without a burst after a slow response.
+            // Do not send a burst of requests to catch up after a slow response.
             next = now.max(next + self.interval);
             std::thread::sleep(next - now);
         }
         user.operations
     }
 
-    /// Waits for changes of a key until its last value arrives.
+    /// Watches a key with blocking queries until its final value arrives.
     pub(crate) fn run_watch(&self, key: u64, client: usize) -> Vec<WatchAnswer> {
         let mut user = KvUser::new(self, client);
         let mut answers = Vec::new();
@@ -115,7 +114,7 @@ impl KvWorkload<'_> {
                 index,
                 record,
                 is_reset: false,
-                // Known only at the end of the history.
+                // `is_calm` is filled in at the end of the history, once it is known when the faults stopped.
                 is_calm: false,
             });
             let last_value =
@@ -136,7 +135,7 @@ pub(crate) struct KvUser<'a> {
     client: usize,
     connections: Vec<KvClient<'a>>,
     server: usize,
-    /// Key and index of the last read: a compare-and-set of another key would rarely succeed.
+    /// Key and index of the last read, which a subsequent compare-and-set needs in order to succeed.
     last_read: (u64, u64),
     rng: StdRng,
     pub(crate) operations: KeyedOperations,
@@ -160,14 +159,14 @@ impl<'a> KvUser<'a> {
         self.server = (self.server + 1) % self.connections.len();
     }
 
-    /// One in ten requests is for a watched key, most others for one of the newest keys. Older keys show whether
-    /// something was lost.
+    /// Chooses the key for the next request. One in ten requests uses a watched key, and most of the rest use the
+    /// newest keys. Older keys are revisited to detect lost writes.
     fn choose_key(&mut self) -> u64 {
         let end = self.workload.keys_in_use();
         match self.rng.random_range(0..20) {
             0..2 => self.rng.random_range(0..WATCHED_KEYS),
             2..6 => self.rng.random_range(WATCHED_KEYS..end),
-            // Read and then changed: this is how a compare-and-set succeeds.
+            // Reuse the key that was just read, so that a compare-and-set can succeed.
             6..10 if self.last_read.0 >= WATCHED_KEYS => self.last_read.0,
             _ => self.rng.random_range(end - KEYS_PER_SECOND..end),
         }
@@ -190,7 +189,7 @@ impl<'a> KvUser<'a> {
         }
     }
 
-    /// Sends a request and records it. Reads are `default` and `consistent` ones in turn.
+    /// Sends a request and records it. Reads randomly use the `default` or `consistent` mode.
     pub(crate) fn execute(&mut self, key: u64, request: KvRequest) -> KvOutcome {
         let is_consistent = request == KvRequest::Get && self.rng.random_bool(0.5);
         let options = if is_consistent { "consistent" } else { "" };

@@ -1,4 +1,5 @@
-//! The checker and the rules for blocking queries find 25 of 25 planted bugs, and nothing in a correct store.
+//! Verifies that the checker and the blocking query rules detect all 25 injected bugs, and report nothing for a correct
+//! store.
 
 mod planted {
     pub(crate) mod clients;
@@ -12,12 +13,12 @@ use weft_chaos::history::{KvOperation, KvOutcome, KvRequest};
 use weft_chaos::watch::{WatchAnswer, check_watch};
 
 const CORRECT_SEEDS: u64 = 3_000;
-/// A bug shows in most of them.
+/// Number of seeds to try per bug. Most seeds trigger the bug.
 const SEEDS_PER_BUG: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FoundBy {
-    /// The search for an order of the operations.
+    /// The linearizability checker.
     Checker,
     /// The rules for blocking queries.
     Watch,
@@ -143,7 +144,7 @@ const PLANTED: [(PlantedBug, &str, FoundBy); 25] = [
     ),
 ];
 
-/// The first violation that `by` finds in a run.
+/// Returns the first violation that `by` finds in a run.
 fn violation(run: &SimulatedRun, by: FoundBy) -> Option<String> {
     if by == FoundBy::Watch {
         let operations = &run.operations[WATCHED];
@@ -170,7 +171,7 @@ fn violation(run: &SimulatedRun, by: FoundBy) -> Option<String> {
 }
 
 #[test]
-fn a_correct_store_has_no_violation() {
+fn correct_store_has_no_violations() {
     for seed in 0..CORRECT_SEEDS {
         let run = simulate(None, seed);
         for by in [FoundBy::Checker, FoundBy::Watch] {

@@ -1,4 +1,4 @@
-//! Simulated clients of a [`PlantedStore`]: a seeded scheduler lets one of them continue at each step.
+//! Simulated clients of a [`PlantedStore`]. At each step, a seeded scheduler advances one client.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ const STEPS: u64 = 400;
 /// The key with a blocking query.
 pub(crate) const WATCHED: usize = 0;
 const WAIT: u64 = 64;
-/// A change wakes a blocking query at the next step.
+/// Slack allowed for blocking queries. A correct store wakes a query on the step after a change.
 pub(crate) const GRACE: Duration = time(5);
 
-/// A step is a millisecond.
+/// Converts steps to a duration, at one millisecond per step.
 const fn time(steps: u64) -> Duration {
     Duration::from_millis(steps)
 }
 
-/// What the clients of one run have recorded.
+/// The history recorded by the clients of one run.
 pub(crate) struct SimulatedRun {
     pub(crate) operations: [Vec<KvOperation>; KEYS],
     pub(crate) answers: Vec<WatchAnswer>,
@@ -30,7 +30,7 @@ pub(crate) struct SimulatedRun {
     pub(crate) last_index: u64,
 }
 
-/// Runs all clients with the store.
+/// Runs all clients against a store with the given bug.
 pub(crate) fn simulate(bug: Option<PlantedBug>, seed: u64) -> SimulatedRun {
     let mut simulation = Simulation {
         store: PlantedStore::new(bug, seed),
@@ -54,7 +54,7 @@ struct SimulatedCall {
     key: usize,
     request: KvRequest,
     start: u64,
-    /// Set once the store has executed it; the response is under way.
+    /// Set once the store has executed the request and the response is in flight.
     outcome: Option<KvOutcome>,
 }
 
@@ -62,11 +62,11 @@ struct Simulation {
     store: PlantedStore,
     rng: StdRng,
     calls: [Option<SimulatedCall>; CLIENTS],
-    /// Index that each client has last read of each key.
+    /// Most recently read index, per client and key.
     known_index: [[u64; KEYS]; CLIENTS],
     next_value: u64,
     operations: [Vec<KvOperation>; KEYS],
-    /// Start and sent index of the blocking query.
+    /// Start time and requested index of the pending blocking query.
     watch: Option<(u64, u64)>,
     answers: Vec<WatchAnswer>,
 }
@@ -113,13 +113,13 @@ impl Simulation {
         }
     }
 
-    /// The request reaches the store, or its response the client; `None`: the client is done with it.
+    /// Delivers the request to the store, or its response to the client. Returns `None` once the call has completed.
     fn advance(&mut self, client: usize, call: SimulatedCall) -> Option<SimulatedCall> {
         let SimulatedCall { key, request, .. } = call;
         let outcome = match call.outcome {
             Some(outcome) => outcome,
             None if self.rng.random_ratio(1, 20) => {
-                // The request is lost, or delayed for longer than the client waits.
+                // Simulate a request that is lost, or delayed beyond the client's timeout.
                 if self.rng.random_bool(0.5) {
                     let delay = self.rng.random_range(0..60);
                     self.store.execute_later(key, request, delay);
@@ -175,7 +175,8 @@ impl Simulation {
         self.watch = None;
     }
 
-    /// Three last writes of the watched key: the second soon after a query began, the third after a long silence.
+    /// Finishes the run with three writes to the watched key. The second happens shortly after a query starts, and the
+    /// third after a long idle period.
     fn finish(mut self) -> SimulatedRun {
         for client in 0..CLIENTS {
             if let Some(call) = self.calls[client].take() {

@@ -1,4 +1,5 @@
-//! A KV store in memory with an optional bug. Time is a number of steps, and all chance comes from a seed.
+//! An in-memory KV store with an optional injected bug. Time is measured in steps, and all randomness is derived from a
+//! seed.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -35,16 +36,16 @@ pub(crate) enum PlantedBug {
     WatchIndexDecreases,
 }
 
-/// The state of a key since some moment.
+/// A version of a key, valid from step `at`.
 #[derive(Clone, Copy)]
 struct KeyVersion {
     at: u64,
-    /// Of the last change, which may be a deletion.
+    /// Index of the last change, which may be a deletion.
     index: u64,
     record: Option<KvRecord>,
 }
 
-/// What happens to a key later.
+/// A delayed effect on a key.
 enum LateEffect {
     Request(KvRequest),
     Revival(KvRecord),
@@ -55,9 +56,9 @@ pub(crate) struct PlantedStore {
     pub(crate) now: u64,
     last_index: u64,
     versions: [Vec<KeyVersion>; KEYS],
-    /// Copies that some reads return.
+    /// Cached records, which some buggy reads return.
     cached: [Option<KvRecord>; KEYS],
-    /// Refused writes that are visible for a while: record, and end.
+    /// Rejected writes that a buggy read may expose, each with the step at which it disappears.
     uncommitted: [Option<(KvRecord, u64)>; KEYS],
     late: Vec<(u64, usize, LateEffect)>,
     leader_changed_at: u64,
@@ -88,12 +89,12 @@ impl PlantedStore {
         self.bug == Some(bug)
     }
 
-    /// Whether the bug is there and shows now, once in `times`.
+    /// Returns `true` with probability `1 / times` if `bug` is enabled.
     fn shows(&mut self, bug: PlantedBug, times: u32) -> bool {
         self.has(bug) && self.rng.random_ratio(1, times)
     }
 
-    /// Time passes: late effects take place, and sometimes the leader changes.
+    /// Advances time by one step, applies due delayed effects, and occasionally changes the leader.
     pub(crate) fn step(&mut self) {
         self.now += 1;
         let now = self.now;
@@ -126,13 +127,13 @@ impl PlantedStore {
         }
     }
 
-    /// Executes `request` some time from now.
+    /// Schedules `request` to execute after `delay` steps.
     pub(crate) fn execute_later(&mut self, key: usize, request: KvRequest, delay: u64) {
         let effect = LateEffect::Request(request);
         self.late.push((self.now + delay, key, effect));
     }
 
-    /// Refuses a write: it must have no effect.
+    /// Rejects a write. In a correct store, the write has no effect.
     pub(crate) fn refuse(&mut self, key: usize, request: KvRequest) {
         if self.has(PlantedBug::RefusedButApplied) {
             self.execute(key, request, self.now);
@@ -182,7 +183,7 @@ impl PlantedStore {
                 self.cached[target] = before.record;
             }
         }
-        // Not again for the repeated one, which began when it was executed.
+        // Do not duplicate the duplicate itself, which is recognizable by starting at the current step.
         if start < self.now && self.shows(PlantedBug::RetryAppliedTwice, 6) {
             self.execute_later(key, request, 30);
         }
@@ -190,7 +191,7 @@ impl PlantedStore {
     }
 
     fn cas_is_met(&self, key: usize, index: u64, start: u64) -> bool {
-        // The bug compares with the state at the start of the request.
+        // With the `LostUpdate` bug, the comparison uses the state from when the request started.
         let compared = if self.has(PlantedBug::LostUpdate) {
             self.version_at(key, start)
         } else {
@@ -253,7 +254,7 @@ impl PlantedStore {
         *self.versions[key].last().expect("the first version stays")
     }
 
-    /// Index of the last change of a key.
+    /// Returns the index of the last change to a key.
     pub(crate) fn index(&self, key: usize) -> u64 {
         self.current(key).index
     }
@@ -293,7 +294,7 @@ impl PlantedStore {
         current
     }
 
-    /// A blocking query that has waited since `start`: index and record, if it returns now.
+    /// Polls a blocking query that started at `start`. Returns the index and record if the query completes now.
     pub(crate) fn poll(
         &self,
         key: usize,
