@@ -1,7 +1,6 @@
-//! An agent's gossip membership: runs the real core of `weft-gossip` on a simulated host.
+//! A simulated agent that runs the real `weft-gossip` membership core on a simulated host.
 //!
-//! Owns: performing the core's actions, and a record of the events it reports.
-//! Never: makes decisions of its own.
+//! Performs the core's actions and records its events. All protocol decisions are made by the core.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,23 +13,23 @@ use crate::world::{HostOutbox, SimulatedNode};
 /// Kind of a member event that an agent reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberEventKind {
-    /// The member joined or came back.
+    /// The member joined or rejoined.
     Joined,
-    /// Its tags, address or intent changed.
+    /// The member's tags, address or intent changed.
     Updated,
     Failed,
     Left,
-    /// It was removed from the member list.
+    /// The member was removed from the member list.
     Reaped,
 }
 
 /// A recorded member event.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordedEvent {
-    /// Time on the agent's own clock.
+    /// Time of the event on the agent's local clock.
     pub at: Duration,
     pub kind: MemberEventKind,
-    /// Number of the member, taken from its id.
+    /// The member's number, derived from its ID.
     pub member: u64,
     /// The member's incarnation number.
     pub incarnation: u64,
@@ -45,20 +44,20 @@ pub struct SimulatedAgent {
     pub events: Vec<RecordedEvent>,
     /// Whether the agent has left the pool.
     pub left: bool,
-    /// Number of name and id conflicts that it reported.
+    /// Number of name and ID conflicts that the core reported.
     pub conflicts: usize,
-    /// Number of state exchanges that it refused.
+    /// Number of state exchanges that the core rejected.
     pub refused: usize,
 }
 
-/// Address of agent `n`.
+/// Returns the address of agent `n`.
 #[must_use]
 pub fn address(n: u64) -> SocketAddr {
     let [.., a, b, c] = n.to_be_bytes();
     SocketAddr::from(([10, a, b, c], 8301))
 }
 
-/// Settings of agent `n`, with the defaults that operators get.
+/// Returns the configuration of agent `n`, with production defaults.
 #[must_use]
 pub fn config(n: u64) -> GossipCoreConfig {
     let id = format!("00000000-0000-4000-8000-{n:012x}");
@@ -67,7 +66,7 @@ pub fn config(n: u64) -> GossipCoreConfig {
     config
 }
 
-/// Tags of about the size that real agents have. `version` makes them differ.
+/// Returns tags of a realistic size. Different values of `version` produce different tags.
 #[must_use]
 pub fn tags(n: u64, version: u64) -> MemberTags {
     [
@@ -82,7 +81,7 @@ pub fn tags(n: u64, version: u64) -> MemberTags {
     .collect()
 }
 
-/// The agent's number, taken from the member's id.
+/// Returns the agent number encoded in the member's ID.
 #[must_use]
 pub fn number(member: &GossipMember) -> u64 {
     let (_, digits) = member.id.rsplit_once('-').unwrap_or_default();
@@ -109,13 +108,13 @@ impl SimulatedAgent {
         self.carry_out(now, out);
     }
 
-    /// What this agent knows about agent `n`.
+    /// Returns this agent's member list entry for agent `n`.
     #[must_use]
     pub fn member(&self, n: u64) -> Option<std::sync::Arc<GossipMember>> {
         self.core.member_named(&format!("node-{n}"))
     }
 
-    /// Whether this agent sees agent `n` as alive and knows its tags.
+    /// Returns `true` if this agent considers agent `n` alive and has received its tags.
     #[must_use]
     pub fn sees(&self, n: u64) -> bool {
         self.member(n)
@@ -133,7 +132,7 @@ impl SimulatedAgent {
                 GossipAction::Event(event) => self.note(now, &event),
                 GossipAction::UserEvent(_) => {}
                 GossipAction::LeaveDone | GossipAction::NameTaken { .. } => self.left = true,
-                // Faults of this network affect both protocols.
+                // Skip the TCP fallback probe, because simulated network faults affect TCP and UDP alike.
                 GossipAction::ProbeOverTcp(_) => {}
                 GossipAction::NameConflict { .. } | GossipAction::IdConflict { .. } => {
                     self.conflicts += 1

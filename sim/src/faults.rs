@@ -1,6 +1,6 @@
-//! Runs small pools with random faults. Afterwards all agents must agree again.
+//! Runs small gossip pools with random faults, after which all agents must converge.
 //!
-//! Owns: the kinds of faults, and the invariants during and after them.
+//! Defines the kinds of faults and the invariants that must hold during and after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ struct FaultRun {
     may_be_left: BTreeMap<u64, u64>,
     /// Highest incarnation that each observer has reported, by observer and member.
     highest: BTreeMap<(usize, u64), u64>,
-    /// Number of events of each agent's record that were already checked.
+    /// Number of recorded events that have already been checked, per agent.
     checked_events: BTreeMap<usize, usize>,
     /// Version of each agent's tags, which some faults change.
     versions: BTreeMap<u64, u64>,
@@ -33,7 +33,7 @@ struct FaultRun {
 /// Runs a pool of 3 to 20 agents with faults.
 ///
 /// # Errors
-/// The invariant that was violated.
+/// Returns a description of the violated invariant.
 pub fn run(seed: u64) -> Result<(), String> {
     let mut world = World::seed(seed);
     let count = world.rng.random_range(3..=20u64);
@@ -65,7 +65,7 @@ impl FaultRun {
     fn start(&mut self, n: u64) {
         let mut config = agent::config(n);
         let wall = self.world.now().as_millis() as u64;
-        // One start in five happens with a clock that is an hour slow.
+        // In one of five starts, the agent's clock is an hour behind.
         let behind = u64::from(self.world.rng.random_bool(0.2)) * HOUR_MS;
         config.incarnation = 1 + (wall + HOUR_MS).saturating_sub(behind);
         config.timing.reconnect_interval = Duration::from_secs(5);
@@ -159,7 +159,8 @@ impl FaultRun {
         }
     }
 
-    /// Has an operator at agent `n` remove a member that this agent considers failed, rightly or not.
+    /// Simulates `force-leave` on agent `n` for a member that it considers failed, even if that member is actually
+    /// alive.
     fn force_out(&mut self, n: usize) {
         let prune = self.world.rng.random_bool(0.5);
         let failed = self.world.hosts[n].node.as_ref().and_then(|agent| {
@@ -195,7 +196,7 @@ impl FaultRun {
                         seen.member, seen.incarnation
                     ));
                 }
-                // After a member was removed from the list, its incarnations may start again.
+                // After a member has been reaped, its incarnation number may restart from a lower value.
                 *highest = if seen.kind == MemberEventKind::Reaped {
                     0
                 } else {
@@ -238,7 +239,7 @@ impl FaultRun {
         }
     }
 
-    /// The first difference between an agent's member list and the truth, if there is one.
+    /// Describes the first difference between an agent's member list and the set of running agents, if any.
     fn first_difference(&self) -> Option<String> {
         let truth: BTreeMap<u64, (u64, String)> = self
             .world
@@ -284,7 +285,7 @@ impl FaultRun {
         Ok(())
     }
 
-    /// Checks that the agreement lasts and that the queues become empty.
+    /// Checks that the pool stays converged and that the invariants still hold after a quiet period.
     fn check_stable(&mut self) -> Result<(), String> {
         self.world.run(CALM);
         self.check_invariants()?;

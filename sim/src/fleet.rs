@@ -1,7 +1,8 @@
-//! A fleet whose machines are all replaced every day: the real membership core, catalog and decisions of the leader.
+//! Simulates a fleet in which every machine is replaced daily, using the real membership core, catalog and leader
+//! logic.
 //!
-//! Owns: the course of a day, whose quiet hours pass as jumps of all clocks, and the requests of the machines.
-//! Never: runs Raft or TLS; one server applies each command at once.
+//! Generates the machines' requests for each day and skips idle hours by advancing all clocks. Raft and TLS are not
+//! simulated: a single server applies each command immediately.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,14 +23,16 @@ use crate::world::World;
 const SERVER: usize = 0;
 const DATACENTER: &str = "dc1";
 const WALL_START_MILLIS: u64 = 1_800_000_000_000;
-/// All indexes of a run have the same encoded length, so that sizes can be compared exactly.
+/// Initial log index. Chosen so that all indexes in a run have the same encoded length, which allows exact size
+/// comparisons.
 const FIRST_LOG_INDEX: u64 = 1 << 21;
-/// The limits of gossip are for a fleet of this size. A smaller one gets its share of them.
+/// Fleet size that the default gossip limits are designed for. The limits are scaled down proportionally for smaller
+/// fleets.
 const FULL_FLEET: usize = 10_000;
 const STEP: Duration = Duration::from_secs(1);
 const AGREEMENT_LIMIT: Duration = Duration::from_mins(5);
 
-/// What the server holds at the end of a day.
+/// Size of the server's state at the end of a day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FleetStateSize {
     pub snapshot_bytes: usize,
@@ -46,9 +49,9 @@ pub struct SimulatedFleet {
     catalog: Catalog,
     log_index: u64,
     size: u32,
-    /// Hosts of the current machines.
+    /// Host indexes of the current machines.
     machines: Vec<usize>,
-    /// The request with which the very first machine would return.
+    /// The renewal request that the first machine ever created would send when it rejoins.
     first_machine: Option<v1::MachineRenew>,
 }
 
@@ -56,7 +59,7 @@ impl SimulatedFleet {
     /// Starts a server and `size` machines.
     ///
     /// # Errors
-    /// As [`Self::replace`].
+    /// Fails in the same cases as [`Self::replace`].
     pub fn start(seed: u64, size: u32) -> anyhow::Result<Self> {
         let mut fleet = Self {
             world: World::seed(seed),
@@ -74,10 +77,11 @@ impl SimulatedFleet {
         Ok(fleet)
     }
 
-    /// One day: new machines join, then half of the old ones leave and the others are switched off.
+    /// Simulates one day: new machines join, then half of the old machines leave gracefully and the other half are
+    /// powered off.
     ///
     /// # Errors
-    /// A command was refused, or the pool did not agree.
+    /// Fails if a command is rejected or the pool does not converge.
     pub fn replace(&mut self) -> anyhow::Result<FleetStateSize> {
         let old = std::mem::take(&mut self.machines);
         let size = self.size as usize;
@@ -87,7 +91,8 @@ impl SimulatedFleet {
         };
         let group_token = self.create_token(String::new(), Some(group))?;
         for number in 0..size {
-            // These are among those that leave. So the size does not depend on which failed machines stay in the list.
+            // Give single-node tokens only to machines that will leave gracefully, so that the state size does not
+            // depend on which failed machines remain in the member list.
             let token = if number < size / 4 {
                 self.create_token(node_name(self.world.hosts.len()), None)?
             } else {
@@ -122,10 +127,11 @@ impl SimulatedFleet {
         self.state_size()
     }
 
-    /// The very first machine, of which the state has nothing any more, asks for its ACL token. Returns the services that it may run.
+    /// Simulates the first machine requesting its ACL token after all its records have been cleaned up. Returns the
+    /// services that it may run.
     ///
     /// # Errors
-    /// It was not cleaned up, or is refused.
+    /// Fails if the machine's record still exists or the request is rejected.
     pub fn return_first_machine(&mut self) -> anyhow::Result<Vec<String>> {
         let request = self
             .first_machine
@@ -162,7 +168,7 @@ impl SimulatedFleet {
         })
     }
 
-    /// Returns the hash of the token's secret.
+    /// Creates a join token and returns the hash of its secret.
     fn create_token(
         &mut self,
         node: String,
@@ -243,7 +249,7 @@ impl SimulatedFleet {
         self.world.add(address(host), member);
     }
 
-    /// Waits until the server sees this many machines, and performs the leader's duties.
+    /// Waits until the server sees `count` active machines, then performs the leader's duties.
     fn wait_for_active(&mut self, count: usize) -> anyhow::Result<()> {
         let agreed = self.world.run_until(AGREEMENT_LIMIT, STEP, |world| {
             world.act(SERVER, |server, _, _| server.core.peers_active() == count)
@@ -295,7 +301,7 @@ impl SimulatedFleet {
     }
 }
 
-/// Names, like addresses, all have the same length.
+/// Returns the node name for a host. Names and addresses have a fixed length, so that state sizes are comparable.
 fn node_name(host: usize) -> String {
     format!("vm-{host:06}")
 }

@@ -1,9 +1,11 @@
-//! Simulates pools of agents and clusters of servers: virtual time, a network with loss, delay and partitions, hosts
-//! that pause and crash.
+//! Simulates gossip pools and server clusters in virtual time, with packet loss, delay, partitions, and hosts that
+//! pause and crash.
 //!
-//! Owns: the [`World`], a discrete-event simulation; [`SimulatedAgent`], the real membership core as a simulated host;
-//! the [`scenario`]s for tests and measurements; and [`cluster`], the real servers. A run is a function of its seed.
-//! Never: reads a clock, opens a socket, or reimplements protocol logic: the simulated code is the released code.
+//! [`World`] is the discrete-event simulation, and [`SimulatedAgent`] runs the real membership core as a simulated
+//! host. [`scenario`] contains scenarios for tests and measurements, and [`cluster`] runs the real server components.
+//!
+//! A run is fully determined by its seed, because the simulation reads no real clock and opens no sockets. It runs the
+//! production protocol code rather than a reimplementation.
 #![forbid(unsafe_code)]
 
 pub mod agent;

@@ -1,5 +1,5 @@
-//! Prints figures of a simulated pool, with its seed. `--results` also appends them to a file. `weft-sim world`
-//! simulates clusters of servers.
+//! Prints measurements of a simulated gossip pool, together with the seed. `--results` also appends them to a file.
+//! `weft-sim world` simulates server clusters.
 
 mod world_command;
 

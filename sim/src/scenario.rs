@@ -1,6 +1,6 @@
-//! Measured scenarios: joins, failures, idle traffic under packet loss, unhealthy agents.
+//! Measurement scenarios for joins, failures, idle traffic under packet loss, and unhealthy agents.
 //!
-//! Owns: how each figure is measured. Tests compare the figures with their limits; the binary prints them.
+//! Tests compare the measurements with their limits, and the binary prints them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::agent::{self, MemberEventKind, SimulatedAgent};
 use crate::world::World;
 
 const STEP: Duration = Duration::from_millis(20);
-/// More time than any scenario needs.
+/// Timeout that is longer than any scenario needs.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A pool of `count` agents that already know each other, as long after the last join.
+/// Creates a fully converged pool of `count` agents, as it would be long after the last join.
 #[must_use]
 pub fn pool(
     seed: u64,
@@ -31,8 +31,8 @@ pub fn pool(
         change(&mut config);
         agents.push(SimulatedAgent::start(config, now, world.rng.random()));
     }
-    // Two extra agents first collect the state of all others. Each agent then receives it in a single exchange, which
-    // is much faster than simulating all joins.
+    // Two helper agents first collect the state of all agents. Each agent then receives that state in a single
+    // exchange, which is much faster than simulating all joins.
     let member_list = |by: u64| {
         let mut config = agent::config(by);
         change(&mut config);
@@ -76,8 +76,8 @@ pub fn clear_events(world: &mut World<SimulatedAgent>) {
     }
 }
 
-/// Agents, with their incarnations, that some agent has reported as failed since [`clear_events`], except those in
-/// `except`.
+/// Returns the agents and incarnations that any agent has reported as failed since [`clear_events`], excluding the
+/// agents in `except`.
 #[must_use]
 pub fn reported_failures(
     world: &World<SimulatedAgent>,
@@ -89,8 +89,8 @@ pub fn reported_failures(
         .collect()
 }
 
-/// Lets a new agent join through a random member. Returns the time until all agents know it with its tags, and it knows
-/// all.
+/// Joins a new agent through a random member. Returns the time until all agents see the new agent with its tags and the
+/// new agent sees all of them.
 pub fn join(
     world: &mut World<SimulatedAgent>,
     change: impl Fn(&mut GossipCoreConfig),
@@ -114,7 +114,7 @@ pub fn join(
     })
 }
 
-/// Crashes agent `n`. Returns the times after which the other agents reported the failure, in ascending order.
+/// Crashes agent `n`. Returns how long each other agent took to report the failure, in ascending order.
 pub fn fail(world: &mut World<SimulatedAgent>, n: usize) -> Option<Vec<Duration>> {
     let start = world.now();
     world.crash(n);
@@ -137,7 +137,7 @@ pub fn fail(world: &mut World<SimulatedAgent>, n: usize) -> Option<Vec<Duration>
     Some(times)
 }
 
-/// A random running agent.
+/// Returns a random running agent.
 pub fn random_agent(world: &mut World<SimulatedAgent>) -> usize {
     let running: Vec<usize> = world.running().map(|(n, _)| n).collect();
     let chosen = running.into_iter().choose(&mut world.rng);
@@ -174,16 +174,16 @@ pub fn measure_traffic(world: &mut World<SimulatedAgent>, time: Duration) -> Age
 /// False failure reports caused by unhealthy agents.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FalseFailures {
-    /// Incarnations of healthy agents that were reported as failed.
+    /// Number of incarnations of healthy agents that were reported as failed.
     pub healthy_failed: usize,
-    /// Incarnations of unhealthy agents that were reported as failed.
+    /// Number of incarnations of unhealthy agents that were reported as failed.
     pub ill_failed: usize,
     /// Simulated hours, summed over the healthy agents.
     pub node_hours: f64,
 }
 
-/// Makes one in twenty agents unhealthy for `time`: half of them lack CPU time (paused for 0.3 to 3 s every few
-/// seconds), the others lose 30 % of their packets.
+/// Makes one in twenty agents unhealthy for `time` and counts false failure reports. Half of these agents are starved
+/// of CPU (paused for 0.3 to 3 s every few seconds), and the other half lose 30% of their packets.
 pub fn measure_unhealthy(world: &mut World<SimulatedAgent>, time: Duration) -> FalseFailures {
     let running: Vec<usize> = world.running().map(|(n, _)| n).collect();
     let ill = running
@@ -218,7 +218,7 @@ pub fn measure_unhealthy(world: &mut World<SimulatedAgent>, time: Duration) -> F
     }
 }
 
-/// The value below which the fraction `share` of the sorted values lies.
+/// Returns the quantile `share` (between 0 and 1) of the sorted values.
 #[must_use]
 pub fn percentile(sorted: &[Duration], share: f64) -> Duration {
     let at = (sorted.len() as f64 * share).ceil() as usize;

@@ -1,8 +1,7 @@
-//! A discrete-event simulation: hosts, a network between them, and one queue of events.
+//! A discrete-event simulation of hosts and a network, driven by a single event queue.
 //!
-//! Owns: virtual time, the random number generator, latency, packet loss, network partitions, pauses, clock jumps and
-//! byte counts.
-//! Never: interprets the messages that hosts exchange.
+//! Models virtual time, randomness, latency, packet loss, partitions, pauses and clock jumps, and counts bytes. Message
+//! contents are opaque to the simulation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -14,7 +13,8 @@ use rand::{RngExt, SeedableRng};
 
 /// Overhead of a datagram in bytes: encryption, frame header, UDP and IP.
 const DATAGRAM_OVERHEAD: u64 = 39 + 28;
-/// Overhead of a stream's frame in bytes (encryption and length), and of TCP/IP for each segment.
+/// Per-frame overhead of a stream in bytes (encryption and length prefix). The next two constants give the TCP segment
+/// size and the TCP/IP overhead per segment.
 const FRAME_OVERHEAD: u64 = 43;
 const SEGMENT_BYTES: u64 = 1_400;
 const SEGMENT_OVERHEAD: u64 = 40;
@@ -25,7 +25,8 @@ const SOCKET_DATAGRAMS_MAX: usize = 256;
 /// TCP's retransmission timeout.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// The protocol that runs on a host. Inputs come with the host's own time; effects go to the [`HostOutbox`].
+/// A protocol that runs on a simulated host. Each callback receives the host's local time and writes outgoing messages
+/// to the [`HostOutbox`].
 pub trait SimulatedNode {
     /// Handles a datagram.
     fn on_datagram(&mut self, now: Duration, from: SocketAddr, data: &[u8], out: &mut HostOutbox);
@@ -39,11 +40,11 @@ pub trait SimulatedNode {
     ) -> Option<Vec<u8>>;
     /// Called when [`Self::next_timer`] has expired.
     fn on_timer(&mut self, now: Duration, out: &mut HostOutbox);
-    /// When [`Self::on_timer`] has to be called next, in the host's own time.
+    /// Returns the next time at which [`Self::on_timer`] must be called, on the host's local clock.
     fn next_timer(&self) -> Option<Duration>;
 }
 
-/// Messages that a host wants to send.
+/// A host's outgoing messages.
 #[derive(Debug, Default)]
 pub struct HostOutbox {
     /// Datagrams with their destinations.
@@ -52,7 +53,7 @@ pub struct HostOutbox {
     pub streams: Vec<(SocketAddr, Vec<u8>)>,
 }
 
-/// Properties of the network, the same for all hosts.
+/// Network properties that apply to all hosts.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkConditions {
     /// Fraction of datagrams that are lost.
@@ -79,24 +80,24 @@ impl Default for NetworkConditions {
 /// A simulated host.
 #[derive(Debug)]
 pub struct SimulatedHost<N> {
-    /// The running protocol; `None` after a crash or a stop.
+    /// The running protocol, or `None` after a crash or a stop.
     pub node: Option<N>,
     pub address: SocketAddr,
-    /// Partition of the network: only hosts with the same value reach each other.
+    /// Network partition ID. Only hosts with the same value can reach each other.
     pub side: u8,
-    /// Fraction of its datagrams that are lost in each direction, in addition to the network's loss.
+    /// Fraction of this host's datagrams that are lost in each direction, in addition to the network's loss.
     pub loss: f64,
     /// Bytes sent, including all headers.
     pub sent: u64,
     /// Bytes received, including all headers.
     pub received: u64,
-    /// While paused, the host does nothing until this time.
+    /// Time until which the host is paused.
     paused_until: Duration,
-    /// How far its clock is ahead of the simulation's clock.
+    /// Offset by which the host's clock is ahead of the simulation clock.
     ahead: Duration,
-    /// Time of its earliest scheduled wake-up.
+    /// Time of the host's earliest scheduled wake-up.
     wakes_at: Option<Duration>,
-    /// Number of datagrams in its socket buffer while it is paused.
+    /// Number of datagrams queued in the host's socket buffer while it is paused.
     waiting: usize,
 }
 
@@ -107,7 +108,7 @@ enum SimulatedEvent {
         from: SocketAddr,
         to: SocketAddr,
         data: Vec<u8>,
-        /// Whether it waits in the socket buffer of a paused host.
+        /// True if the datagram is queued in the socket buffer of a paused host.
         held: bool,
     },
     Frame {
@@ -117,7 +118,7 @@ enum SimulatedEvent {
     },
 }
 
-/// An event with its time, and a sequence number that orders events of the same time.
+/// An event with its time, and a sequence number that breaks ties between simultaneous events.
 struct ScheduledEvent(Duration, u64, SimulatedEvent);
 
 impl PartialEq for ScheduledEvent {
@@ -151,11 +152,11 @@ pub struct World<N> {
     queue: BinaryHeap<Reverse<ScheduledEvent>>,
     sequence: u64,
     host_numbers: BTreeMap<SocketAddr, usize>,
-    /// Links that lose everything until some time, by sender and receiver.
+    /// End times of active one-way partitions, keyed by sender and receiver.
     cuts: BTreeMap<(SocketAddr, SocketAddr), Duration>,
-    /// Largest size of a datagram's body so far, in bytes.
+    /// Size of the largest datagram body sent, in bytes.
     pub largest_datagram: usize,
-    /// Number of datagrams sent so far.
+    /// Total number of datagrams sent.
     pub datagrams: u64,
 }
 
@@ -177,13 +178,13 @@ impl<N: SimulatedNode> World<N> {
         }
     }
 
-    /// Current virtual time.
+    /// Returns the current virtual time.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// Time on the clock of host `n`.
+    /// Returns the time on the local clock of host `n`.
     #[must_use]
     pub fn time_at(&self, n: usize) -> Duration {
         self.now + self.hosts[n].ahead
@@ -209,7 +210,7 @@ impl<N: SimulatedNode> World<N> {
         n
     }
 
-    /// Starts host `n` again with a new process.
+    /// Restarts host `n` with a new node.
     pub fn restart(&mut self, n: usize, node: N) {
         let host = &mut self.hosts[n];
         host.node = Some(node);
@@ -219,19 +220,19 @@ impl<N: SimulatedNode> World<N> {
         self.arm(n);
     }
 
-    /// Stops host `n` abruptly: it sends nothing more.
+    /// Stops host `n` abruptly, without sending any further messages.
     pub fn crash(&mut self, n: usize) {
         self.hosts[n].node = None;
     }
 
-    /// Pauses host `n` for `time`. Messages to it wait in its socket buffer.
+    /// Pauses host `n` for `time`. Incoming messages are queued in its socket buffer.
     pub fn pause(&mut self, n: usize, time: Duration) {
         let until = self.now + time;
         let host = &mut self.hosts[n];
         host.paused_until = host.paused_until.max(until);
     }
 
-    /// Loses everything from one address to another for `time`. The other direction is not affected.
+    /// Drops all traffic from one address to another for `time`. The opposite direction is not affected.
     pub fn cut(&mut self, from: SocketAddr, to: SocketAddr, time: Duration) {
         let until = self.now + time;
         let cut = self.cuts.entry((from, to)).or_default();
@@ -249,7 +250,7 @@ impl<N: SimulatedNode> World<N> {
         self.arm(n);
     }
 
-    /// Runs an operator's command on host `n`.
+    /// Calls `act` on the node of host `n`, like an operator command, and sends the resulting messages.
     pub fn act<T>(
         &mut self,
         n: usize,
@@ -264,7 +265,7 @@ impl<N: SimulatedNode> World<N> {
         answer
     }
 
-    /// The running hosts with their numbers.
+    /// Returns the running hosts with their numbers.
     pub fn running(&self) -> impl Iterator<Item = (usize, &N)> {
         self.hosts
             .iter()
@@ -287,7 +288,8 @@ impl<N: SimulatedNode> World<N> {
         self.now = end;
     }
 
-    /// Runs the simulation in steps of `step` until `done`, for at most `limit`. Returns the time it took, or `None`.
+    /// Runs the simulation in increments of `step` until `done` returns `true`. Returns the elapsed time, or `None` if
+    /// `limit` is reached first.
     pub fn run_until(
         &mut self,
         limit: Duration,
@@ -338,7 +340,7 @@ impl<N: SimulatedNode> World<N> {
         self.arm(n);
     }
 
-    /// Like the real driver, handles expired timers before the datagrams in the socket buffer.
+    /// Delivers a datagram. Like the real driver, handles expired timers before datagrams from the socket buffer.
     fn deliver(&mut self, from: SocketAddr, to: SocketAddr, data: Vec<u8>, held: bool) {
         let Some(n) = self.host_numbers.get(&to).copied() else {
             return;
@@ -381,7 +383,7 @@ impl<N: SimulatedNode> World<N> {
         ) else {
             return;
         };
-        // A stream needs both directions.
+        // A stream requires connectivity in both directions.
         let reached = self.hosts[*back].side == self.hosts[n].side
             && self.hosts[*back].node.is_some()
             && !self.is_cut(from, to)
@@ -444,7 +446,7 @@ impl<N: SimulatedNode> World<N> {
         self.push_datagram(at, from, to, data, false);
     }
 
-    /// `held`: whether the datagram waits in the socket buffer of a paused host.
+    /// Schedules the delivery of a datagram. `held` is true if it is queued in the socket buffer of a paused host.
     fn push_datagram(
         &mut self,
         at: Duration,
@@ -467,7 +469,7 @@ impl<N: SimulatedNode> World<N> {
         host.sent += weight(&data);
         let from = host.address;
         let loss = host.loss.max(self.network.loss).min(0.9);
-        // One round trip for the handshake or an acknowledgement, then the frame.
+        // Model one round trip for the handshake or an acknowledgement, plus the one-way delay of the frame.
         let mut at = self.now + self.random_delay() + self.random_delay() + self.random_delay();
         while loss > 0.0 && self.rng.random_bool(loss) {
             at += RETRANSMIT;
@@ -511,7 +513,7 @@ impl<N> std::fmt::Debug for World<N> {
     }
 }
 
-/// Size of a frame on the wire, without acknowledgements.
+/// Returns the size of a frame on the wire, excluding acknowledgements.
 fn weight(data: &[u8]) -> u64 {
     let bytes = data.len() as u64 + FRAME_OVERHEAD;
     bytes + bytes.div_ceil(SEGMENT_BYTES) * SEGMENT_OVERHEAD

@@ -1,4 +1,4 @@
-//! `weft-sim world`: runs a range of seeds and prints what failed, with the counts of all runs.
+//! The `weft-sim world` command, which runs a range of seeds and prints the failures and aggregate statistics.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -32,8 +32,10 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
+/// Runs the requested seeds and prints a summary.
+///
 /// # Errors
-/// If a seed failed.
+/// Fails if any seed fails.
 pub(crate) fn run(args: &WorldArguments) -> anyhow::Result<()> {
     let clock = SystemClock::new();
     let results = Mutex::new(BTreeMap::new());

@@ -1,7 +1,7 @@
-//! Client agents, which keep the catalog in agreement with the services on their machines.
+//! Simulated client agents that sync their local services to the catalog.
 //!
-//! Owns: the connection of the released anti-entropy with the simulated servers, and the services of each agent.
-//! Never: writes to the catalog by itself.
+//! Connects the production anti-entropy code to the simulated servers and manages each agent's services. All catalog
+//! writes are made by the anti-entropy code.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,23 +28,23 @@ use crate::agent;
 
 /// Number of the first agent's machine.
 pub(super) const AGENTS_FROM: u64 = 3_000;
-/// Shorter than the default, so that the catalog agrees soon after the faults.
+/// Anti-entropy interval. Shorter than the default, so that the catalog converges soon after the faults stop.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// How long an agent looks for a leader.
+/// How long an agent retries a request while there is no leader.
 const HOLD_TIME: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SERVICES_MAX: u64 = 5;
 
-/// A client agent. Its services outlast its process, as configuration files do.
+/// A client agent. Its services survive process restarts, as if they were defined in config files.
 pub(super) struct ServiceAgent {
     pub(super) machine: u64,
-    /// Ports of the services, by their ids.
+    /// Service ports, keyed by service ID.
     services: BTreeMap<String, u64>,
     running: Option<(LocalState, LocalStateTasks)>,
 }
 
 impl ServiceAgent {
-    /// An agent that is not started yet.
+    /// Creates an agent without starting it.
     pub(super) fn new(machine: u64) -> Self {
         Self {
             machine,
@@ -57,7 +57,7 @@ impl ServiceAgent {
         self.running.is_some()
     }
 
-    /// Starts the process. `begun`: start of the simulation.
+    /// Starts the agent. `begun` is the start time of the simulation.
     pub(super) async fn start(
         &mut self,
         client: ClusterClient,
@@ -89,7 +89,7 @@ impl ServiceAgent {
         self.load_services().await
     }
 
-    /// Ends the process. Writes in progress may still arrive.
+    /// Stops the agent. Writes that are in flight may still be applied.
     pub(super) fn stop(&mut self) {
         self.running = None;
     }
@@ -105,7 +105,7 @@ impl ServiceAgent {
         self.load_services().await
     }
 
-    /// Has the agent read its services again, if it runs.
+    /// Reloads the agent's services, if the agent is running.
     async fn load_services(&self) -> Result<(), String> {
         let Some((local, _)) = &self.running else {
             return Ok(());
@@ -120,7 +120,8 @@ impl ServiceAgent {
         loaded.map_err(|causes| format!("{causes:?}"))
     }
 
-    /// How the catalog differs from this agent's services.
+    /// Returns a description of the difference between the catalog and this agent's services, or `None` if they are in
+    /// sync.
     pub(super) fn difference(&self, state: &CatalogState) -> Option<String> {
         let trace = weft_catalog::ReadTrace::off();
         let name = agent::config(self.machine).name;
@@ -132,10 +133,10 @@ impl ServiceAgent {
     }
 }
 
-/// The servers, as an agent uses them.
+/// Implements the agent's `Backend` on top of the simulated servers.
 struct AgentBackend {
     client: Mutex<ClusterClient>,
-    /// The state of a server after the last barrier.
+    /// Catalog state returned by the most recent read barrier.
     state: Mutex<Arc<CatalogState>>,
     hub: WatchHub,
 }

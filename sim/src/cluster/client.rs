@@ -1,7 +1,6 @@
-//! A client machine: sends writes to the leader, and reads to any server.
+//! A simulated client that sends writes to the leader and reads to any server.
 //!
-//! Owns: which server it considers the leader, and what a missing reply means.
-//! Never: repeats a request by itself.
+//! Tracks the presumed leader and classifies failed writes as rejected or unknown. Requests are not retried implicitly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +19,19 @@ use weft_raft::ProposeError;
 use super::network::{CallFailure, SimulatedNetwork};
 use super::server::{SimulatedServer, number_of};
 
-/// Number of the first client machine; servers have lower ones.
+/// Machine number of the first client. Servers have lower numbers.
 pub(super) const CLIENTS_FROM: u64 = 1_000;
-/// How long a client waits for a reply.
+/// Timeout for a reply from a server.
 const REPLY_LIMIT: Duration = Duration::from_secs(2);
-/// Longest pause in the middle of a read by lease, in microseconds: the operating system may run other threads.
+/// Maximum pause in the middle of a lease read, in microseconds. Simulates preemption by the operating system.
 const PREEMPTION_MICROS: u64 = 300_000;
 
-/// Why a write has no result.
+/// The reason that a write returned no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UnansweredWrite {
-    /// It has no effect, and never will.
+    /// The write had no effect and never will.
     Refused,
-    /// It may take effect at any later time.
+    /// The write may take effect at any later time.
     Unknown,
 }
 
@@ -46,7 +45,7 @@ pub(super) struct ClusterClient {
 }
 
 impl ClusterClient {
-    /// A client on this machine.
+    /// Creates a client on the given machine.
     pub(super) fn new(network: SimulatedNetwork, machine: u64, seed: u64) -> Self {
         Self {
             network,
@@ -56,7 +55,7 @@ impl ClusterClient {
         }
     }
 
-    /// Another client on the same machine, for a request beside others.
+    /// Creates another client on the same machine, for sending a concurrent request.
     pub(super) fn fork(&mut self) -> Self {
         let network = self.network.clone();
         let seed = self.rng.random();
@@ -66,9 +65,9 @@ impl ClusterClient {
         }
     }
 
-    /// Sends a command to the leader. The catalog may refuse it.
+    /// Sends a command to the leader and returns the catalog's result, which may be a rejection.
     ///
-    /// Errors: [`UnansweredWrite`].
+    /// Returns [`UnansweredWrite`] if there is no result.
     pub(super) async fn write(
         &mut self,
         command: Command,
@@ -97,8 +96,8 @@ impl ClusterClient {
         Err(failure)
     }
 
-    /// As [`Self::write`], again until there is a result, for at most `attempts` times. An earlier attempt may have
-    /// taken effect too.
+    /// Retries [`Self::write`] until it returns a result, up to `attempts` times. Earlier attempts may also have taken
+    /// effect.
     pub(super) async fn write_until_done(
         &mut self,
         command: &Command,
@@ -129,7 +128,7 @@ impl ClusterClient {
         }
     }
 
-    /// Sets a key. If the server does not reply, the next write goes to another one, as an agent's does.
+    /// Sets a key. If the server does not reply, switches to another server for the next write, as an agent would.
     pub(super) async fn set_key_or_change_server(&mut self, entry: KvEntry) -> bool {
         let tried = self.leader;
         let result = self.write_key(KvVerb::Set, entry).await;
@@ -140,7 +139,8 @@ impl ClusterClient {
         result.is_ok()
     }
 
-    /// The state of a random server, with every write that completed before this call. `None`: there was no result.
+    /// Reads the catalog state from a random server, including every write that completed before this call. Returns
+    /// `None` if the read fails.
     pub(super) async fn read_state(&mut self) -> Option<Arc<CatalogState>> {
         let link = (self.machine, self.network.random_server(&mut self.rng));
         let found = self.network.call(link, REPLY_LIMIT, |server| async move {
@@ -150,7 +150,8 @@ impl ClusterClient {
         found.await.ok().flatten()
     }
 
-    /// A linearizable read of a key on a random server. `None`: there was no result.
+    /// Performs a linearizable read of a key, either on a random server or as a lease read on the leader. Returns
+    /// `None` if the read fails.
     pub(super) async fn read_key(&mut self, key: Bytes) -> Option<Option<Arc<KvEntry>>> {
         let by_lease = self.rng.random_bool(0.3);
         let to = if by_lease {
@@ -179,7 +180,7 @@ impl ClusterClient {
     }
 }
 
-/// Reads from a leader without a request to its followers.
+/// Reads from the leader under its lease, without contacting the followers.
 async fn read_by_lease(
     server: &SimulatedServer,
     key: &[u8],

@@ -1,6 +1,6 @@
-//! The faults of a run, one after the other at random times.
+//! Injects faults into a run, one at a time and at random times.
 //!
-//! Owns: which faults there are, how long they last, and their counts.
+//! Defines the kinds of faults and their durations, and counts how often each occurs.
 
 use std::ops::AddAssign;
 use std::sync::atomic::Ordering;
@@ -12,32 +12,32 @@ use tokio::time::{Instant, sleep};
 use super::client::CLIENTS_FROM;
 use super::run::{CLIENTS, ClusterRun};
 
-/// Longest duration of a pause or a cut link, in milliseconds.
+/// Maximum duration of a pause or a partition, in milliseconds.
 const FAULT_MILLIS_MAX: u64 = 8_000;
 
-/// How often each fault occurred.
+/// Number of injected faults of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
     /// Servers that were killed.
     pub kills: u64,
-    /// Servers that lost power, and with it some of what was not synced.
+    /// Servers that lost power, which discards some unsynced writes.
     pub power_cuts: u64,
-    /// Servers that stood still for a while.
+    /// Servers that were temporarily paused.
     pub pauses: u64,
-    /// Machines that did not reach others for a while, or were not reached by them.
+    /// Temporary network partitions, in one or both directions.
     pub partitions: u64,
-    /// Servers that were added to the cluster or removed from it.
+    /// Number of servers that were added to or removed from the cluster.
     pub member_changes: u64,
     /// Agents that crashed.
     pub agent_crashes: u64,
-    /// Disks that were slow for a while.
+    /// Disks that were temporarily slowed down.
     pub slow_disks: u64,
-    /// Wall clocks that were wrong for a while.
+    /// Wall clocks that were temporarily skewed.
     pub wrong_clocks: u64,
 }
 
 impl FaultCounts {
-    /// Number of all faults.
+    /// Returns the total number of faults.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.kills
@@ -65,7 +65,7 @@ impl AddAssign for FaultCounts {
 }
 
 impl ClusterRun {
-    /// Injects a random fault, or ends one: a server that is down starts again.
+    /// Injects a random fault. If the chosen server is down, restarts it instead.
     pub(super) async fn fault(&mut self) -> Result<(), String> {
         if self.rng.random_bool(0.3) {
             return self.change_agent().await;
@@ -86,7 +86,7 @@ impl ClusterRun {
         Ok(())
     }
 
-    /// Starts, stops, cuts off or reconfigures an agent.
+    /// Starts, stops, partitions or reconfigures a random agent.
     async fn change_agent(&mut self) -> Result<(), String> {
         let number = self.rng.random_range(0..self.agents.len());
         let agent = &mut self.agents[number];
@@ -138,7 +138,7 @@ impl ClusterRun {
         self.report.faults.slow_disks += 1;
     }
 
-    /// Between two minutes and 16 years, in either direction.
+    /// Skews a server's wall clock by between two minutes and 16 years, in either direction.
     pub(super) fn wrong_clock(&mut self, number: u64, time: Duration) {
         let error = self.disks[&number].clock_error.clone();
         let millis = 120_000_i64 << self.rng.random_range(0..23);
@@ -168,7 +168,7 @@ impl ClusterRun {
         self.network.record("pause", &[number]);
     }
 
-    /// Cuts the links between a server and all other machines, or one of them, in one or both directions.
+    /// Partitions a machine from all other machines or from one random server, in one or both directions.
     fn cut_links(&mut self, number: u64) {
         let time = self.fault_time();
         let until = Instant::now() + time;

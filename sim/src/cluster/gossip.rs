@@ -1,7 +1,8 @@
-//! The gossip pool of the simulated servers and agents: the released membership core on a network of datagrams.
+//! The gossip pool of the simulated servers and agents, which runs the production membership core on a simulated
+//! datagram network.
 //!
-//! Owns: the pool's time, which passes with that of the servers, and each machine's member.
-//! Never: decides what follows from the membership.
+//! Advances the pool's clock in step with the servers' clock and manages each machine's member. Reacting to membership
+//! changes is left to the servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,21 +17,21 @@ use crate::agent::{self, SimulatedAgent};
 use crate::world::World;
 
 const STEP: Duration = Duration::from_millis(20);
-/// Short, so that the pool agrees soon after the faults.
+/// Interval for reconnecting to failed members. Kept short so that the pool converges soon after the faults stop.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
-/// Fraction of datagrams that are lost, and of those that arrive twice.
+/// Fractions of datagrams that are lost and duplicated, respectively.
 const LOSS: f64 = 0.02;
 const DUPLICATES: f64 = 0.02;
-/// Time between a member's farewell and the end of its process.
+/// Delay between a member announcing that it is leaving and its process exiting.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// The pool of one simulation. Clones refer to the same one.
+/// Handle to a simulation's gossip pool. Clones share the same pool.
 #[derive(Clone)]
 pub(super) struct GossipPool(Arc<Mutex<PoolWorld>>);
 
 struct PoolWorld {
     world: World<SimulatedAgent>,
-    /// Hosts by machine number.
+    /// Host indexes, keyed by machine number.
     hosts: BTreeMap<u64, usize>,
 }
 
@@ -43,7 +44,7 @@ impl GossipPool {
         Self(Arc::new(Mutex::new(PoolWorld { world, hosts })))
     }
 
-    /// Lets time pass in the pool, until the simulation ends.
+    /// Advances the pool's clock until the simulation ends.
     pub(super) async fn run(self) {
         loop {
             sleep(STEP).await;
@@ -51,7 +52,7 @@ impl GossipPool {
         }
     }
 
-    /// Starts the member of a machine, which joins through any other. `tags` are added to the usual ones.
+    /// Starts a machine's gossip member and joins it to the existing members. `tags` are added to the default tags.
     pub(super) fn start(&self, machine: u64, tags: &[(&str, String)]) {
         let mut guard = self.0.lock();
         let PoolWorld { world, hosts } = &mut *guard;
@@ -82,7 +83,7 @@ impl GossipPool {
         hosts.insert(machine, host);
     }
 
-    /// Runs `act` with the world and a machine's host, if its member runs.
+    /// Calls `act` with the world and the machine's host index. Returns `None` if the machine's member is not running.
     fn with_host<T>(
         &self,
         machine: u64,
@@ -94,12 +95,12 @@ impl GossipPool {
         runs.then(|| act(&mut guard.world, host))
     }
 
-    /// Ends a member without a message to the others.
+    /// Stops a member without notifying its peers.
     pub(super) fn crash(&self, machine: u64) {
         self.with_host(machine, World::crash);
     }
 
-    /// Lets a member leave the pool for good.
+    /// Makes a member leave the pool gracefully and permanently.
     pub(super) async fn leave(self, machine: u64) {
         self.with_host(machine, |world, host| {
             world.act(host, |member, now, out| {
@@ -116,14 +117,14 @@ impl GossipPool {
         self.with_host(machine, |world, host| world.pause(host, time));
     }
 
-    /// Loses everything from one machine to another for a while.
+    /// Drops all traffic from one machine to another for `time`.
     pub(super) fn cut(&self, from: u64, to: u64, time: Duration) {
         let from = agent::address(from);
         let to = agent::address(to);
         self.0.lock().world.cut(from, to, time);
     }
 
-    /// The members as a machine sees them, and those that it has removed from the list.
+    /// Returns a machine's current members and the members that it has removed from its list.
     pub(super) fn members(&self, machine: u64) -> (Vec<Arc<GossipMember>>, Vec<Arc<GossipMember>>) {
         let members = self.with_host(machine, |world, host| {
             let member = world.hosts[host].node.as_ref()?;
@@ -132,7 +133,7 @@ impl GossipPool {
         members.flatten().unwrap_or_default()
     }
 
-    /// Machines whose member runs.
+    /// Returns the machines that have a running gossip member.
     pub(super) fn running(&self) -> BTreeSet<u64> {
         let guard = self.0.lock();
         let running = guard.hosts.iter();
@@ -140,7 +141,7 @@ impl GossipPool {
         running.map(|(machine, _)| *machine).collect()
     }
 
-    /// A machine that considers others alive than those that run.
+    /// Describes the first machine with a set of alive members that differs from the set of running machines.
     pub(super) fn first_difference(&self) -> Option<String> {
         let running = self.running();
         running.iter().find_map(|machine| {

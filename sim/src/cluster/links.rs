@@ -1,8 +1,7 @@
-//! The links between simulated machines: delay, lost packets, and links that are cut in one direction.
+//! Models the links between simulated machines, with latency, packet loss and one-way partitions.
 //!
-//! Owns: when something arrives that is sent now. As TCP does, a link sends lost data again, after longer and longer
-//! pauses.
-//! Never: loses data for good.
+//! Computes the arrival time of sent data. Like TCP, a link retransmits lost data with exponential backoff, so data is
+//! never lost permanently.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +12,16 @@ use tokio::time::Instant;
 
 /// Minimum and maximum one-way delay in microseconds.
 const DELAY_MICROS: (u64, u64) = (100, 3_000);
-/// Delay of the end of a connection.
+/// Time it takes for a connection close to reach the peer.
 const END_DELAY: Duration = Duration::from_millis(2);
 /// Fraction of segments that are lost.
 const LOSS: f64 = 0.005;
-/// First and longest time after which a lost segment is sent again.
+/// Initial and maximum retransmission timeout.
 const RETRANSMIT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 
 pub(super) struct MachineLinks {
     rng: StdRng,
-    /// Links that lose everything until some time, by sender and receiver.
+    /// End times of active partitions, keyed by sender and receiver.
     cuts: BTreeMap<(u64, u64), Instant>,
 }
 
@@ -34,7 +33,7 @@ impl MachineLinks {
         }
     }
 
-    /// Loses everything from one machine to another until `until`. The other direction is not affected.
+    /// Drops all traffic from one machine to another until `until`. The opposite direction is not affected.
     pub(super) fn cut(&mut self, from: u64, to: u64, until: Instant) {
         let cut = self.cuts.entry((from, to)).or_insert(until);
         *cut = until.max(*cut);
@@ -44,7 +43,7 @@ impl MachineLinks {
         self.cuts.get(&(from, to)).is_some_and(|until| at < *until)
     }
 
-    /// When data arrives that is sent now.
+    /// Returns the arrival time of data that is sent now.
     pub(super) fn arrival(&mut self, from: u64, to: u64) -> Instant {
         let mut sent = Instant::now();
         let mut pause = RETRANSMIT.0;
@@ -56,8 +55,8 @@ impl MachineLinks {
         sent + Duration::from_micros(delay)
     }
 
-    /// When the end of a connection arrives that is closed now. It does not depend on random numbers, because the order
-    /// in which the connections of a killed process end must not matter.
+    /// Returns the time at which the peer observes a connection close that happens now. Uses no randomness, so that the
+    /// order in which a killed process's connections close does not affect the simulation.
     pub(super) fn end_arrival(&self, from: u64, to: u64) -> Instant {
         let mut sent = Instant::now();
         let mut pause = RETRANSMIT.0;
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn data_arrives_after_a_cut_and_meanwhile_in_the_other_direction() {
+    async fn one_way_partition_delays_only_that_direction_until_healed() {
         let mut links = MachineLinks::new(1);
         let healed = Instant::now() + Duration::from_secs(3);
         links.cut(1, 2, healed);

@@ -1,6 +1,7 @@
-//! Clients that compete for locks, each time with a new session.
+//! Clients that compete for locks, using a new session for each attempt.
 //!
-//! Owns: when a client knew that its session held a lock, and the check that no other session held it meanwhile.
+//! Records the intervals during which each client is certain to hold a lock, and checks that these intervals do not
+//! overlap.
 
 use std::time::Duration;
 
@@ -15,20 +16,21 @@ use super::client::ClusterClient;
 /// The node to which all sessions belong.
 pub(super) const SESSION_NODE: &str = "clients";
 const LOCKS: u64 = 2;
-/// Attempts to end a session: far more than a cluster under faults needs. A session that does not end keeps its lock.
+/// Maximum number of attempts to destroy a session. Far more than needed even under faults, because a leftover session
+/// would keep its lock.
 const ATTEMPTS_MAX: usize = 1_000;
 
-/// A time during which a session held a lock.
+/// An interval during which a session held a lock.
 pub(super) struct LockHold {
     lock: u64,
     session: String,
-    /// After the reply to the client that locked it.
+    /// Start of the interval, taken after the client received the reply to its lock request.
     from: Instant,
-    /// Before the client unlocks it, or ends the session.
+    /// End of the interval, taken before the client releases the lock or destroys the session.
     until: Instant,
 }
 
-/// A command that creates a session without a TTL.
+/// Builds a command that creates a session without a TTL.
 pub(super) fn create_session(id: String) -> Command {
     Command::SessionCreate(SessionCreate {
         session: Some(Session {
@@ -39,9 +41,9 @@ pub(super) fn create_session(id: String) -> Command {
     })
 }
 
-/// Locks and unlocks until `end`.
+/// Repeatedly acquires and releases locks until `end`.
 ///
-/// Errors: a read that did not show this client's lock, or a session that could not be ended.
+/// Fails if a read does not show this client's lock, or if a session cannot be destroyed.
 pub(super) async fn use_locks(
     mut client: ClusterClient,
     end: Instant,
@@ -56,7 +58,8 @@ pub(super) async fn use_locks(
             let lock = client.rng.random_range(0..LOCKS);
             holds.extend(hold(&mut client, lock, &session).await?);
         }
-        // Whatever is not known ends here: a session that does not exist cannot get a lock.
+        // Always destroy the session. This resolves requests with an unknown outcome, because a destroyed session
+        // cannot acquire a lock.
         let destroy = Command::SessionDestroy(SessionDestroy { id: session });
         client.write_until_done(&destroy, ATTEMPTS_MAX).await?;
         sleep(Duration::from_millis(client.rng.random_range(1..100))).await;
@@ -64,7 +67,7 @@ pub(super) async fn use_locks(
     Ok(holds)
 }
 
-/// Tries to lock, and keeps the lock for a while.
+/// Tries to acquire a lock and holds it for a random time.
 async fn hold(
     client: &mut ClusterClient,
     lock: u64,
@@ -91,7 +94,7 @@ async fn hold(
     }
     let until = Instant::now();
     if client.rng.random_bool(0.5) {
-        // Without a result, the end of the session unlocks it.
+        // Ignore errors, because destroying the session also releases the lock.
         client.write_key(KvVerb::Unlock, entry).await.ok();
     }
     Ok(Some(LockHold {
@@ -102,9 +105,7 @@ async fn hold(
     }))
 }
 
-/// Checks that each lock had at most one holder at any time.
-///
-/// Errors: two holders at the same time.
+/// Checks that each lock had at most one holder at any time. Fails if two intervals overlap.
 pub(super) fn check_holds(mut holds: Vec<LockHold>) -> Result<(), String> {
     holds.sort_by_key(|hold| (hold.lock, hold.from));
     for pair in holds.windows(2) {
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_holders_at_the_same_time_are_found() {
+    fn overlapping_lock_holds_are_detected() {
         let begun = Instant::now();
         let hold = |lock, from, until| LockHold {
             lock,

@@ -1,7 +1,6 @@
 //! The write-ahead log of a simulated server.
 //!
-//! Owns: how long a write takes until it is durable.
-//! Never: knows the log's format; [`WriteAheadLog`] does.
+//! Simulates the latency until a write is durable. The log format is implemented by [`WriteAheadLog`].
 
 use std::io;
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use weft_raft::log::{
 
 /// Small, so that short runs have several segments.
 const SEGMENT_BYTES: u64 = 32 * 1024;
-/// As the default of [`WalOptions::idle_after`].
+/// Matches the default of [`WalOptions::idle_after`].
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Minimum and maximum duration of a sync in microseconds.
 const SYNC_MICROS: (u64, u64) = (300, 5_000);
 
-/// The log on a simulated disk. [`Self::write_back`] takes the place of its writer thread.
+/// A write-ahead log on a simulated disk. [`Self::write_back`] replaces the log's writer thread.
 pub(super) struct SimulatedLog {
     wal: WriteAheadLog,
     queued: Notify,
@@ -62,7 +61,7 @@ impl SimulatedLog {
                     break;
                 }
             }
-            // Nothing is queued: this marks the end of the log.
+            // The log is idle. Calling `write_queued` with an empty queue marks the end of the log.
             self.wal.write_queued();
         }
     }

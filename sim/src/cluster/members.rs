@@ -1,7 +1,7 @@
-//! Servers that are added to the cluster and removed from it during a run.
+//! Adds servers to the cluster and removes them during a run.
 //!
-//! Owns: which servers the cluster shall have, and the steps that lead there.
-//! Never: uses the number of a server again: its Raft id belongs to a log that is gone.
+//! Tracks the desired set of servers and applies the membership changes needed to reach it. A server number is never
+//! reused, because its Raft ID belongs to a log that has been deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use super::network::SimulatedNetwork;
 use super::run::ClusterRun;
 use super::server::{number_of, peer};
 
-/// Minimum and maximum number of wanted servers.
+/// Minimum and maximum size of the desired server set.
 const WANTED: (usize, usize) = (3, 5);
-/// The machine from which the membership is changed.
+/// The machine that sends membership change requests.
 const OPERATOR: u64 = 2_000;
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
 const STEP_LIMIT: Duration = Duration::from_secs(5);
-/// Entries that a new server may lack when it gets its vote.
+/// Maximum number of log entries that a learner may lag behind when it is promoted to voter.
 const LAG_MAX: u64 = 100;
 
-/// Numbers of the servers that the cluster shall have. Clones share them.
+/// The desired set of servers, by number. Clones share the same set.
 #[derive(Clone, Default)]
 pub(super) struct WantedServers(Arc<Mutex<BTreeSet<u64>>>);
 
 impl WantedServers {
-    /// Whether exactly these servers are voters, and no change is in progress.
+    /// Returns `true` if exactly these servers are voters and no membership change is in progress.
     pub(super) fn are_members(&self, network: &SimulatedNetwork) -> bool {
         let wanted = self.0.lock();
         leader_status(network).is_some_and(|(_, status)| {
@@ -41,7 +41,7 @@ impl WantedServers {
     }
 }
 
-/// The next change of the membership.
+/// A single membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MembershipStep {
     Settle,
@@ -50,7 +50,7 @@ enum MembershipStep {
     Remove(RaftId),
 }
 
-/// The leader and its status, unless another server knows a higher term.
+/// Returns the leader and its status, or `None` if no server in the highest known term is the leader.
 pub(super) fn leader_status(network: &SimulatedNetwork) -> Option<(u64, Arc<RaftNodeStatus>)> {
     let servers = network.servers().into_iter();
     let statuses = servers.map(|(number, server)| (number, server.raft.status()));
@@ -79,13 +79,13 @@ fn next_step(status: &RaftNodeStatus, wanted: &BTreeSet<u64>) -> Option<Membersh
     let is_wanted = |number| wanted.contains(&number);
     let mut members = status.members.iter();
     let unwanted = members.find(|it| !number_of(&it.peer).is_some_and(is_wanted))?;
-    // A wanted server without a vote does not replace a voter yet.
+    // Remove a voter only if enough voters remain. A learner does not count as a replacement yet.
     let voters = status.members.iter().filter(|member| member.voter).count();
     let may_go = !unwanted.voter || voters > WANTED.0;
     may_go.then_some(MembershipStep::Remove(unwanted.peer.id))
 }
 
-/// Changes the membership step by step until the cluster has the wanted servers; runs until the simulation ends.
+/// Reconciles the membership with the desired set of servers, one step at a time. Runs until the simulation ends.
 pub(super) async fn keep_members(network: SimulatedNetwork, wanted: WantedServers) {
     loop {
         sleep(STEP_INTERVAL).await;
@@ -103,13 +103,13 @@ pub(super) async fn keep_members(network: SimulatedNetwork, wanted: WantedServer
                 MembershipStep::Remove(id) => leader.raft.remove(id).await,
             }
         });
-        // Whatever came of it, the next status shows it.
+        // Ignore the result, because the next iteration reads the status again.
         changed.await.ok();
     }
 }
 
 impl ClusterRun {
-    /// Now and then wants a new server, or one server less.
+    /// Occasionally adds a server to the desired set or removes a server from it.
     pub(super) async fn change_wanted_servers(&mut self) -> Result<(), String> {
         self.remove_former_members();
         if !self.rng.random_bool(0.2) || !self.wanted.are_members(&self.network) {
@@ -133,7 +133,7 @@ impl ClusterRun {
         Ok(())
     }
 
-    /// Tells clients and servers which servers there are, as gossip does.
+    /// Publishes the current list of servers to clients and servers, as gossip would.
     pub(super) fn announce_servers(&self) {
         let numbers: Vec<u64> = self.disks.keys().copied().collect();
         let pool: BTreeSet<RaftId> = numbers.iter().map(|number| peer(*number).id).collect();
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_servers_get_their_vote_before_others_are_removed() {
+    fn new_server_is_promoted_before_old_server_is_removed() {
         let member = |number, voter| RaftMember {
             peer: peer(number),
             voter,

@@ -1,7 +1,8 @@
-//! Simulates a cluster of servers: the released Raft node, write-ahead log and catalog, on one thread in virtual time.
+//! Simulates a cluster of servers on one thread in virtual time, using the production Raft node, write-ahead log and
+//! catalog.
 //!
-//! Owns: the network between the servers, their disks and clocks, their clients, the faults, and the checks of a run.
-//! Never: replaces a decision of the simulated code. A run is a function of its seed.
+//! Provides the network, disks, clocks, clients, faults and final checks. The code under test makes all of its own
+//! decisions. A run is fully determined by its seed.
 
 mod agents;
 mod client;

@@ -1,8 +1,7 @@
 //! The network between simulated servers and their clients.
 //!
-//! Owns: requests and their replies, the running servers by number, machines without power, and a hash of everything
-//! that was sent.
-//! Never: interprets what is sent.
+//! Delivers requests and replies, and tracks which servers are running and which machines have lost power. Payloads are
+//! opaque and are only added to a trace hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -23,23 +22,23 @@ use super::links::MachineLinks;
 use super::server::{SimulatedServer, number_of};
 use super::stream::SimulatedStream;
 
-/// `ECONNREFUSED` of Linux.
+/// Value of `ECONNREFUSED` on Linux.
 const CONNECTION_REFUSED: i32 = 111;
 
-/// Why a request has no reply.
+/// The reason that a request received no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallFailure {
-    /// The server does not run, and has not received the request.
+    /// The server is not running and did not receive the request.
     Refused,
-    /// There was no reply in time. The request may still arrive.
+    /// The request timed out, but may still reach the server.
     NoReply,
 }
 
-/// The network of one simulation. Clones refer to the same one.
+/// Handle to a simulation's network. Clones share the same network.
 #[derive(Clone)]
 pub(super) struct SimulatedNetwork {
     state: Arc<Mutex<NetworkState>>,
-    /// Has the requests in flight.
+    /// The process that runs the tasks for in-flight requests.
     carrier: SimulatedProcess,
 }
 
@@ -48,9 +47,9 @@ struct NetworkState {
     trace: DefaultHasher,
     /// The running servers.
     servers: BTreeMap<u64, SimulatedServer>,
-    /// Servers that clients know, running or not.
+    /// The servers that clients can choose from, whether running or not.
     known: Vec<u64>,
-    /// Machines without power, whose connections end silently.
+    /// Machines that have lost power. Their connections are dropped without notifying the peer.
     without_power: BTreeSet<u64>,
 }
 
@@ -76,7 +75,7 @@ impl SimulatedNetwork {
         state.servers.insert(number, server);
     }
 
-    /// Removes a server, if it runs. If it loses power, its peers are not notified.
+    /// Removes a server if it is running. If `loses_power` is set, its peers are not notified.
     pub(super) fn disconnect(&self, number: u64, loses_power: bool) -> Option<SimulatedServer> {
         let mut state = self.state.lock();
         let server = state.servers.remove(&number)?;
@@ -98,25 +97,25 @@ impl SimulatedNetwork {
             .collect()
     }
 
-    /// Sets the servers that clients know.
+    /// Sets the servers that clients can choose from.
     pub(super) fn set_known(&self, known: Vec<u64>) {
         self.state.lock().known = known;
     }
 
-    /// One of the servers that clients know.
+    /// Returns a random known server.
     pub(super) fn random_server(&self, rng: &mut StdRng) -> u64 {
         let state = self.state.lock();
         state.known.iter().copied().choose(rng).unwrap_or_default()
     }
 
-    /// Another one of the servers that clients know, if there is one.
+    /// Returns a random known server other than `number`, if any.
     pub(super) fn other_server(&self, number: u64, rng: &mut StdRng) -> Option<u64> {
         let state = self.state.lock();
         let others = state.known.iter().filter(|known| **known != number);
         others.copied().choose(rng)
     }
 
-    /// Releases the servers, which have this network in turn.
+    /// Drops all servers, which breaks the reference cycle between the servers and the network.
     pub(super) fn close(&self) {
         let servers = std::mem::take(&mut self.state.lock().servers);
         drop(servers);
@@ -131,12 +130,12 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Hash of all events and messages so far.
+    /// Returns the hash of all recorded events and messages.
     pub(super) fn trace(&self) -> u64 {
         self.state.lock().trace.finish()
     }
 
-    /// Loses everything from one machine to another until `until`.
+    /// Drops all traffic from one machine to another until `until`.
     pub(super) fn cut(&self, from: u64, to: u64, until: Instant) {
         self.state.lock().links.cut(from, to, until);
         self.record("cut", &[from, to]);
@@ -150,7 +149,7 @@ impl SimulatedNetwork {
         !self.state.lock().without_power.contains(&number)
     }
 
-    /// Adds data to the trace, and returns when it arrives.
+    /// Adds `data` to the trace and returns its arrival time.
     pub(super) fn send(&self, from: u64, to: u64, data: &[u8]) -> Instant {
         self.record("data", &[from, to, data.len() as u64]);
         let mut state = self.state.lock();
@@ -158,18 +157,18 @@ impl SimulatedNetwork {
         state.links.arrival(from, to)
     }
 
-    /// When the end of a connection arrives that is closed now.
+    /// Returns the time at which the peer observes a connection close that happens now.
     pub(super) fn end_arrival(&self, from: u64, to: u64) -> Instant {
         self.state.lock().links.end_arrival(from, to)
     }
 
-    /// Waits for as long as a message takes that is sent now.
+    /// Sleeps for the transit time of a message that is sent now.
     async fn transfer(&self, from: u64, to: u64) {
         let arrival = self.state.lock().links.arrival(from, to);
         sleep_until(arrival).await;
     }
 
-    /// Runs `work` on server `to`, as a request from machine `from` does, and waits for the reply for at most `limit`.
+    /// Simulates an RPC from machine `from` that runs `work` on server `to`. Waits up to `limit` for the reply.
     pub(super) async fn call<T, F>(
         &self,
         (from, to): (u64, u64),
@@ -181,7 +180,7 @@ impl SimulatedNetwork {
         F: Future<Output = T> + Send + 'static,
     {
         let network = self.clone();
-        // A request arrives even if its sender no longer waits for the reply.
+        // Spawn a separate task, so that the request is delivered even if the sender stops waiting for the reply.
         let called = self.carrier.spawn(async move {
             network.transfer(from, to).await;
             let server = network.server(to).ok_or(CallFailure::Refused)?;

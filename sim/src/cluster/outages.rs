@@ -1,7 +1,7 @@
-//! Outages that a cluster has to survive unharmed, one in each run.
+//! Outage scenarios that a cluster must survive, with one outage per run.
 //!
-//! Owns: the promises that hold only while faults do not pile up: a living holder keeps its lock, a healthy majority takes
-//! writes, and a dead machine is noticed in time.
+//! Checks the guarantees that hold only when faults do not overlap: a live holder keeps its lock, a healthy majority
+//! accepts writes, and a dead machine is detected in time.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ use super::run::{ClusterRun, simulate};
 use super::server::SimulatedClock;
 use crate::agent;
 
-/// The longest absence that ends no lock.
+/// Longest downtime that must not cause a lock to be lost.
 const SHORT_ABSENCE: Duration = Duration::from_secs(5);
 const DEAD_NOTICED_WITHIN: Duration = Duration::from_secs(12);
-/// From the loss of a leader to the next write, with the client's own timeout of 2 s.
+/// Maximum time from a leader failure to the next successful write, including the client's 2 s timeout.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(5);
 const SLOW_FAILOVER_LIMIT: Duration = Duration::from_secs(20);
-/// Longer than any grace period and than twice the TTL, so that a wrong conclusion has been drawn by then.
+/// Observation period after an outage. Longer than any grace period and than twice the TTL, so that any wrongful expiry
+/// has happened by then.
 const AFTERMATH: Duration = Duration::from_secs(40);
 const TTL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -55,10 +56,11 @@ impl Outage {
     ];
 }
 
-/// Returns how long the cluster took to take a write again, or to end the lock of the dead machine.
+/// Runs one outage scenario. Returns the time until the cluster accepted a write again, or until it released the dead
+/// machine's lock.
 ///
 /// # Errors
-/// The promise that was broken.
+/// Returns a description of the violated guarantee.
 pub fn survive(outage: Outage, seed: u64) -> Result<Duration, String> {
     simulate(seed, move |mut world| async move {
         let process = world.boot().await?;
@@ -116,7 +118,8 @@ impl ClusterRun {
             Outage::LeaderPauses => self.pause(leader, SHORT_ABSENCE),
             Outage::LeaderDies => self.stop(leader, false),
             Outage::LeaderDiesOnSlowDisks => {
-                // With one slow disk, a fast candidate has to learn to wait for its voter.
+                // Slow down one or both followers. With only one slow disk, the fast candidate must adapt to waiting
+                // for the slow voter.
                 for number in &followers[self.rng.random_range(0..2)..] {
                     self.slow_disk(*number, Duration::from_hours(1));
                 }
@@ -194,7 +197,8 @@ impl ClusterRun {
     }
 }
 
-/// Node, session and key have the same name. The session ends with its node, and with its TTL.
+/// Creates a session and acquires a lock, both named after the client's node. The session is invalidated when the node
+/// fails or the TTL expires.
 async fn take_lock(client: &mut ClusterClient) -> Result<(), String> {
     let name = agent::config(client.machine).name;
     let session = v1::Session {
@@ -229,7 +233,7 @@ async fn renew_session(mut client: ClusterClient) {
         id: agent::config(client.machine).name,
     });
     loop {
-        // As Consul's client: after half of the TTL, and every second after an error.
+        // Like Consul's client, renew after half the TTL, and retry every second after an error.
         let is_renewed = client.write(renew.clone()).await.is_ok();
         sleep(if is_renewed {
             TTL / 2

@@ -1,6 +1,4 @@
-//! One run: a cluster under load and faults, and the checks at the end.
-//!
-//! Owns: the order of its parts, and what must be true after them.
+//! Drives one run: starts a cluster, applies load and faults, and checks the invariants at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,41 +24,41 @@ use super::server::{ServerDisk, SimulatedServer, peer, server_tags};
 use super::workload::{SimulatedOperations, key_name, record_of, session_name, use_keys};
 use crate::agent;
 
-/// Servers that form the cluster.
+/// Initial number of servers.
 const SERVERS: u64 = 3;
-/// Clients that use keys; the others use locks.
+/// Number of clients that run the KV workload. The remaining clients run the lock workload.
 const KEY_CLIENTS: u64 = 3;
 pub(super) const CLIENTS: u64 = KEY_CLIENTS + 2;
 const AGENTS: u64 = 3;
-/// Attempts to write what the clients need, before there are faults.
+/// Maximum number of attempts for each setup write, before faults start.
 const ATTEMPTS_MAX: usize = 100;
-/// How long the servers may take to agree after the last fault.
+/// Time allowed for the servers to converge after the last fault.
 const AGREEMENT_LIMIT: Duration = Duration::from_secs(60);
-/// States that the search for an order of a key's operations visits before it gives up.
+/// Maximum number of states that the linearizability search visits per key.
 const SEARCH_LIMIT: usize = 100_000;
 
-/// Figures of a run.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterReport {
-    /// Hash of everything that was sent, and of the results. Equal for equal seeds.
+    /// Hash of all messages and results. Identical for identical seeds.
     pub trace: u64,
     /// Virtual time that the run took.
     pub simulated: Duration,
     /// Catalog index at the end.
     pub commits: u64,
-    /// Reads and writes of keys whose results were checked.
+    /// Number of KV reads and writes that were checked.
     pub operations: u64,
-    /// Times that a client held a lock.
+    /// Number of times that a client held a lock.
     pub lock_holds: u64,
-    /// Keys with too many possible orders of their operations to search all.
+    /// Number of keys for which the linearizability search reached its limit.
     pub undecided_keys: u64,
     pub faults: FaultCounts,
 }
 
-/// Runs a cluster with faults for `time`, then checks it.
+/// Runs a cluster with faults for `time`, then checks its invariants.
 ///
 /// # Errors
-/// What was wrong.
+/// Returns a description of the failed check.
 pub fn run(seed: u64, time: Duration) -> Result<ClusterReport, String> {
     simulate(seed, |world| world.run(time))
 }
@@ -108,17 +106,17 @@ pub(super) struct ClusterRun {
     pub(super) network: SimulatedNetwork,
     pub(super) gossip: GossipPool,
     pub(super) agents: Vec<ServiceAgent>,
-    /// Disks by server number.
+    /// Disks, keyed by server number.
     pub(super) disks: BTreeMap<u64, ServerDisk>,
     pub(super) wanted: WantedServers,
-    /// Number of the next new server.
+    /// Number to assign to the next new server.
     pub(super) next_server: u64,
     pub(super) begun: Instant,
     pub(super) report: ClusterReport,
 }
 
 impl ClusterRun {
-    /// Starts all machines. Returns the process for the clients.
+    /// Starts all machines. Returns the process in which to spawn the clients.
     pub(super) async fn boot(&mut self) -> Result<SimulatedProcess, String> {
         let process = self.scheduler.process(self.rng.random());
         process.spawn(self.gossip.clone().run());
@@ -191,7 +189,7 @@ impl ClusterRun {
         agent.start(client, begun, seed).await
     }
 
-    /// Starts the servers, and writes what the clients need.
+    /// Starts and bootstraps the servers, then creates the node and sessions that the clients need.
     async fn form_cluster(&mut self) -> Result<(), String> {
         for number in 0..SERVERS {
             self.add_server(number).await?;
@@ -240,8 +238,8 @@ impl ClusterRun {
         Ok(())
     }
 
-    /// Waits until the wanted servers are the only members, all of them vote, and all have the same state. The gossip
-    /// pool and the agents must agree with that state.
+    /// Waits until the cluster has converged: the members are exactly the desired servers, and all are voters with the
+    /// same state. The gossip pool and the agents must also be in sync with that state.
     pub(super) async fn agree(&mut self) -> Result<(), String> {
         let end = Instant::now() + AGREEMENT_LIMIT;
         loop {
@@ -273,7 +271,8 @@ impl ClusterRun {
         }
     }
 
-    /// A difference between the machines that run, the gossip pool, the catalog of a server and the services of agents.
+    /// Describes the first inconsistency among the running machines, the gossip pool, the catalog and the agents'
+    /// services, if any.
     fn first_difference(&self, servers: &[(u64, SimulatedServer)]) -> Option<String> {
         let state = servers.first()?.1.catalog.state();
         let agents = self.agents.iter();
@@ -285,7 +284,7 @@ impl ClusterRun {
             .or_else(|| agents.next())
     }
 
-    /// Checks that the results of all operations have an explanation, and the final state too.
+    /// Checks that all operations, followed by a read of the final state, are linearizable.
     fn check_keys(&mut self, operations: SimulatedOperations) -> Result<(), String> {
         let mut keys: BTreeMap<u64, Vec<KvOperation>> = BTreeMap::new();
         for (key, operation) in operations {
@@ -315,7 +314,7 @@ impl ClusterRun {
     }
 }
 
-/// Compares the nodes that pass their gossip check with the machines that run.
+/// Compares the nodes that have a passing `serfHealth` check with the running machines.
 fn nodes_difference(running: &BTreeSet<u64>, state: &CatalogState) -> Option<String> {
     let trace = ReadTrace::off();
     let read = state.read(&trace);

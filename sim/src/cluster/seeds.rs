@@ -1,4 +1,4 @@
-//! Runs many seeds, on as many threads as there are CPUs. Each thread has worlds of its own.
+//! Runs many seeds in parallel, with one thread per CPU. Simulations share no state.
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::run::{ClusterReport, run};
 
-/// Runs each seed for `time`, and calls `report` after each, in any order.
+/// Runs each seed for `time` and passes its result to `report`, in no particular order.
 pub fn run_seeds(
     seeds: Range<u64>,
     time: Duration,

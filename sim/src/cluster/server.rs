@@ -1,6 +1,4 @@
-//! One simulated server: a process with the real Raft node and catalog.
-//!
-//! Owns: how they are connected with the simulated disk, clock and network.
+//! A simulated server, which connects the real Raft node and catalog to a simulated disk, clock and network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,28 +19,28 @@ use super::gossip::GossipPool;
 use super::log::SimulatedLog;
 use super::network::{SimulatedDialer, SimulatedNetwork};
 
-/// The datacenter of `agent::config`.
+/// Datacenter name. Must match `agent::config`.
 const DATACENTER: &str = "dc1";
 /// Wall-clock time at the start of each run, in milliseconds.
 const WALL_START_MILLIS: u64 = 1_800_000_000_000;
-/// How long a follower waits for a read index.
+/// Timeout for a follower's read index request.
 const READ_INDEX_LIMIT: Duration = Duration::from_secs(1);
 
-/// Entries after which a server writes a snapshot, and those that it keeps behind one. Low, so that servers which were
-/// away for a few seconds need the snapshot.
+/// Snapshot threshold, and the number of log entries retained after a snapshot. Both are low, so that a server that was
+/// down for a few seconds must catch up from a snapshot.
 const SNAPSHOT_ENTRIES: u64 = 400;
 const TRAILING_ENTRIES: u64 = 256;
 
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What remains of a server when its process ends.
+/// Server state that survives a process restart.
 #[derive(Clone, Default)]
 pub(super) struct ServerDisk {
     pub(super) log: FaultDisk,
     pub(super) snapshot: SimulatedSnapshot,
-    /// Added to each sync, in milliseconds.
+    /// Extra latency added to each sync, in milliseconds.
     pub(super) sync_delay: Arc<AtomicU64>,
-    /// Error of the machine's wall clock, in milliseconds.
+    /// Skew of the machine's wall clock, in milliseconds.
     pub(super) clock_error: Arc<AtomicI64>,
 }
 
@@ -55,7 +53,7 @@ pub(super) struct SimulatedServer {
     pub(super) reads: Arc<ReplicaReads>,
 }
 
-/// Server `number`, as the membership describes it.
+/// Returns the Raft peer record of server `number`.
 pub(super) fn peer(number: u64) -> Peer {
     let id = 0xa000 + u128::from(number);
     Peer {
@@ -66,13 +64,13 @@ pub(super) fn peer(number: u64) -> Peer {
     }
 }
 
-/// The number of a server, taken from its address.
+/// Returns a server's number, parsed from its address.
 pub(super) fn number_of(peer: &Peer) -> Option<u64> {
     let number = peer.address.strip_prefix("10.0.0.")?;
     number.strip_suffix(":8300")?.parse().ok()
 }
 
-/// Gossip tags by which other machines recognize server `number`.
+/// Returns the gossip tags that identify server `number` to other machines.
 pub(super) fn server_tags(number: u64) -> [(&'static str, String); 3] {
     [
         ("role", "consul".to_owned()),
@@ -82,9 +80,9 @@ pub(super) fn server_tags(number: u64) -> [(&'static str, String); 3] {
 }
 
 impl SimulatedServer {
-    /// Starts server `number` in `process`, with the data on `disk`. `begun`: start of the simulation.
+    /// Starts server `number` in `process`, with the data on `disk`. `begun` is the start time of the simulation.
     ///
-    /// Errors: why it did not start.
+    /// Returns a description of the cause if startup fails.
     pub(super) async fn start(
         number: u64,
         process: SimulatedProcess,
@@ -132,7 +130,8 @@ impl SimulatedServer {
     }
 }
 
-/// Sends a follower's queries to the leader, which answers as a real server does.
+/// Returns a function that forwards a follower's read index requests to the leader, which handles them like a real
+/// server.
 fn read_index_sender(from: u64, network: SimulatedNetwork) -> ReadIndexSender {
     Arc::new(move |query| {
         let network = network.clone();
@@ -151,7 +150,7 @@ fn read_index_sender(from: u64, network: SimulatedNetwork) -> ReadIndexSender {
     })
 }
 
-/// While this server leads: writes to the catalog which nodes are alive, and ends sessions.
+/// Runs the leader's duties while this server is the leader: syncs node liveness to the catalog and expires sessions.
 async fn perform_duties(number: u64, server: SimulatedServer, gossip: GossipPool) {
     let mut duties = ReplicaDuties::new(server.catalog.clone());
     loop {
@@ -163,7 +162,7 @@ async fn perform_duties(number: u64, server: SimulatedServer, gossip: GossipPool
     }
 }
 
-/// Compares the clocks of the voters, and gives up the leadership if this one is wrong.
+/// Periodically compares the voters' clocks, and transfers leadership away if this server's clock is skewed.
 async fn watch_clock(number: u64, server: SimulatedServer, network: SimulatedNetwork) {
     loop {
         sleep(CLOCK_INTERVAL).await;
@@ -190,7 +189,7 @@ pub(super) struct SimulatedClock {
 }
 
 impl SimulatedClock {
-    /// The clocks of a process that starts now. `begun`: start of the simulation.
+    /// Creates the clocks for a process that starts now. `begun` is the start time of the simulation.
     pub(super) fn start(begun: Instant) -> Self {
         let booted = Instant::now();
         Self {

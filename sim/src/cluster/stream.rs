@@ -1,7 +1,6 @@
-//! Connections between simulated machines.
+//! Byte stream connections between simulated machines.
 //!
-//! Owns: data in flight, and what the two ends learn when one of them closes the connection or loses power.
-//! Never: interprets what is sent.
+//! Models data in flight, and what each end observes when its peer closes the connection or loses power.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,22 +15,22 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::network::SimulatedNetwork;
 
-/// Bytes in flight at which a writer has to wait.
+/// Maximum number of bytes in flight before a writer blocks.
 const WINDOW_BYTES: usize = 256 * 1024;
 
 /// One direction of a connection.
 struct StreamDirection {
-    /// The machine that sends.
+    /// The sending machine.
     from: u64,
-    /// The machine that receives.
+    /// The receiving machine.
     to: u64,
-    /// Data in flight, with the time of its arrival.
+    /// Segments in flight, each with its arrival time.
     segments: VecDeque<(Instant, Bytes)>,
     in_flight_bytes: usize,
     last_arrival: Instant,
-    /// When the receiver learns that the sender has closed the connection.
+    /// Time at which the receiver observes that the sender has closed the connection.
     ends_at: Option<Instant>,
-    /// Whether the receiver has closed the connection, and the sender knows.
+    /// True once the sender has observed that the receiver closed the connection.
     is_refused: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -52,13 +51,13 @@ impl StreamDirection {
         }))
     }
 
-    /// When the next data or the end arrives. `None`: nothing is on its way.
+    /// Returns the arrival time of the next segment or of EOF, or `None` if nothing is in flight.
     fn next_arrival(&self) -> Option<Instant> {
         let next = self.segments.front().map(|(at, _)| *at);
         next.or(self.ends_at)
     }
 
-    /// Copies what has arrived by `now` into `buf`.
+    /// Copies the data that has arrived by `now` into `buf`.
     fn receive(&mut self, now: Instant, buf: &mut ReadBuf<'_>) {
         while let Some((at, data)) = self.segments.front_mut()
             && *at <= now
@@ -83,12 +82,12 @@ pub(super) struct SimulatedStream {
     network: SimulatedNetwork,
     input: Arc<Mutex<StreamDirection>>,
     output: Arc<Mutex<StreamDirection>>,
-    /// Expires when the next data arrives.
+    /// Timer that fires when the next segment arrives.
     arrival: Pin<Box<Sleep>>,
 }
 
 impl SimulatedStream {
-    /// Both ends of a new connection: the one at `near`, and the one at `far`.
+    /// Creates a connection and returns its two ends, for the machines `near` and `far`.
     pub(super) fn pair(network: &SimulatedNetwork, near: u64, far: u64) -> (Self, Self) {
         let request = StreamDirection::new(near, far);
         let reply = StreamDirection::new(far, near);
@@ -101,7 +100,7 @@ impl SimulatedStream {
         (end(reply.clone(), request.clone()), end(request, reply))
     }
 
-    /// Ends the sending direction, after the data in flight.
+    /// Shuts down the write half. EOF arrives after the data in flight.
     fn end(&self) {
         let mut output = self.output.lock();
         let at = self.network.end_arrival(output.from, output.to);

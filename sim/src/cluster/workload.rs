@@ -1,7 +1,6 @@
-//! A client that reads, writes and locks keys which it shares with others.
+//! A client that reads, writes and locks keys shared with other clients.
 //!
-//! Owns: its choice of keys and requests, and the record of their results.
-//! Never: judges a result; `weft-chaos` checks the histories.
+//! Chooses keys and requests and records their results. The histories are checked by `weft-chaos`.
 
 use std::time::Duration;
 
@@ -13,11 +12,12 @@ use weft_proto::v1::{KvEntry, KvVerb};
 
 use super::client::{CLIENTS_FROM, ClusterClient, UnansweredWrite};
 
-/// Keys that the clients share at a time, so that their requests compete.
+/// Number of keys that are active at a time. All clients share them, so that their requests contend.
 const KEYS_AT_ONCE: u64 = 3;
-/// Time after which they go on to other keys. It limits the history of a key, and with it the cost of the check.
+/// Interval after which clients move on to new keys. Bounds the length of each key's history, and thus the cost of
+/// checking it.
 const KEYS_LAST: Duration = Duration::from_secs(4);
-/// Values are the client's number times this, plus a number of its own.
+/// Size of each client's value range. A value is the client's number times this constant, plus a per-client counter.
 const VALUES_PER_CLIENT: u64 = 1 << 32;
 
 /// Operations with the numbers of their keys.
@@ -27,12 +27,12 @@ pub(super) fn key_name(key: u64) -> Bytes {
     Bytes::from(format!("key-{key}"))
 }
 
-/// The session of a client with this number, which lasts as long as the run.
+/// Returns the ID of a client's session, which lasts for the whole run.
 pub(super) fn session_name(client: impl std::fmt::Display) -> String {
     format!("client-{client}")
 }
 
-/// An entry of these keys as the history has it.
+/// Converts a KV entry to a history record.
 pub(super) fn record_of(entry: &KvEntry) -> KvRecord {
     let value = std::str::from_utf8(&entry.value).ok();
     let session = entry.session.strip_prefix("client-");
@@ -43,7 +43,7 @@ pub(super) fn record_of(entry: &KvEntry) -> KvRecord {
     }
 }
 
-/// Uses keys until `end`. `begun`: when the history begins.
+/// Runs the KV workload until `end`. Recorded times are relative to `begun`.
 pub(super) async fn use_keys(
     client: ClusterClient,
     begun: Instant,
@@ -88,7 +88,7 @@ struct KeyUser {
 }
 
 impl KeyUser {
-    /// One of the newest keys, the last one that was read, or an old one, which shows whether something was lost.
+    /// Chooses one of the newest keys, the most recently read key, or occasionally an old key to detect lost writes.
     fn choose_key(&mut self, now: Duration) -> u64 {
         let periods = now.as_millis() / KEYS_LAST.as_millis();
         let newest = u64::try_from(periods).unwrap_or_default() * KEYS_AT_ONCE;

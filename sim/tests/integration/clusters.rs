@@ -1,4 +1,4 @@
-//! Simulated clusters of servers, agents and clients with faults.
+//! Tests simulated clusters of servers, agents and clients under faults.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,7 +9,7 @@ use weft_sim::cluster::{FaultCounts, Outage, run, run_seeds, survive};
 const TIME: Duration = Duration::from_secs(10);
 
 #[test]
-fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
+fn cluster_invariants_hold_and_runs_are_deterministic() {
     let seeds = u64::from(weft_harness::times(8, 100));
     let results = Mutex::new(BTreeMap::new());
     run_seeds(0..seeds, TIME, |seed, result| {
@@ -36,7 +36,7 @@ fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(faults.total() > seeds, "{faults:?}");
-    // Without results of clients there would be nothing to check.
+    // Make sure that the clients made progress, or the checks would pass vacuously.
     assert!(commits > 100 * seeds, "{commits} commits");
     assert!(lock_holds > seeds, "{lock_holds} locks");
     for seed in 0..2 {
@@ -45,7 +45,7 @@ fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
 }
 
 #[test]
-fn living_holders_keep_their_locks_and_a_healthy_majority_takes_writes() {
+fn locks_and_write_availability_survive_each_outage() {
     let mut failures = Vec::new();
     for outage in Outage::ALL {
         let mut times = Vec::new();
@@ -66,8 +66,8 @@ fn living_holders_keep_their_locks_and_a_healthy_majority_takes_writes() {
 }
 
 #[test]
-fn a_paused_leader_costs_a_client_only_one_timeout() {
-    // With these seeds, a client that chooses at random returns to the paused server twice.
+fn client_times_out_only_once_on_paused_leader() {
+    // With these seeds, a client that picked its next server at random would retry the paused server.
     for seed in [9, 10, 22, 30, 31] {
         let took = survive(Outage::LeaderPauses, seed).unwrap();
         assert!(took < Duration::from_millis(2_500), "seed {seed}: {took:?}");

@@ -1,4 +1,4 @@
-//! Machines that come and go leave nothing behind.
+//! Tests that machine churn does not leak state.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use weft_sim::fleet::SimulatedFleet;
 use weft_sim::{SimulatedAgent, World, agent};
 
 #[test]
-fn thirty_replacements_leave_the_state_no_larger_than_three() {
+fn state_size_stays_bounded_under_repeated_fleet_replacement() {
     let mut fleet = SimulatedFleet::start(1, weft_harness::times(8, 30)).unwrap();
     let sizes: Vec<_> = (0..30).map(|_| fleet.replace().unwrap()).collect();
     let third = sizes[2];
@@ -20,7 +20,7 @@ fn thirty_replacements_leave_the_state_no_larger_than_three() {
     assert_eq!(fleet.return_first_machine().unwrap(), ["web"]);
 }
 
-/// Starts an agent that joins through agent 0, and lets some time pass.
+/// Starts an agent that joins through agent 0, then runs the simulation for five seconds.
 fn join(world: &mut World<SimulatedAgent>, adjust: impl Fn(&mut GossipCoreConfig)) -> usize {
     let number = world.hosts.len() as u64;
     let mut config = agent::config(number);
@@ -39,7 +39,7 @@ fn join(world: &mut World<SimulatedAgent>, adjust: impl Fn(&mut GossipCoreConfig
 }
 
 #[test]
-fn failed_members_never_keep_a_new_one_out() {
+fn failed_members_do_not_block_new_members_from_joining() {
     for reuses_name in [false, true] {
         let mut world = World::seed(2);
         join(&mut world, |config| config.members_max = 12);
@@ -62,7 +62,7 @@ fn failed_members_never_keep_a_new_one_out() {
 }
 
 #[test]
-fn a_new_agent_does_not_restart_the_timeout_of_a_failed_member() {
+fn new_agent_does_not_reset_reap_timeout_of_failed_member() {
     let mut world = World::seed(3);
     let [first, _, failed] = [(); 3].map(|()| join(&mut world, |_| {}));
     world.crash(failed);

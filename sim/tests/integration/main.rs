@@ -1,4 +1,5 @@
-//! Tests of simulated pools and clusters. They are one program, so that what they share is compiled and linked once.
+//! Tests for simulated pools and clusters. They form a single binary, so that shared code is compiled and linked only
+//! once.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 

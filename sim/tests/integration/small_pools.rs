@@ -1,4 +1,4 @@
-//! Runs pools of 3 to 20 agents with random faults. `WEFT_SEED` replays one.
+//! Runs pools of 3 to 20 agents with random faults. Set `WEFT_SEED` to replay a single seed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ fn one(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn pools_agree_once_the_faults_are_over() {
+fn pools_converge_after_faults_stop() {
     let seeds = u64::from(weft_harness::times(30, 300));
     let first = std::env::var("WEFT_SEED").ok().map(|s| s.parse().unwrap());
     let (from, to) = first.map_or((0, seeds), |seed| (seed, seed + 1));

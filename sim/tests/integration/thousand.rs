@@ -1,4 +1,5 @@
-//! Checks the promised figures with a thousand simulated agents, on one seed. Without `WEFT_LONG=1`, pools are smaller.
+//! Checks the documented performance targets with a thousand simulated agents and a fixed seed. The pools are smaller
+//! unless `WEFT_LONG=1` is set.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,7 @@ const fn seconds(n: u64) -> Duration {
 }
 
 #[test]
-fn many_agents_notice_joins_and_failures_and_nothing_else() {
+fn large_pool_detects_joins_and_failures_without_false_positives() {
     let agents = u64::from(weft_harness::times(150, 1_000));
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, agents, |_| {});
@@ -52,7 +53,7 @@ fn many_agents_notice_joins_and_failures_and_nothing_else() {
 }
 
 #[test]
-fn every_member_is_probed_in_a_pool_of_a_hundred() {
+fn joins_and_failures_are_detected_in_time_with_100_members() {
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, 100, |_| {});
     for _ in 0..weft_harness::times(10, 40) {
