@@ -1,8 +1,9 @@
-//! Parsers of `weft_http`: paths, query strings, headers and bodies of all routes. A module of that crate, because it
-//! needs the replacements for the API's dependencies. It opens no socket: health checks do not run, and login providers
-//! do not answer.
+//! Fuzz checks for the parsers in `weft_http`: paths, query strings, headers and bodies of all routes. Compiled as a
+//! module of that crate, because it needs the crate's test doubles. Opens no sockets: health checks do not run, and
+//! login providers are unreachable.
 //!
-//! An input is a list of requests in JSON. `{id}` stands for the id in the last response that had one.
+//! An input is a JSON list of requests. `{id}` is replaced with the ID from the most recent response that contained an
+//! ID.
 //!
 //! ```text
 //! [{"Route": "PUT /v1/kv/", "Name": "a/b", "Query": {"cas": 0}, "Headers": {}, "Body": "text, or any JSON"}]
@@ -47,10 +48,10 @@ const REQUESTS_MAX: usize = 24;
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Secret of the management token that `api_state.json` creates.
 const ROOT: &str = "11111111-1111-4111-8111-111111111111";
-/// A text in the records of `api_state.json`, and its base64, which is how values of keys are returned.
+/// A marker string in the records of `api_state.json`, and its Base64 encoding, in which KV values are returned.
 const CONFIDENTIAL: [&str; 2] = ["confidential", "Y29uZmlkZW50aWFs"];
 
-/// The catalog with which every input begins: its snapshot, and the number of its writes.
+/// Initial catalog for every input, as a snapshot and the number of writes that produced it.
 static INITIAL_STATE: LazyLock<(Vec<u8>, u64)> = LazyLock::new(|| {
     let backend = TestBackend::new();
     let version = CLUSTER_VERSION_MAX;
@@ -76,8 +77,9 @@ static INITIAL_STATE: LazyLock<(Vec<u8>, u64)> = LazyLock::new(|| {
     })
 });
 
-/// A request without a token changes nothing and shows nothing confidential. Reads and refused requests change nothing
-/// either. A response that claims to be JSON is JSON. A snapshot restores whatever state the requests have made.
+/// Checks that an anonymous request changes nothing and reveals nothing confidential, and that reads and rejected
+/// requests change nothing. Also checks that JSON responses are valid JSON and that the resulting state can be restored
+/// from a snapshot.
 pub fn requests(bytes: &[u8]) {
     let Ok(requests) = serde_json::from_slice::<Vec<Value>>(bytes) else {
         return;
@@ -91,7 +93,8 @@ pub fn requests(bytes: &[u8]) {
             let Some(request) = text.parse().ok().as_ref().and_then(request_of) else {
                 continue;
             };
-            // As in Consul, the id of a session or of a query without a name is the permission to use it in a query.
+            // As in Consul, the ID of a session or of an unnamed prepared query is itself sufficient authorization to
+            // use it in a query.
             let is_permitted_by_id = request.uri().path().starts_with("/v1/query")
                 && !last_id.is_empty()
                 && text.contains(&last_id);
@@ -111,7 +114,7 @@ pub fn requests(bytes: &[u8]) {
     });
 }
 
-/// `None`: HTTP cannot express it.
+/// Builds a request from its JSON description. Returns `None` if it is not a valid HTTP request.
 fn request_of(value: &Value) -> Option<Request<Bytes>> {
     let text = |value: &Value| match value {
         Value::Null => String::new(),
@@ -156,7 +159,7 @@ struct FuzzedApi {
     backend: Arc<TestBackend>,
     cluster: Arc<TestCluster>,
     local: Arc<LocalState>,
-    /// The input may have set the token that the agent uses for requests without one.
+    /// True if the input may have set the agent's default token, which applies to requests without a token.
     has_default_token: bool,
 }
 
@@ -205,7 +208,7 @@ fn with_api<T>(backend: TestBackend, work: impl AsyncFnOnce(&mut FuzzedApi) -> T
 }
 
 impl FuzzedApi {
-    /// Whether the request has no permissions as it is. `text` is its JSON.
+    /// Returns `true` if the request would run without any permissions. `text` is the request's JSON description.
     fn is_anonymous(&mut self, request: &Request<Bytes>, text: &str) -> bool {
         self.has_default_token |= request.uri().path().starts_with("/v1/agent/token/");
         let anonymous = self.backend.state().resolve_token(&[], "dc1");
@@ -226,7 +229,7 @@ impl FuzzedApi {
     async fn check_anonymous(&self, request: Request<Bytes>, text: &str) {
         let before = self.contents();
         let calls = self.cluster.requests.lock().len();
-        // A prepared query may have a token of its own, for all who know its name.
+        // A prepared query may contain its own token, which applies to any caller that executes the query.
         let may_show = request.uri().path().ends_with("/execute");
         let response = self.send(request).await;
         assert!(before.equals(&self.contents()), "without a token: {text}");
@@ -244,7 +247,8 @@ impl FuzzedApi {
         }
     }
 
-    /// Returns the JSON of the response, if it has any.
+    /// Sends the request and checks that a read or a failed request changes nothing. Returns the JSON body of the
+    /// response, or `Null` if there is none.
     async fn check_with_token(&self, request: Request<Bytes>, text: &str) -> Value {
         let before = self.contents();
         let method = request.method().clone();
@@ -266,7 +270,7 @@ impl FuzzedApi {
             .unwrap_or_else(|error| panic!("{text}: {error}: {response:?}"))
     }
 
-    /// `None`: the response is not complete in time, or the connection was closed.
+    /// Sends a request. Returns `None` if the response times out or the connection is closed.
     async fn send(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
         let stream = TokioIo::new(self.connections.connect().expect("a connection"));
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
@@ -293,7 +297,7 @@ impl FuzzedApi {
     }
 }
 
-/// What requests can change.
+/// The state that requests can modify.
 struct ApiContents {
     catalog: Arc<CatalogState>,
     services: BTreeMap<String, Arc<LocalService>>,
@@ -309,7 +313,7 @@ impl ApiContents {
     }
 }
 
-/// The time of the runtime, which passes only while all tasks wait.
+/// A clock backed by Tokio's paused time, which advances only when all tasks are idle.
 struct PausedClock(tokio::time::Instant);
 
 impl Clock for PausedClock {

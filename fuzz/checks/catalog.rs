@@ -1,5 +1,5 @@
-//! Parsers of `weft_catalog`: filters, config entries, transactions, and the commands and snapshots of the replicated
-//! state.
+//! Fuzz checks for the parsers in `weft_catalog`: filters, config entries, transactions, and the commands and snapshots
+//! of the replicated state.
 
 use serde_json::Value;
 use weft_catalog::config_entry::ParsedConfigEntry;
@@ -10,7 +10,8 @@ use weft_proto::v1::{self, outcome, stamped::Command};
 
 use super::states::{apply, apply_all, check_restored, newest_catalog, rows};
 
-/// A negated filter selects exactly the other records, and an error is at a position in the text.
+/// Checks that a negated filter selects exactly the complement, and that a syntax error points to a valid position in
+/// the input.
 pub fn filter(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -67,7 +68,7 @@ fn select_others<T: Selectable>(filter: &RecordFilter, negated: &RecordFilter, r
     }
 }
 
-/// The canonical form of an entry is accepted, and is its own canonical form. A stored entry is read as it was.
+/// Checks that canonicalizing a config entry is idempotent, and that the entry round-trips through storage.
 pub fn config_entry(bytes: &[u8]) {
     let Ok(value) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -85,7 +86,7 @@ pub fn config_entry(bytes: &[u8]) {
     assert_eq!(stored.hash(), entry.hash());
 }
 
-/// A transaction has one operation for each element of its body, and changes nothing if one of them fails.
+/// Checks that a transaction has one operation per element of its body, and changes nothing if any operation fails.
 pub fn transaction(bytes: &[u8]) {
     let Ok(body) = decode::parse(bytes) else {
         return;
@@ -103,14 +104,15 @@ pub fn transaction(bytes: &[u8]) {
     }
 }
 
-/// The log may contain any commands. A snapshot of the resulting state restores the same state.
+/// Applies arbitrary commands and checks that the resulting state round-trips through a snapshot.
 pub fn commands(bytes: &[u8]) {
     let mut catalog = newest_catalog();
     apply_all(&mut catalog, bytes, |_| {});
     check_restored(catalog.state());
 }
 
-/// A snapshot that a user may restore can be saved and restored again. The input is a snapshot, or the records of one.
+/// Checks that any snapshot accepted for restore can be saved and restored again. The input is either a whole snapshot
+/// or only its records.
 pub fn snapshot(bytes: &[u8]) {
     let length = u32::try_from(bytes.len()).expect("a short input");
     let records = [

@@ -1,4 +1,4 @@
-//! Parsers of `weft_cli`: flags in the syntax of Go, and values with a grammar of their own.
+//! Fuzz checks for the parsers in `weft_cli`: Go-style flags, and flag values with their own grammar.
 
 use std::cell::RefCell;
 
@@ -11,15 +11,15 @@ use weft_cli::lock::LockArgs;
 use weft_cli::redirect::RedirectArgs;
 use weft_cli::watch::WatchArgs;
 
-/// Maximum size of an error message besides the words that it repeats. Some contain the help of a command.
+/// Maximum size of an error message, excluding the input that it echoes. Some messages include a command's help text.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     static COMMAND: RefCell<Command> = RefCell::new(command());
 }
 
-/// Normalized arguments are their own normal form, and errors have a bounded length. The input has one argument in each
-/// line. No command is run.
+/// Checks that flag normalization is idempotent and that error messages have a bounded length. The input contains one
+/// argument per line. No command is executed.
 pub fn command_line(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

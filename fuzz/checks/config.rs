@@ -1,5 +1,5 @@
-//! Parsers of `weft_config`: configuration files, definitions of services and checks, ACL rules, cloud auto-join, and
-//! address templates.
+//! Fuzz checks for the parsers in `weft_config`: configuration files, service and check definitions, ACL rules, cloud
+//! auto-join, and address templates.
 
 use std::sync::Arc;
 
@@ -17,16 +17,18 @@ use weft_config::hcl::{self, ConfigFormat, SyntaxError};
 use weft_config::{ConfigSources, MachineFacts, address_template};
 use weft_proto::v1;
 
-/// Maximum number of rules in an input whose decisions are compared.
+/// Maximum number of rules per input for which access decisions are checked.
 const RULES_MAX: usize = 8;
-/// Parts of the keys whose blocks have names.
+/// Substrings of the config keys that accept labelled blocks.
 const DEFINITION_KEYS: [&str; 4] = ["service", "check", "watches", "tokens"];
-/// Without them, nearly every configuration would be refused.
+/// Settings added to every input. Without them, nearly every configuration would be rejected.
 const REQUIRED_KEYS: &str = r#"data_dir = "data""#;
-/// Several times what the longest template with the addresses below expands to.
+/// Upper bound on the size of an expanded template. Several times the longest possible expansion with the test
+/// interfaces.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
-/// JSON is accepted exactly if `serde_json` accepts it, HCL has the same value as JSON, and errors have a position.
+/// Checks that JSON is accepted if and only if `serde_json` accepts it, that the HCL parser yields the same value for
+/// JSON input, and that errors have a valid position.
 pub fn hcl(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -43,7 +45,7 @@ pub fn hcl(bytes: &[u8]) {
         assert!(start <= end && source.text.is_char_boundary(start));
         assert!(!error.message.is_empty());
     }
-    // `serde_json` allows deeper nesting, and no byte-order marks.
+    // Skip the known differences: `serde_json` allows deeper nesting and rejects byte-order marks.
     if !json.as_ref().is_err_and(is_too_deep) && !text.contains('\u{feff}') {
         let reference: Result<Value, _> = serde_json::from_str(text);
         let is_object = reference.is_ok_and(|value| value.is_object());
@@ -59,7 +61,7 @@ pub fn hcl(bytes: &[u8]) {
     let printed = SourceText::text("printed", value.to_string());
     match hcl::read(&printed, ConfigFormat::Json) {
         Ok(again) => assert_eq!(again.to_json(), value),
-        // The outermost braces are one more level.
+        // Printing as JSON adds outer braces, which may exceed the nesting limit.
         Err(error) => assert!(is_too_deep(&error), "{error}: {}", printed.text),
     }
 }
@@ -68,7 +70,7 @@ fn is_too_deep(error: &SyntaxError) -> bool {
     error.message.starts_with("nested deeper")
 }
 
-/// A configuration means the same in HCL and in JSON.
+/// Checks that a configuration loads identically from HCL and from the equivalent JSON.
 pub fn agent_config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -89,13 +91,14 @@ pub fn agent_config(bytes: &[u8]) {
         };
         weft_config::load(&sources, &machine)
     });
-    // A key that takes text keeps a number as it is written, and JSON cannot write `0.` or `0660`.
+    // Skip numbers that JSON cannot spell the same way, such as `0.` or `0660`, because a string setting keeps a
+    // number's original spelling.
     if has_number_spelled_differently(&node) {
         return;
     }
     match (hcl, json) {
         (Ok(mut hcl), Ok(mut json)) => {
-            // They have positions in the text.
+            // Ignore warnings, because they contain source positions, which differ between the formats.
             hcl.warnings.clear();
             json.warnings.clear();
             assert_eq!(hcl, json);
@@ -121,7 +124,8 @@ fn has_number_spelled_differently(node: &HclNode) -> bool {
     }
 }
 
-/// Whether a label names a definition, as in `service "web" { … }`. JSON has no labels: there, `web` is an unknown key.
+/// Returns `true` if a definition is named by a block label, as in `service "web" { … }`. JSON has no labels, so `web`
+/// would be an unknown key there.
 fn has_labelled_definition(node: &HclNode, is_definition: bool) -> bool {
     match &node.value {
         HclValue::List(items) => items
@@ -141,7 +145,7 @@ fn has_labelled_definition(node: &HclNode, is_definition: bool) -> bool {
     }
 }
 
-/// Services and checks are saved as JSON, and are the same after a restart.
+/// Checks that service and check definitions round-trip through the JSON form in which they are persisted.
 pub fn definition(bytes: &[u8]) {
     let Ok(value) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -160,7 +164,7 @@ pub fn definition(bytes: &[u8]) {
 }
 
 fn check_is_restored(check: &CheckDefinition) {
-    // Only operators set these, and nothing parses them.
+    // Skip maintenance checks, which are created only by operators and are never parsed.
     if check.kind == CheckKind::Maintenance {
         return;
     }
@@ -171,7 +175,7 @@ fn check_is_restored(check: &CheckDefinition) {
     }
 }
 
-/// Printed rules are parsed as the same ones, and the right to write includes the right to read.
+/// Checks that ACL rules round-trip through their printed form, and that write access implies read access.
 pub fn acl_rules(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -226,7 +230,8 @@ pub fn acl_rules(bytes: &[u8]) {
     }
 }
 
-/// The parser groups rules by the spelling of their keys, and their order has no effect on access.
+/// Sorts rules for comparison. The parser groups rules by the spelling of their keys, and their order has no effect on
+/// access.
 fn sorted_rules(mut rules: Vec<v1::AclRule>) -> Vec<v1::AclRule> {
     rules.sort_by_key(|rule| (rule.resource, rule.prefix, rule.label.clone()));
     rules
@@ -241,7 +246,7 @@ fn printed_rule(rule: &v1::AclRule) -> String {
     matched.text()
 }
 
-/// A printed entry of `retry_join` is parsed as the same one, except for its secrets.
+/// Checks that a `retry_join` entry round-trips through its printed form, except for redacted secrets.
 pub fn retry_join(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -257,7 +262,8 @@ pub fn retry_join(bytes: &[u8]) {
     }
 }
 
-/// Templates expand to a bounded text without outer blanks, and other texts to themselves.
+/// Checks that a template expands to a trimmed string of bounded size, and that input without a template is only
+/// trimmed.
 pub fn address_template(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

@@ -1,4 +1,5 @@
-//! Parsers of `weft_dns`: names and messages. A module of that crate, because they are private there.
+//! Fuzz checks for the name and message parsers in `weft_dns`. Compiled as a module of that crate, because the parsers
+//! are private.
 
 use std::net::IpAddr;
 
@@ -8,11 +9,11 @@ use crate::answer::ResponseSections;
 use crate::message::{self, DecodedPacket, DnsTransport, ResponseStyle};
 use crate::name::{self, MeshLookup, QueriedName};
 
-/// Maximum number of bytes by which a refusal is longer than its query: EDNS, with the client's subnet.
+/// Maximum number of bytes by which an error response may exceed its query. Allows for an EDNS record with the client
+/// subnet.
 const REFUSAL_BYTES_MORE: usize = 64;
 
-/// A name is looked up as what it is written as: its canonical form is parsed as the same name. Letter case does not
-/// matter.
+/// Checks that a parsed name round-trips through its canonical form, and that parsing is case-insensitive.
 pub fn name(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -32,7 +33,7 @@ pub fn name(bytes: &[u8]) {
     }
 }
 
-/// `None` for names that refer to nothing.
+/// Returns the canonical form of a parsed name, or `None` for invalid and foreign names.
 fn canonical(name: &QueriedName) -> Option<String> {
     Some(match name {
         QueriedName::Invalid | QueriedName::Foreign => return None,
@@ -58,7 +59,7 @@ fn canonical(name: &QueriedName) -> Option<String> {
     })
 }
 
-/// The labels before the datacenter or the peer.
+/// Returns the labels that precede the datacenter or peer.
 fn labels(name: &QueriedName) -> Option<String> {
     Some(match name {
         QueriedName::Node { name, .. } => format!("{name}.node"),
@@ -73,7 +74,8 @@ fn labels(name: &QueriedName) -> Option<String> {
             name, tag, port, ..
         } => match (tag, port) {
             (_, Some(port)) => format!("{port}.port.{name}.service"),
-            // Otherwise, the two would be read as a service and a protocol (RFC 2782).
+            // Use the RFC 2782 form, because a tag and a name that both start with an underscore would be parsed as a
+            // service and a protocol.
             (Some(tag), _)
                 if tag.starts_with('_') && !tag.contains('.') && name.starts_with('_') =>
             {
@@ -86,8 +88,8 @@ fn labels(name: &QueriedName) -> Option<String> {
     })
 }
 
-/// Every response can be decoded, has the id and the question of its query, and is not longer than its transport
-/// allows.
+/// Checks that every response is decodable, echoes the ID and question of its query, and fits the size limit of its
+/// transport.
 pub fn message(bytes: &[u8]) {
     let question = match message::receive(bytes) {
         DecodedPacket::Ignored(_) => return,
@@ -103,7 +105,8 @@ pub fn message(bytes: &[u8]) {
     let mut name = query.name().to_lowercase();
     name.set_fqdn(true);
     if !name.is_root() {
-        // hickory escapes a hyphen at the start of a label, and the fast path does not, as in the names of services.
+        // Unescape hyphens before comparing. hickory escapes a hyphen at the start of a label, but the fast path leaves
+        // it as it appears in service names.
         let unescaped = |text: String| text.replace("\\-", "-");
         assert_eq!(unescaped(name::text(&name)), unescaped(name.to_utf8()));
     }

@@ -1,4 +1,4 @@
-//! Parsers of `weft_gossip`: frames, packets and exchanged states.
+//! Fuzz checks for the parsers in `weft_gossip`: frames, packets and state exchanges.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,13 +12,13 @@ const MEMBERS_MAX: usize = 16;
 const BODY_BYTES_MAX: usize = 1_353;
 /// Maximum number of datagrams that one received packet or one timer may cause.
 const SENT_MAX: usize = 4 * MEMBERS_MAX;
-/// Number of timers that run after the packets.
+/// Number of timers to fire after the packets have been handled.
 const TIMERS: usize = 50;
-/// Kinds of exchanged frames that contain a state only.
+/// Exchange frame kinds that contain only a state.
 const STATE_FRAMES: [u8; 2] = [1, 4];
 
-/// Packets from a pool without encryption cause a bounded number of answers, and those without the key of an encrypted
-/// pool cause none. The input has several packets, each after its length in two bytes.
+/// Checks that an unencrypted pool sends a bounded number of replies per packet, and that an encrypted pool rejects
+/// packets without its key. The input is a sequence of packets, each with a two-byte length prefix.
 pub fn packets(bytes: &[u8]) {
     let key = KeyringKey::from_bytes(&[7; 16]).expect("a key of 16 bytes");
     let encrypted = FrameCipher::new("dc1", Some(GossipKeyring::new(key)), true, true);
@@ -48,7 +48,7 @@ pub fn packets(bytes: &[u8]) {
     assert!(core.members().len() <= 2 * MEMBERS_MAX);
 }
 
-/// An encoded state is decoded as the same one, and a state that arrives again changes nothing.
+/// Checks that a state round-trips through its encoding, and that merging the same state twice is idempotent.
 pub fn exchange(bytes: &[u8]) {
     let mut core = core();
     let now = Duration::from_secs(1);

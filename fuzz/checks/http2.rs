@@ -1,8 +1,9 @@
-//! The conversion between HTTP/2 and HTTP/1 in `weft_proxy`, for requests of clients and responses of applications.
+//! Fuzz checks for the conversion between HTTP/2 and HTTP/1 in `weft_proxy`, covering client requests and application
+//! responses.
 //!
-//! An input is either frames, or a script for the frames of one stream. The parts of a script are separated by an empty
-//! line and begin with a letter: `H` for headers (a line each, with a space after the name), `D` for data, `R` for a
-//! reset. A small letter ends the stream.
+//! An input is either raw frames or a script that describes the frames of one stream. The parts of a script are
+//! separated by an empty line and begin with a letter: `H` for headers (one per line, with a space after the name), `D`
+//! for data, or `R` for a reset. A lowercase letter also sets `END_STREAM`.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use weft_proxy::http::head::{BodyLength, RequestHead, RequestSummary, ResponseHe
 use weft_proxy::http::http2::{self, Http2Connection, Http2RequestStream};
 use weft_proxy::http::parsed_heads::ParsedHeads as _;
 
-/// Number of turns after which the tasks of a connection have nothing left to do.
+/// Number of yields after which all tasks of a connection are idle.
 const TURNS: usize = 8;
-/// More than either side writes, so that no write waits.
+/// Pipe capacity. Larger than either side's output, so that writes never block.
 const PIPE_BYTES: usize = 1 << 20;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -27,7 +28,7 @@ const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const RESPONSE: &[u8] =
     b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\ngrpc-status: 0\r\n\r\n";
 
-/// No stream reads as more than one message of HTTP/1.1, and the connection comes to an end.
+/// Checks that no HTTP/2 stream is converted to more than one HTTP/1.1 message, and that the connection terminates.
 pub fn two(bytes: &[u8]) {
     messages_in(bytes);
 }
@@ -65,7 +66,7 @@ async fn requests_in(frames: &[u8]) -> usize {
     );
     let sending = async {
         let _ = client.write_all(&[http2::PREFACE, frames].concat()).await;
-        // The library drops the requests that arrive together with the end of their connection.
+        // Yield before closing, because the HTTP/2 library drops requests that arrive together with EOF.
         wait_for_other_tasks().await;
         let _ = client.shutdown().await;
         let _ = client.read_to_end(&mut Vec::new()).await;
@@ -78,18 +79,19 @@ async fn requests_in(frames: &[u8]) -> usize {
     count
 }
 
-/// Reads and answers the request of a stream. `false`: it is refused or incomplete.
+/// Reads the request of a stream and responds to it. Returns `false` if the request is rejected or incomplete.
 async fn is_one_request(mut stream: Http2RequestStream) -> bool {
     let mut taken = RequestHead::default();
     let mut head = RequestHead::default();
     let Some(text) = stream.take_request(&mut taken) else {
-        // The proxy then parses the text, to answer with the parser's refusal.
+        // In this case the proxy parses the converted text to obtain an error response, so parsing must not succeed.
         let mut text = BytesMut::new();
         while head.parse(&text) == Ok(None) && read_more(&mut stream, &mut text).await {}
         assert!(!matches!(head.parse(&text), Ok(Some(_))), "{text:?}");
         return false;
     };
-    // The proxy does not parse this head, but the next one does, unless the head has too many headers to be sent there.
+    // This proxy does not parse the converted head, but the next proxy does, unless the head has too many headers to be
+    // forwarded.
     if taken.has_room(text.len()).is_ok() {
         assert_eq!(head.parse(&text), Ok(Some(text.len())), "{text:?}");
         assert_eq!(
@@ -124,7 +126,7 @@ async fn responses_in(frames: &[u8]) -> usize {
     usize::from(tokio::join!(is_one_response(&mut stream), answering).0)
 }
 
-/// `false`: the response is refused or incomplete.
+/// Reads one response and asserts that nothing follows it. Returns `false` if the response is rejected or incomplete.
 async fn is_one_response(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     let request = RequestSummary {
         head: false,
@@ -145,7 +147,7 @@ async fn is_one_response(stream: &mut (impl AsyncRead + Unpin)) -> bool {
             _ => return false,
         }
     }
-    // The connection stays open for the next request.
+    // The body must be explicitly framed, because the connection stays open for the next request.
     assert_ne!(head.length, BodyLength::UntilClose);
     if !has_body(stream, &mut text, head.length).await {
         return false;
@@ -154,7 +156,7 @@ async fn is_one_response(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     true
 }
 
-/// Reads a body, and leaves what follows in `text`. `false`: it is refused or incomplete.
+/// Reads a body and leaves any trailing bytes in `text`. Returns `false` if the body is rejected or incomplete.
 async fn has_body(
     stream: &mut (impl AsyncRead + Unpin),
     text: &mut BytesMut,
@@ -219,7 +221,7 @@ fn frames_of_script(script: &[u8]) -> Vec<u8> {
     frames
 }
 
-/// Literal headers without indexing (RFC 7541 §6.2.2).
+/// Encodes header lines as HPACK literals without indexing (RFC 7541 §6.2.2).
 fn header_block(lines: &[u8]) -> Vec<u8> {
     const SHORT_MAX: usize = 127;
     let mut block = Vec::new();
@@ -228,7 +230,8 @@ fn header_block(lines: &[u8]) -> Vec<u8> {
         block.push(0);
         for word in [words.next(), words.next()].map(Option::unwrap_or_default) {
             block.push(word.len().min(SHORT_MAX) as u8);
-            // The integers of HPACK continue like those of protobuf (RFC 7541 §5.1).
+            // Encode the rest of the length with HPACK continuation bytes, which work like a protobuf varint (RFC 7541
+            // §5.1).
             if let Some(mut more) = word.len().checked_sub(SHORT_MAX) {
                 while more > SHORT_MAX {
                     block.push(more as u8 | 0x80);

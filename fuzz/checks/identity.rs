@@ -1,4 +1,5 @@
-//! Parsers of `weft_identity`: JSON Web Tokens and their keys, certificate requests, and identities in text form.
+//! Fuzz checks for the parsers in `weft_identity`: JSON Web Tokens and their keys, certificate requests, and identities
+//! in string form.
 
 use std::sync::LazyLock;
 
@@ -10,7 +11,7 @@ use weft_identity::enrolment::JoinToken;
 use weft_identity::jwt::{KeySet, SignedToken, VerificationKey, audiences, time_claim};
 use weft_proto::ids::UnixMillis;
 
-/// A key that has signed no token.
+/// A key that has never signed a token.
 static UNUSED_KEY: LazyLock<KeySet> = LazyLock::new(|| {
     let created = create_request("spiffe://example.com").expect("a new key");
     let key = csr_public_key(&created.request).expect("a valid request");
@@ -18,7 +19,8 @@ static UNUSED_KEY: LazyLock<KeySet> = LazyLock::new(|| {
     KeySet::new(vec![key])
 });
 
-/// Tokens with a symmetric algorithm are refused, and no token is verified by a key that has not signed it.
+/// Checks that tokens with a symmetric algorithm are rejected, and that no token verifies against a key that did not
+/// sign it.
 pub fn signed_token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -33,7 +35,7 @@ pub fn signed_token(bytes: &[u8]) {
     assert_eq!(token.verify(&UNUSED_KEY), None);
 }
 
-/// A key set is accepted exactly if its reduced form exists, and that is its own reduced form.
+/// Checks that a key set parses if and only if it can be compacted, and that compaction is idempotent.
 pub fn key_set(bytes: &[u8]) {
     let compact = KeySet::compact(bytes);
     assert_eq!(KeySet::parse(bytes).is_ok(), compact.is_ok());
@@ -42,7 +44,8 @@ pub fn key_set(bytes: &[u8]) {
     }
 }
 
-/// A request gives the same key in PEM and in DER: an uncompressed point on the curve.
+/// Checks that a certificate request yields the same public key from PEM and DER, and that the key is an uncompressed
+/// curve point.
 pub fn certificate_request(bytes: &[u8]) {
     let read = csr_public_key(bytes);
     if let Ok(key) = &read {
@@ -55,7 +58,7 @@ pub fn certificate_request(bytes: &[u8]) {
     }
 }
 
-/// Printed SPIFFE ids, join tokens and sealed texts are parsed as the same ones.
+/// Checks that SPIFFE IDs, join tokens and sealed strings round-trip through their printed forms.
 pub fn identity_text(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

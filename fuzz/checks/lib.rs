@@ -1,7 +1,8 @@
-//! Checks of the fuzz targets: what must hold for any input of a parser. Each panics where it does not.
+//! Invariant checks for the fuzz targets. Each check must hold for any parser input and panics otherwise.
 //!
-//! One or two files for each crate that owns parsers. The tests of that crate run the same checks on the inputs in `corpus/`,
-//! with `replay.rs`. Where the parsers are private, the file is a module of their crate, and is re-exported here.
+//! There are one or two files per crate that contains parsers. That crate's tests run the same checks on the inputs in
+//! `corpus/`, using `replay.rs`. If the parsers are private, the file is compiled as a module of their crate and
+//! re-exported here.
 
 pub mod catalog;
 pub mod cli;

@@ -1,5 +1,5 @@
-//! Parsers of `weft_server`: what a peered cluster sends, and peering tokens. A module of that crate, because they are
-//! private there.
+//! Fuzz checks for the parsers of peer messages and peering tokens in `weft_server`. Compiled as a module of that
+//! crate, because the parsers are private.
 
 #[path = "states.rs"]
 pub mod states;
@@ -32,8 +32,9 @@ const PEERING_ID: &str = "7e1f";
 /// Maximum number of messages in an input.
 const MESSAGES_MAX: u64 = 32;
 
-/// A peer changes nothing but its own import, and can remove all of it. What is imported can be returned by the API and
-/// restored from a snapshot. The input is messages that each follow their length, or one with the JSON of a token.
+/// Checks that a peer can modify only its own imported data and can remove all of it. Also checks that imported data
+/// can be served by the API and restored from a snapshot. The input is a sequence of length-prefixed messages, or the
+/// length-prefixed JSON of a token.
 pub fn messages(bytes: &[u8]) {
     let catalog = FuzzedCatalog(Mutex::new(peered_catalog()));
     let state = catalog.state();
@@ -79,7 +80,7 @@ pub fn messages(bytes: &[u8]) {
     }
 }
 
-/// A cluster with one service of its own, and the peering.
+/// Returns a catalog with one local service and an active peering.
 fn peered_catalog() -> Catalog {
     let mut catalog = newest_catalog();
     let register = v1::Register {
@@ -112,7 +113,7 @@ impl ImportStore for FuzzedCatalog {
         Arc::new(self.0.lock().state().clone())
     }
 
-    /// A refused import changes nothing.
+    /// Applies an import, and asserts that a rejected import changes nothing.
     async fn write_import(&self, import: v1::PeerImport) -> Result<(), PeeringWriteError> {
         let mut catalog = self.0.lock();
         let before = imported_services(catalog.state(), PEER);
@@ -132,7 +133,8 @@ fn command(change: Change) -> Command {
     })
 }
 
-/// No instance has an address of this cluster's mesh, and each is one JSON object in a response.
+/// Checks that no imported instance has an address in this cluster's virtual IP range, and that each instance
+/// serializes to a valid JSON object.
 fn check_imported(import: &CatalogState) {
     let trace = ReadTrace::off();
     let read = import.read(&trace);

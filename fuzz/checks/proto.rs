@@ -1,8 +1,8 @@
-//! Parsers of `weft_proto`: durations.
+//! Fuzz checks for the duration parser in `weft_proto`.
 
 use weft_proto::duration;
 
-/// A printed duration is parsed as the same one.
+/// Checks that a duration round-trips through its printed form.
 pub fn duration(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

@@ -1,5 +1,5 @@
-//! Parsers of `weft_proxy`: HTTP/1, the tunnel between proxies, the beginning of connections, and the formats of access
-//! logs and headers.
+//! Fuzz checks for the parsers in `weft_proxy`: HTTP/1, the tunnel between proxies, protocol detection, and access log
+//! and header templates.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,15 +22,15 @@ use weft_proxy::observe::access_log::{AccessRecord, LogFormatPlan, LoggedRequest
 use weft_proxy::observe::telemetry::{ServicePair, TrafficDirection};
 use weft_proxy::wire::{self, FrameDecoder, HEADER_BYTES, TunnelFrame, WireError};
 
-/// Maximum payload of a frame without data.
+/// Maximum payload size of a control frame.
 const CONTROL_BYTES_MAX: usize = 256;
-/// Occurs only in values that access logs must not contain.
+/// Marker character that appears only in values that must not reach the access log.
 const SECRET: char = '\u{a7}';
 
-/// A head that is taken goes on as one that is understood in the same way: same method, target and length of the body,
-/// with nothing left over that could be another request.
+/// Checks that an accepted request head is forwarded with the same method, target and body length, and with no leftover
+/// bytes that could be smuggled as another request.
 pub fn head(bytes: &[u8]) {
-    // An answer is read by the same rules; nothing is asked of it but to come to an end.
+    // Also parse the input as a response head, which only has to terminate without panicking.
     let summary = weft_proxy::http::head::RequestSummary {
         head: false,
         upgrade: false,
@@ -63,7 +63,7 @@ pub fn head(bytes: &[u8]) {
     assert!(again.is_1_1);
 }
 
-/// A path has one form, which is its own, and leads nowhere by dots.
+/// Checks that path normalization is idempotent and leaves no dot segments.
 pub fn path(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -92,7 +92,8 @@ pub fn path(bytes: &[u8]) {
     }
 }
 
-/// A chunked body does not depend on the pieces in which it arrives, and ends where it does for the reference.
+/// Checks that decoding a chunked body does not depend on how the input is split, and that the result matches the
+/// reference parser.
 pub fn chunks(bytes: &[u8]) {
     let body = dechunked(bytes, bytes.len().max(1));
     for piece in [1, 7] {
@@ -103,10 +104,10 @@ pub fn chunks(bytes: &[u8]) {
     }
 }
 
-/// The data of a chunked body, and the number of bytes up to its end.
+/// The decoded data of a chunked body, and the number of input bytes consumed.
 type DechunkedBody = (Vec<u8>, usize);
 
-/// `None`: the body is incomplete.
+/// Decodes a chunked body, feeding the parser `piece` bytes at a time. Returns `None` if the body is incomplete.
 fn dechunked(bytes: &[u8], piece: usize) -> Result<Option<DechunkedBody>, MessageRefusal> {
     let mut parser = BodyParser::new(BodyLength::Chunked);
     let mut data = Vec::new();
@@ -129,7 +130,7 @@ fn dechunked(bytes: &[u8], piece: usize) -> Result<Option<DechunkedBody>, Messag
     }
 }
 
-/// With `httparse`, which hyper and many other servers use.
+/// Decodes a chunked body with `httparse`, which hyper and many other servers use.
 fn dechunked_by_reference(bytes: &[u8]) -> Option<DechunkedBody> {
     let mut data = Vec::new();
     let mut rest = bytes;
@@ -151,8 +152,8 @@ fn dechunked_by_reference(bytes: &[u8]) -> Option<DechunkedBody> {
     Some((data, bytes.len() - rest.len() + length))
 }
 
-/// A timeout never grows on its way, a trace keeps its id, and only trusted hops can name a client. The input has one
-/// header in each line, with a space after the name.
+/// Checks that a forwarded timeout never increases, that a trace keeps its ID, and that only trusted hops can set the
+/// client address. The input contains one header per line, with a space after the name.
 pub fn header_values(bytes: &[u8]) {
     let lines = bytes.split(|byte| *byte == b'\n');
     let values = |name: &str| -> Vec<&[u8]> {
@@ -206,17 +207,18 @@ fn trace_id_of<'a>(field: &'a dyn Fn(&str) -> Vec<&'a [u8]>) -> String {
     weft_proxy::observe::trace::trace_id(None, &request)
 }
 
-/// What a receiver has decoded: control frames in encoded form, and the bytes of each stream (`Some`) in between,
-/// however they were divided.
+/// Decoded tunnel traffic. Control frames (`None`) are stored re-encoded, and consecutive data of one stream (`Some`)
+/// is merged regardless of how it was split.
 type DecodedFrames = Vec<(Option<u32>, Vec<u8>)>;
 
-/// The frames of a tunnel do not depend on the pieces in which they arrive, and are decoded as they were encoded.
+/// Checks that decoding tunnel frames does not depend on how the input is split, and that frames round-trip through
+/// their encoding.
 pub fn tunnel(bytes: &[u8]) {
     let (frames, error) = decoded(bytes, bytes.len().max(1));
     for piece in [1, 7] {
         assert_eq!(decoded(bytes, piece), (frames.clone(), error.clone()));
     }
-    // A port's name that is not UTF-8 can become too long for a frame.
+    // Skip inputs where a port name with invalid UTF-8 grows too long for a frame when it is re-encoded.
     let is_control_too_long = |(stream, bytes): &(Option<u32>, Vec<u8>)| {
         stream.is_none() && bytes.len() > HEADER_BYTES + CONTROL_BYTES_MAX
     };
@@ -256,8 +258,8 @@ fn decoded(bytes: &[u8], piece: usize) -> (DecodedFrames, Option<WireError>) {
     (frames, None)
 }
 
-/// What is recognized at the beginning of a connection does not depend on what follows, and a printed PROXY header is
-/// parsed as the same one.
+/// Checks that protocol detection does not change its result when more bytes arrive, and that a PROXY header
+/// round-trips through its printed form.
 pub fn first_bytes(bytes: &[u8]) {
     let header = proxy_protocol::parse(bytes);
     let protocol = SpokenProtocol::of_client(bytes);
@@ -287,8 +289,8 @@ fn client() -> SocketAddr {
     ([192, 0, 2, 1], 4000).into()
 }
 
-/// A JSON format gives one line of JSON, and no format reveals a secret. The first byte of the input selects JSON (`{`)
-/// or text.
+/// Checks that a JSON format produces one line of valid JSON, and that no format reveals a secret. The first byte of
+/// the input selects JSON (`{`) or text.
 pub fn access_log(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -340,7 +342,7 @@ pub fn access_log(bytes: &[u8]) {
     }
 }
 
-/// Values without a `%` stay as they are, and others grow by a bounded amount for each variable.
+/// Checks that values without `%` are unchanged, and that other values grow by a bounded amount per variable.
 pub fn header_variables(bytes: &[u8]) {
     const VALUE_BYTES_MAX: usize = 64;
     let Ok(text) = std::str::from_utf8(bytes) else {

@@ -1,4 +1,4 @@
-//! Parsers of `weft_raft`: recovery of the log.
+//! Fuzz checks for log recovery in `weft_raft`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, mpsc};
@@ -12,14 +12,14 @@ use weft_raft::log::{
 };
 
 const ENTRIES: u64 = 24;
-/// Number of entries after each of which a vote is saved.
+/// A vote is saved once every this many entries.
 const ENTRIES_PER_VOTE: u64 = 5;
-/// Maximum number of damages in an input.
+/// Maximum number of corruptions per input.
 const DAMAGES_MAX: usize = 32;
-/// Size of the description of a damage in an input.
+/// Number of input bytes that describe one corruption.
 const DAMAGE_BYTES: usize = 6;
 
-/// A log, and the states that it had while it was written: number of entries, and vote.
+/// A log, and each state (number of entries and vote) that it passed through while being written.
 struct WrittenLog {
     files: BTreeMap<String, Vec<u8>>,
     entries: Vec<LogEntry>,
@@ -28,9 +28,11 @@ struct WrittenLog {
 
 static WRITTEN: LazyLock<WrittenLog> = LazyLock::new(write_log);
 
-/// A damaged log either cannot be opened, or has a state that it had before. A segment may contain any bytes.
+/// Checks that a corrupted log either fails to open or recovers to one of its earlier states, and that a segment with
+/// arbitrary content causes no panic.
 ///
-/// The damages do not insert bytes of the input: a fuzzer that compares checksums would write valid records.
+/// Corruptions never insert bytes from the input, because a fuzzer that traces comparisons could otherwise forge
+/// records with valid checksums.
 pub fn log_recovery(bytes: &[u8]) {
     let mut files = WRITTEN.files.clone();
     for damage in bytes.chunks_exact(DAMAGE_BYTES).take(DAMAGES_MAX) {
@@ -49,7 +51,7 @@ pub fn log_recovery(bytes: &[u8]) {
     let _ = open(&[(name, bytes.to_vec())].into());
 }
 
-/// Damages a file: cuts it off, zeroes, changes or moves a part of it, or removes it.
+/// Corrupts a file by truncating it, deleting it, or zeroing, flipping or overwriting part of it.
 fn apply(damage: &[u8], files: &mut BTreeMap<String, Vec<u8>>) {
     let &[kind, file, low, high, length, value] = damage else {
         return;
@@ -115,7 +117,7 @@ fn write_log() -> WrittenLog {
                 index,
             },
             kind: EntryKind::Normal,
-            // Some fill a page, so that there are several segments.
+            // Make every third entry large, so that the log spans several segments.
             body: vec![index as u8; if index % 3 == 0 { 2_000 } else { 20 }].into(),
         };
         let appended = log.append(vec![entry.clone()], callback());

@@ -1,4 +1,5 @@
-//! Parsers of `weft_raft`: the frames between servers. A module of that crate, because they are private there.
+//! Fuzz checks for the parser of server-to-server frames in `weft_raft`. Compiled as a module of that crate, because
+//! the parser is private.
 
 use std::io;
 
@@ -17,8 +18,9 @@ const CLUSTER: &str = "dc1";
 const ME: RaftId = RaftId(uuid::Uuid::from_bytes([2; 16]));
 const MEMBER: RaftId = RaftId(uuid::Uuid::from_bytes([1; 16]));
 
-/// Only a member gets past the hello, frames do not depend on how their bytes arrive, and what is accepted is sent on
-/// as it was understood. The input is the bytes of a connection, or messages that each follow their length as a varint.
+/// Checks that only a member passes the handshake, that decoding does not depend on how the bytes are split, and that
+/// accepted frames round-trip through conversion. The input is either the raw bytes of a connection or a sequence of
+/// varint-prefixed messages.
 pub fn frames(bytes: &[u8]) {
     for stream in [bytes, &framed(bytes)] {
         let received = receive(stream, stream.len().max(1));
@@ -43,12 +45,12 @@ fn framed(mut messages: &[u8]) -> Vec<u8> {
     stream
 }
 
-/// The frames that follow the hello, if the bytes arrive in pieces of this size.
+/// Feeds `bytes` to a connection in pieces of `piece_bytes`, and returns the frames received after the handshake.
 fn receive(bytes: &[u8], piece_bytes: usize) -> Vec<Kind> {
     let (near, far) = tokio::io::duplex(piece_bytes);
     let (mut replies, mut requests) = tokio::io::split(near);
     let send = async {
-        // The receiver closes the connection at the first error.
+        // Ignore write errors, because the receiver closes the connection at the first invalid frame.
         let _ = requests.write_all(bytes).await;
         let _ = requests.shutdown().await;
     };
@@ -75,7 +77,7 @@ fn receive(bytes: &[u8], piece_bytes: usize) -> Vec<Kind> {
     frames
 }
 
-/// The frame after its conversion to openraft's types and back.
+/// Converts a frame to openraft's types and back.
 fn converted(frame: Kind) -> io::Result<Kind> {
     Ok(match frame {
         Kind::Append(append) => {

@@ -1,7 +1,7 @@
-//! Parsers of `weft_local`: the registration log and its objects. A module of that crate, because they are private
-//! there.
+//! Fuzz checks for the parsers of the registration log and its objects in `weft_local`. Compiled as a module of that
+//! crate, because the parsers are private.
 //!
-//! An input is JSON: changes of objects, and bytes of the log that are damaged afterwards. A change without an object is
+//! An input is JSON that lists changes to write and the log bytes to corrupt afterwards. A change without an object is
 //! a removal.
 //!
 //! ```text
@@ -24,13 +24,14 @@ use super::{DIR, log};
 use crate::{LocalConfig, LocalState};
 
 const SALT: ChecksumSalt = ChecksumSalt([7; 16]);
-/// Zeros after the last record, as a log has them.
+/// Size of the zero padding after the last record, as in a real log.
 const ROOM_BYTES: usize = 2_048;
 
 type SavedObjects = BTreeMap<SavedObjectKey, String>;
 
-/// A log is read as a state that it once had, or its damage is reported. An agent starts with any objects, and has the
-/// same registrations at its next start. `data_dir` is an empty folder.
+/// Checks that reading a log either yields one of its earlier states or reports corruption. Also checks that an agent
+/// starts with arbitrary stored objects and has the same registrations after a restart. `data_dir` must be an empty
+/// directory.
 pub fn registration_log(bytes: &[u8], data_dir: &Path) {
     let Ok(input) = serde_json::from_slice::<Value>(bytes) else {
         return;
@@ -57,7 +58,8 @@ pub fn registration_log(bytes: &[u8], data_dir: &Path) {
     assert_eq!(start(), start());
 }
 
-/// The log with these changes, each of which was synced, and its objects before and after each.
+/// Encodes a log with these changes, each marked as synced. Returns the log and the set of objects before and after
+/// each change.
 fn write_changes(changes: &Value) -> (Vec<u8>, Vec<SavedObjects>) {
     let mut file = SALT.header().to_vec();
     let mut objects = SavedObjects::new();

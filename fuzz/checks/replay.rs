@@ -8,7 +8,8 @@ thread_local! {
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notes every panic in [`HAS_PANICKED`]. A runtime catches those of its tasks, which libFuzzer treats as failures.
+/// Installs a hook that records every panic in [`HAS_PANICKED`]. Tokio catches panics in tasks, but libFuzzer treats
+/// them as failures, so the replay must detect them too.
 fn note_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -39,7 +40,7 @@ pub fn replay(target: &str, check: fn(&[u8])) {
     assert!(count >= 5, "the corpus of {target} has only {count} inputs");
 }
 
-/// The inputs in a file, with their names: all members of `generated.tar`, or the file itself.
+/// Returns the named inputs in a corpus file: every member of `generated.tar`, or otherwise the file itself.
 fn inputs(path: &Path) -> Vec<(String, Vec<u8>)> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
     let content = std::fs::read(path).expect("an input");

@@ -1,12 +1,12 @@
-//! Parsers of `weft_server`: snapshot archives.
+//! Fuzz checks for the snapshot archive parser in `weft_server`.
 
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 use weft_server::{inspect_archive, verify_restorable};
 
-/// Reading an archive leaves no file behind. The input is an archive, or its `meta.json` and `state.bin`, separated by
-/// a NUL.
+/// Checks that reading an archive leaves no temporary files behind. The input is either an archive, or the contents of
+/// `meta.json` and `state.bin` separated by a NUL byte.
 pub fn archive(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("archive");
@@ -24,7 +24,7 @@ fn read(path: &Path, archive: &[u8]) {
     }
 }
 
-/// An archive with valid checksums, for the two files of an input.
+/// Builds an archive with valid checksums from the two files in an input.
 pub fn archive_of(bytes: &[u8]) -> Vec<u8> {
     let (meta, state) = match bytes.iter().position(|byte| *byte == 0) {
         Some(end) => (&bytes[..end], &bytes[end + 1..]),

@@ -1,4 +1,4 @@
-//! Builds and compares replicated states, for the checks of several crates.
+//! Helpers to build and compare replicated states, shared by the checks of several crates.
 
 use prost::Message as _;
 use weft_catalog::{CLUSTER_VERSION_MAX, Catalog, CatalogState, SnapshotRecord, snapshot};
@@ -8,7 +8,7 @@ use weft_proto::v1::{self, stamped::Command};
 /// Maximum number of commands in an input.
 const COMMANDS_MAX: u64 = 64;
 
-/// An empty catalog that accepts every command of this version. The next index of its log is 2.
+/// Returns an empty catalog at the newest cluster version, so that it accepts every command. Its next log index is 2.
 #[must_use]
 pub fn newest_catalog() -> Catalog {
     let mut catalog = Catalog::new();
@@ -28,7 +28,8 @@ pub fn apply(catalog: &mut Catalog, index: u64, command: Command) -> v1::Outcome
     outcome.expect("a command of this version")
 }
 
-/// Applies the commands of an input, which each follow their length, to a [`newest_catalog`]. Calls `applied` after each.
+/// Applies the length-prefixed commands in `input` to a catalog from [`newest_catalog`]. Calls `applied` after each
+/// command.
 pub fn apply_all(catalog: &mut Catalog, mut input: &[u8], mut applied: impl FnMut(&mut Catalog)) {
     for index in 2..2 + COMMANDS_MAX {
         let Ok(stamped) = v1::Stamped::decode_length_delimited(&mut input) else {
@@ -41,7 +42,7 @@ pub fn apply_all(catalog: &mut Catalog, mut input: &[u8], mut applied: impl FnMu
     }
 }
 
-/// Checks that a snapshot of the state restores the same state.
+/// Checks that the state round-trips through a snapshot.
 pub fn check_restored(state: &CatalogState) {
     match Catalog::read_snapshot(&mut &saved(state)[..]) {
         Ok(restored) => assert_eq!(restored.state().hash(), state.hash()),
@@ -49,7 +50,7 @@ pub fn check_restored(state: &CatalogState) {
     }
 }
 
-/// A snapshot of the state.
+/// Serializes the state to a snapshot.
 #[must_use]
 pub fn saved(state: &CatalogState) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -57,7 +58,7 @@ pub fn saved(state: &CatalogState) -> Vec<u8> {
     bytes
 }
 
-/// All records but those with numbers about the whole state.
+/// Returns all snapshot records except the `Meta` and `End` records, which summarize the whole state.
 #[must_use]
 pub fn rows(state: &CatalogState) -> Vec<SnapshotRecord> {
     let saved = saved(state);

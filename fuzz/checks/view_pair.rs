@@ -1,4 +1,4 @@
-//! A view of the catalog on a server and its copy on an agent, without the stream between them.
+//! Pairs a server's view of the catalog with an agent's copy of that view, without a network stream between them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use weft_catalog::view::{ViewFrame, ViewSlice, ViewTopic};
 use weft_catalog::{CatalogState, IndexedResult, ReadTrace, StateReader, TopicSet, TouchedTopics};
 use weft_proto::ids::CatalogIndex;
 
-/// The result of a read: its index (if relevant), its rows as text, and whether there are any.
+/// The result of a read: its index (if relevant), its rows as a string, and whether it is empty.
 #[derive(Debug)]
 pub struct ShownRead {
     pub index: Option<u64>,
@@ -32,7 +32,7 @@ fn shown_entries<'a>(
     entries: impl IntoIterator<Item = &'a Arc<ParsedConfigEntry>>,
 ) -> ShownRead {
     let rows = entries.into_iter().map(|entry| match entry.kind {
-        // Views have these without their keys.
+        // Compare only name and indexes, because views contain ACME certificates without their private keys.
         Kind::AcmeCertificate => {
             let issued = entry.row().acme.map(|state| state.modify_index);
             format!("{} {} {issued:?}", entry.name, entry.modify_index)
@@ -43,7 +43,7 @@ fn shown_entries<'a>(
     shown(&IndexedResult { index, rows })
 }
 
-/// The reads that the view of a topic supports.
+/// Performs every read that the view of `topic` supports and returns the results.
 pub fn answers(topic: &ViewTopic, state: &CatalogState, trace: &ReadTrace) -> Vec<ShownRead> {
     let read = state.read(trace);
     let plain = |rows: String| ShownRead {
@@ -99,9 +99,9 @@ pub fn answers(topic: &ViewTopic, state: &CatalogState, trace: &ReadTrace) -> Ve
             shown(&read.destinations()),
             shown(&read.destination_of_host("api.example.com")),
         ],
-        // Views contain the CA without private keys: see tests/mesh_ca.rs.
+        // Skip the CA, because views omit its private keys. It is tested in `tests/mesh_ca.rs`.
         ViewTopic::MeshCa => vec![],
-        // The state is what is imported from the peer.
+        // For a peer topic, `state` already contains only the data imported from that peer.
         ViewTopic::Peer(_, inner) => answers(inner, state, trace),
         ViewTopic::Peerings => {
             let peerings = read.peerings();
@@ -122,25 +122,25 @@ fn selected(read: &StateReader<'_>, name: &str) -> String {
     else {
         return "no such query".to_owned();
     };
-    // Views have the hash of the token instead of its secret.
+    // Compare the token by hash, because views do not contain its secret.
     query.token.clear();
     format!("{query:?} {token_hash:?} {:?}", select(read, &query))
 }
 
-/// A view on an agent, and the server's state about it.
+/// A view on an agent, and the server-side state of that subscription.
 #[derive(Debug)]
 pub struct ViewPair {
     pub topic: ViewTopic,
     pub slice: ViewSlice,
     watched: TopicSet,
-    /// The agent's copy.
+    /// The agent's copy of the view.
     pub view: CatalogState,
-    /// Changes that were not delivered yet.
+    /// Changes that have not been delivered to the agent yet.
     pub queued: Vec<ViewFrame>,
 }
 
 impl ViewPair {
-    /// An agent that has just subscribed.
+    /// Creates the pair for an agent that has just subscribed to `topic`.
     pub fn new(topic: ViewTopic, state: &CatalogState, expressions: &TemplateRegexCache) -> Self {
         let (slice, watched) =
             ViewSlice::of(state, &topic, None, expressions).expect("a small view");
@@ -155,7 +155,7 @@ impl ViewPair {
         pair
     }
 
-    /// Replaces the agent's copy with a complete view, which arrives in parts.
+    /// Replaces the agent's copy with a full view, transferred in parts.
     pub fn reset(&mut self) {
         self.queued.clear();
         let mut taken = CatalogState::default();
@@ -196,7 +196,7 @@ impl ViewPair {
         self.watched = watched;
     }
 
-    /// Delivers the queued changes.
+    /// Applies the queued changes to the agent's copy.
     pub fn drain(&mut self) {
         for frame in std::mem::take(&mut self.queued) {
             self.view = self
@@ -207,7 +207,7 @@ impl ViewPair {
         }
     }
 
-    /// Checks that the reads of the topic have the same results on the copy as on `state`.
+    /// Checks that the topic's reads return the same results from the agent's copy as from `state`.
     pub fn check(&self, state: &CatalogState, at: &str) {
         assert_eq!(
             self.view.view_fingerprint(),
@@ -223,7 +223,8 @@ impl ViewPair {
         for (here, there) in here.iter().zip(&there) {
             assert_eq!(here.rows, there.rows, "{at}: {:?}", self.topic);
             if here.index != there.index {
-                // The index of missing rows also rises when tombstones are removed, which wakes no watcher.
+                // The copy's index may lag for missing rows, because reaping tombstones raises that index without
+                // waking any watcher.
                 assert!(
                     here.index <= there.index && (here.empty || there.index == missing),
                     "{at}: {:?} answers {:?} under {:?}, the servers {:?}",

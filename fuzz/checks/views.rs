@@ -1,4 +1,5 @@
-//! Parsers of `weft_catalog`: the frames of views, which agents get from servers and keep in files.
+//! Fuzz checks for the parser of view frames in `weft_catalog`. Agents receive these frames from servers and store them
+//! in files.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +12,12 @@ use weft_catalog::{CatalogState, ReadTrace};
 use super::states::{apply_all, newest_catalog};
 use super::view_pair::{ViewPair, answers};
 
-/// Maximum number of views for an input.
+/// Maximum number of views checked per input.
 const TOPICS_MAX: usize = 64;
 
-/// After any commands, an agent accepts what the server sends, answers as the server does, and can store its views. No
-/// frame breaks an agent. The input is commands, or one frame; each message follows its length.
+/// Checks that, after arbitrary commands, an agent accepts the server's frames, returns the same results as the server,
+/// and can persist its views. Also checks that no frame makes an agent panic. The input is a sequence of
+/// length-prefixed commands, or one length-prefixed frame.
 pub fn views(bytes: &[u8]) {
     follow_commands(bytes);
     if let Ok(frame) = ViewFrame::decode_length_delimited(bytes) {
@@ -24,7 +26,7 @@ pub fn views(bytes: &[u8]) {
 }
 
 fn follow_commands(bytes: &[u8]) {
-    // The agent subscribes before the rows exist, so their names are collected first.
+    // Collect the topics in a first pass, so that the agent can subscribe before the rows exist.
     let mut topics = BTreeSet::new();
     apply_all(&mut newest_catalog(), bytes, |catalog| {
         add_topics(catalog.state(), &mut topics);
@@ -50,7 +52,7 @@ fn follow_commands(bytes: &[u8]) {
 }
 
 fn read_frame(frame: ViewFrame) {
-    // The fingerprint of such a part is not compared, so any rows get through.
+    // Mark the frame as a non-final part, which skips the fingerprint check, so that arbitrary rows are accepted.
     let part = ViewFrame {
         more: true,
         ..frame
@@ -72,7 +74,7 @@ fn read_frame(frame: ViewFrame) {
     }
 }
 
-/// Adds the topics of the views that have rows of `state`.
+/// Adds the topic of every view that would contain rows from `state`.
 fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
     let trace = ReadTrace::off();
     let read = state.read(&trace);
@@ -103,7 +105,7 @@ fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
             services.push(entry.name.clone());
         }
     }
-    // The API refuses the empty name, under which the state keeps the last virtual address that it has assigned.
+    // Skip the empty name. The API rejects it, and the state uses it to store the last assigned virtual IP.
     for name in services.iter().filter(|name| !name.is_empty()) {
         topics.extend(
             [ViewTopic::service, ViewTopic::connect, ViewTopic::ingress].map(|of| of(name)),
@@ -120,7 +122,7 @@ fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
         let of_peer = imported
             .into_iter()
             .map(|topic| ViewTopic::of_peer(&peering.name, topic));
-        // Peers have only some kinds of topics.
+        // Round-trip through the wire format to drop the topic kinds that peers do not support.
         topics.extend(of_peer.filter_map(|topic| ViewTopic::from_wire(&topic.to_wire())));
         topics.insert(ViewTopic::Peerings);
     }

@@ -1,4 +1,4 @@
-//! Mutations of a JSON value. An input in HCL is converted first.
+//! Structure-aware mutations of JSON inputs. HCL inputs are converted to JSON first.
 
 use fastrand::Rng;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use weft_config::hcl::{self, ConfigFormat};
 
 use super::mutated_bytes;
 
-/// Values at the limits of the types that weft reads.
+/// Boundary values of the types that weft parses.
 const EDGE_VALUES: [&str; 26] = [
     "null",
     "true",
@@ -44,7 +44,7 @@ pub fn mutate(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     Some(root.to_string().into_bytes())
 }
 
-/// Adds a part of `other` to `one`, at the same place.
+/// Copies a random part of `other` to the same path in `one`.
 pub fn cross(one: &[u8], other: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let mut root = parse(one)?;
     graft(&mut root, &parse(other)?, rng)?;

@@ -1,24 +1,25 @@
-//! Mutations that keep the structure of an input. Changes of bytes alone rarely get past the syntax of JSON or the lengths
-//! of protobuf, so that the code behind them would hardly run.
+//! Structure-aware mutators for libFuzzer. Byte-level mutations rarely produce valid JSON or protobuf, so they would
+//! seldom reach the code behind the parser.
 //!
-//! Owns: the interface to libFuzzer, whose own mutations still get a share of the inputs.
+//! A fraction of the inputs is still handled by libFuzzer's built-in mutations.
 
 pub mod json;
 pub mod protobuf;
 
 use fastrand::Rng;
 
-/// One in so many mutations changes bytes regardless of the structure.
+/// On average, one in this many mutations uses libFuzzer's byte-level mutator.
 const UNSTRUCTURED_ONE_IN: u8 = 4;
 /// Maximum number of bytes that a mutation adds to a single value.
 const GROWTH_BYTES_MAX: usize = 64;
 
-/// Changes an input. `None`: it does not have the expected structure.
+/// A function that mutates an input. Returns `None` if the input does not have the expected structure.
 pub type Mutation = fn(&[u8], &mut Rng) -> Option<Vec<u8>>;
-/// Adds a part of the second input to the first. `None`: one of them does not have the expected structure.
+/// A function that merges part of the second input into the first. Returns `None` if either input does not have the
+/// expected structure.
 pub type Crossover = fn(&[u8], &[u8], &mut Rng) -> Option<Vec<u8>>;
 
-/// Makes a fuzz target use the mutations of the module `json` or `protobuf`.
+/// Installs the `json` or `protobuf` mutators in a fuzz target.
 #[macro_export]
 macro_rules! structured {
     ($format:ident) => {
@@ -31,7 +32,7 @@ macro_rules! structured {
     };
 }
 
-/// Mutates the first `size` bytes of `data`. Returns their new number, which is at most `max`.
+/// Mutates the first `size` bytes of `data` in place. Returns the new size, which is at most `max`.
 pub fn mutate(mutation: Mutation, data: &mut [u8], size: usize, max: usize, seed: u32) -> usize {
     let mut rng = Rng::with_seed(seed.into());
     if rng.u8(..UNSTRUCTURED_ONE_IN) > 0
@@ -44,7 +45,7 @@ pub fn mutate(mutation: Mutation, data: &mut [u8], size: usize, max: usize, seed
     libfuzzer_sys::fuzzer_mutate(data, size, max)
 }
 
-/// Writes a combination of two inputs to `out`. Returns its size; 0 makes libFuzzer try another mutation.
+/// Writes a combination of two inputs to `out` and returns its size. A size of 0 makes libFuzzer try another mutation.
 pub fn cross(crossover: Crossover, one: &[u8], other: &[u8], out: &mut [u8], seed: u32) -> usize {
     match crossover(one, other, &mut Rng::with_seed(seed.into())) {
         Some(crossed) if crossed.len() <= out.len() => {
@@ -55,7 +56,7 @@ pub fn cross(crossover: Crossover, one: &[u8], other: &[u8], out: &mut [u8], see
     }
 }
 
-/// A single value after a mutation by libFuzzer, which knows what the code has compared it with.
+/// Mutates a single value with libFuzzer's built-in mutator, which makes use of the comparisons observed in the target.
 fn mutated_bytes(bytes: &[u8]) -> Vec<u8> {
     let max = bytes.len() + GROWTH_BYTES_MAX;
     let mut data = bytes.to_vec();

@@ -1,12 +1,12 @@
-//! Mutations of a sequence of protobuf messages, each after its length. They need no schema: a field that can be read as
-//! a message is treated as one.
+//! Structure-aware mutations of a sequence of length-prefixed protobuf messages. No schema is needed: any field that
+//! parses as a message is treated as a nested message.
 
 use fastrand::Rng;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::{json, mutated_bytes};
 
-/// Highest number of a field that a mutation adds.
+/// Highest field number that a mutation may add.
 const FIELD_NUMBER_MAX: u64 = 32;
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
@@ -18,11 +18,11 @@ const EDGE_NUMBERS: [u64; 4] = [i32::MAX as u64, u32::MAX as u64, i64::MAX as u6
 struct WireField {
     number: u64,
     wire_type: u64,
-    /// Without the length, if the field has one.
+    /// Encoded value of the field, without any length prefix.
     value: Vec<u8>,
 }
 
-/// Removes, repeats, moves or changes one message.
+/// Removes, duplicates, moves or mutates one message.
 pub fn mutate(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let mut messages = split(bytes)?;
     let at = rng.choice(0..messages.len())?;
@@ -30,7 +30,7 @@ pub fn mutate(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     match rng.u8(..12) {
         0 => drop(messages.remove(at)),
         1 => messages.swap(at, to),
-        // A changed copy refers to what the original has created.
+        // Append a mutated copy, which is likely to refer to objects that the original message created.
         2 | 3 => messages.push(changed(&messages[at], rng)?),
         _ => messages[at] = changed(&messages[at], rng)?,
     }
@@ -48,7 +48,7 @@ pub fn cross(one: &[u8], other: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     Some(join(&messages))
 }
 
-/// `None`: the bytes are no message.
+/// Adds, removes, duplicates or mutates one field of a message. Returns `None` if the bytes are not a valid message.
 fn changed(message: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let mut fields = fields_of(message)?;
     match (rng.choice(0..fields.len()), rng.u8(..16)) {
@@ -82,7 +82,7 @@ fn changed_value(field: &WireField, rng: &mut Rng) -> Vec<u8> {
             return bytes;
         }
         LENGTH_DELIMITED if value.starts_with(b"{") => json::mutate(value, rng),
-        // Short texts can look like messages.
+        // Occasionally mutate the raw bytes instead, because a short string can also parse as a message.
         LENGTH_DELIMITED if rng.u8(..8) > 0 => changed(value, rng),
         LENGTH_DELIMITED => None,
         _ => return value.iter().map(|_| rng.u8(..)).collect(),
@@ -90,7 +90,7 @@ fn changed_value(field: &WireField, rng: &mut Rng) -> Vec<u8> {
     structured.unwrap_or_else(|| mutated_bytes(value))
 }
 
-/// Mostly a small number: kinds of operations and the indexes of earlier commands are small.
+/// Returns a random number that is usually small, because enum values and the indexes of earlier commands are small.
 fn some_number(rng: &mut Rng) -> u64 {
     match rng.u8(..8) {
         0 => EDGE_NUMBERS[rng.usize(..EDGE_NUMBERS.len())],
