@@ -91,7 +91,7 @@ fn main() -> ExitCode {
     let result = if let Some(file) = &arguments.check {
         check_file(file)
     } else if std::env::var_os(INSIDE).is_some() {
-        end_with_starter();
+        exit_with_parent();
         run_plan(&arguments)
     } else {
         start_in_namespaces(&arguments)
@@ -177,7 +177,7 @@ fn start_in_namespaces(arguments: &ChaosArguments) -> Result<ExitCode> {
         .stdin(Stdio::piped())
         .spawn()
         .context("start unshare")?;
-    // Keep the child's stdin open until this process exits. See `end_with_starter`.
+    // Keep the child's stdin open until this process exits. See `exit_with_parent`.
     let _input = inside.stdin.take();
     let status = inside.wait().context("wait for unshare")?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
@@ -186,7 +186,7 @@ fn start_in_namespaces(arguments: &ChaosArguments) -> Result<ExitCode> {
 
 /// Exits this process when its parent exits for any reason. This also kills all servers, because this process is PID 1
 /// of their namespace.
-fn end_with_starter() {
+fn exit_with_parent() {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(INTERRUPTED);

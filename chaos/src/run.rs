@@ -136,7 +136,7 @@ pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Resul
     let begun = clock.monotonic();
     let mut report = ChaosReport::default();
     loop {
-        let history = run.judge_history(report.histories + 1)?;
+        let history = run.run_history(report.histories + 1)?;
         progress(&history);
         report.add(history);
         if !report.violations.is_empty() || clock.monotonic() >= begun + plan.length {
@@ -167,7 +167,7 @@ struct ChaosRun<'a> {
 }
 
 impl<'a> ChaosRun<'a> {
-    fn judge_history(&mut self, number: u64) -> Result<HistorySummary> {
+    fn run_history(&mut self, number: u64) -> Result<HistorySummary> {
         let servers = self.cluster.http_addresses();
         let sessions = self.sessions.clone();
         let workload = self.workload(number, &servers, &sessions);
@@ -215,7 +215,7 @@ impl<'a> ChaosRun<'a> {
             .filter(|(_, operation)| operation.outcome == KvOutcome::Unknown)
             .count();
         summary.write_gap = write_gap(&operations);
-        summary.judge(operations, &watches, recovered.is_ok());
+        summary.check_operations(operations, &watches, recovered.is_ok());
         for violation in holders.iter().flat_map(|holder| &holder.violations) {
             let faults = summary.fault_lines();
             summary.violations.push(format!("{violation}\n\n{faults}"));
@@ -323,7 +323,7 @@ fn write_gap(operations: &[(u64, KvOperation)]) -> Duration {
 impl HistorySummary {
     /// Checks the operations and blocking queries, and records any violations. `is_complete` indicates that the last
     /// operation on each watched key is a read of its final value.
-    fn judge(
+    fn check_operations(
         &mut self,
         operations: KeyedOperations,
         watches: &[Vec<WatchAnswer>],

@@ -90,7 +90,7 @@ impl PlantedStore {
     }
 
     /// Returns `true` with probability `1 / times` if `bug` is enabled.
-    fn shows(&mut self, bug: PlantedBug, times: u32) -> bool {
+    fn triggers(&mut self, bug: PlantedBug, times: u32) -> bool {
         self.has(bug) && self.rng.random_ratio(1, times)
     }
 
@@ -175,8 +175,8 @@ impl PlantedStore {
         };
         let is_cas = matches!(request, KvRequest::Cas { .. });
         let writes = is_met || is_cas && self.has(PlantedBug::RefusedCasWrites);
-        if writes && !self.shows(PlantedBug::AcknowledgedAndDropped, 8) {
-            let moved = self.shows(PlantedBug::WrittenToAnotherKey, 8);
+        if writes && !self.triggers(PlantedBug::AcknowledgedAndDropped, 8) {
+            let moved = self.triggers(PlantedBug::WrittenToAnotherKey, 8);
             let target = if moved { (key + 1) % KEYS } else { key };
             self.write(target, request, session);
             if is_cas {
@@ -184,7 +184,7 @@ impl PlantedStore {
             }
         }
         // Do not duplicate the duplicate itself, which is recognizable by starting at the current step.
-        if start < self.now && self.shows(PlantedBug::RetryAppliedTwice, 6) {
+        if start < self.now && self.triggers(PlantedBug::RetryAppliedTwice, 6) {
             self.execute_later(key, request, 30);
         }
         KvOutcome::Written(is_met)
@@ -212,7 +212,7 @@ impl PlantedStore {
         let Some(record) = before else {
             return;
         };
-        if self.shows(PlantedBug::DeleteDropped, 3) {
+        if self.triggers(PlantedBug::DeleteDropped, 3) {
             return;
         }
         self.store(key, None);
@@ -268,11 +268,11 @@ impl PlantedStore {
     fn read(&mut self, key: usize) -> Option<KvRecord> {
         let current = self.current(key).record;
         if self.now < self.leader_changed_at + 40
-            && self.shows(PlantedBug::StaleReadAfterLeaderChange, 3)
+            && self.triggers(PlantedBug::StaleReadAfterLeaderChange, 3)
         {
             return self.version_at(key, self.leader_changed_at).record;
         }
-        if self.shows(PlantedBug::FollowerReadWithoutBarrier, 4) {
+        if self.triggers(PlantedBug::FollowerReadWithoutBarrier, 4) {
             return self.version_at(key, self.now.saturating_sub(30)).record;
         }
         if let Some((record, end)) = self.uncommitted[key]
@@ -286,7 +286,7 @@ impl PlantedStore {
         }
         let before = self.versions[key].iter().rev().nth(1);
         if let (Some(current), Some(before)) = (current, before.and_then(|v| v.record))
-            && self.shows(PlantedBug::TornRead, 4)
+            && self.triggers(PlantedBug::TornRead, 4)
         {
             let index = before.index;
             return Some(KvRecord { index, ..current });
