@@ -55,12 +55,12 @@ pub fn filter(bytes: &[u8]) {
         service_tags: tags.into(),
         ..v1::Check::default()
     };
-    select_others(&parsed, &negated, &service);
-    select_others(&parsed, &negated, &node);
-    select_others(&parsed, &negated, &check);
+    assert_complementary(&parsed, &negated, &service);
+    assert_complementary(&parsed, &negated, &node);
+    assert_complementary(&parsed, &negated, &check);
 }
 
-fn select_others<T: Selectable>(filter: &RecordFilter, negated: &RecordFilter, record: &T) {
+fn assert_complementary<T: Selectable>(filter: &RecordFilter, negated: &RecordFilter, record: &T) {
     let checked = filter.check::<T>();
     assert_eq!(negated.check::<T>(), checked);
     if checked.is_ok() {
