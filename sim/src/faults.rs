@@ -12,10 +12,10 @@ use weft_gossip::GossipMemberStatus;
 use crate::agent::{self, MemberEventKind, SimulatedAgent};
 use crate::world::World;
 
-const FAULTS_LAST: Duration = Duration::from_secs(40);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(40);
 const AGREEMENT_LIMIT: Duration = Duration::from_secs(120);
 const HOUR_MS: u64 = 3_600_000;
-const CALM: Duration = Duration::from_secs(20);
+const QUIET_PERIOD: Duration = Duration::from_secs(20);
 
 /// State of one run.
 struct FaultRun {
@@ -49,7 +49,7 @@ pub fn run(seed: u64) -> Result<(), String> {
         run.start(n);
     }
     run.world.run(Duration::from_secs(5));
-    let end = run.world.now() + FAULTS_LAST;
+    let end = run.world.now() + FAULT_PHASE_DURATION;
     while run.world.now() < end {
         run.fault();
         let pause = run.world.rng.random_range(100..4_000);
@@ -273,10 +273,10 @@ impl FaultRun {
 
     fn agree(&mut self) -> Result<(), String> {
         let end = self.world.now() + AGREEMENT_LIMIT;
-        while let Some(discord) = self.first_difference() {
+        while let Some(difference_text) = self.first_difference() {
             if self.world.now() >= end {
                 return Err(format!(
-                    "no agreement within {AGREEMENT_LIMIT:?}: {discord}"
+                    "no agreement within {AGREEMENT_LIMIT:?}: {difference_text}"
                 ));
             }
             self.world.run(Duration::from_millis(500));
@@ -287,10 +287,10 @@ impl FaultRun {
 
     /// Checks that the pool stays converged and that the invariants still hold after a quiet period.
     fn check_stable(&mut self) -> Result<(), String> {
-        self.world.run(CALM);
+        self.world.run(QUIET_PERIOD);
         self.check_invariants()?;
-        if let Some(discord) = self.first_difference() {
-            return Err(format!("agreement did not last: {discord}"));
+        if let Some(difference_text) = self.first_difference() {
+            return Err(format!("agreement did not last: {difference_text}"));
         }
         Ok(())
     }

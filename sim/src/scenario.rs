@@ -36,13 +36,13 @@ pub fn pool(
     let member_list = |by: u64| {
         let mut config = agent::config(by);
         change(&mut config);
-        let mut scribe = SimulatedAgent::start(config, now, by);
+        let mut collector = SimulatedAgent::start(config, now, by);
         let mut member_list = None;
         for (n, agent) in (0..count).zip(&agents).filter(|(n, _)| *n != by) {
             let open = agent.core.exchange_open(now, true);
             // The response to an exchange does not contain the data just received, so the last exchange is repeated.
             for _ in 0..1 + usize::from(n + 2 >= count) {
-                member_list = scribe.core.exchange(now, agent::address(n), &open).frame;
+                member_list = collector.core.exchange(now, agent::address(n), &open).frame;
             }
         }
         member_list

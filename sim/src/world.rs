@@ -279,11 +279,11 @@ impl<N: SimulatedNode> World<N> {
         while let Some(Reverse(ScheduledEvent(at, ..))) = self.queue.peek()
             && *at <= end
         {
-            let Some(Reverse(ScheduledEvent(at, _, happening))) = self.queue.pop() else {
+            let Some(Reverse(ScheduledEvent(at, _, event))) = self.queue.pop() else {
                 break;
             };
             self.now = self.now.max(at);
-            self.process_event(happening);
+            self.process_event(event);
         }
         self.now = end;
     }
@@ -306,8 +306,8 @@ impl<N: SimulatedNode> World<N> {
         Some(self.now - start)
     }
 
-    fn process_event(&mut self, happening: SimulatedEvent) {
-        match happening {
+    fn process_event(&mut self, event: SimulatedEvent) {
+        match event {
             SimulatedEvent::Wake(n) => self.wake(n),
             SimulatedEvent::Datagram {
                 from,
@@ -399,7 +399,7 @@ impl<N: SimulatedNode> World<N> {
             self.push(at, SimulatedEvent::Frame { from, to, data });
             return;
         }
-        host.received += weight(&data);
+        host.received += wire_size(&data);
         let mut out = HostOutbox::default();
         let answer = host
             .node
@@ -466,7 +466,7 @@ impl<N: SimulatedNode> World<N> {
 
     fn frame(&mut self, n: usize, to: SocketAddr, data: Vec<u8>) {
         let host = &mut self.hosts[n];
-        host.sent += weight(&data);
+        host.sent += wire_size(&data);
         let from = host.address;
         let loss = host.loss.max(self.network.loss).min(0.9);
         // Model one round trip for the handshake or an acknowledgement, plus the one-way delay of the frame.
@@ -497,10 +497,10 @@ impl<N: SimulatedNode> World<N> {
         }
     }
 
-    fn push(&mut self, at: Duration, happening: SimulatedEvent) {
+    fn push(&mut self, at: Duration, event: SimulatedEvent) {
         self.sequence += 1;
         self.queue
-            .push(Reverse(ScheduledEvent(at, self.sequence, happening)));
+            .push(Reverse(ScheduledEvent(at, self.sequence, event)));
     }
 }
 
@@ -514,7 +514,7 @@ impl<N> std::fmt::Debug for World<N> {
 }
 
 /// Returns the size of a frame on the wire, excluding acknowledgements.
-fn weight(data: &[u8]) -> u64 {
+fn wire_size(data: &[u8]) -> u64 {
     let bytes = data.len() as u64 + FRAME_OVERHEAD;
     bytes + bytes.div_ceil(SEGMENT_BYTES) * SEGMENT_OVERHEAD
 }

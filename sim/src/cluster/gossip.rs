@@ -23,7 +23,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const LOSS: f64 = 0.02;
 const DUPLICATES: f64 = 0.02;
 /// Delay between a member announcing that it is leaving and its process exiting.
-const FAREWELL: Duration = Duration::from_secs(1);
+const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// Handle to a simulation's gossip pool. Clones share the same pool.
 #[derive(Clone)]
@@ -108,7 +108,7 @@ impl GossipPool {
                 member.carry_out(now, out);
             });
         });
-        sleep(FAREWELL).await;
+        sleep(LEAVE_DELAY).await;
         self.crash(machine);
         self.0.lock().hosts.remove(&machine);
     }

@@ -86,7 +86,7 @@ fn next_step(status: &RaftNodeStatus, wanted: &BTreeSet<u64>) -> Option<Membersh
 }
 
 /// Reconciles the membership with the desired set of servers, one step at a time. Runs until the simulation ends.
-pub(super) async fn keep_members(network: SimulatedNetwork, wanted: WantedServers) {
+pub(super) async fn reconcile_members(network: SimulatedNetwork, wanted: WantedServers) {
     loop {
         sleep(STEP_INTERVAL).await;
         let Some((leader, status)) = leader_status(&network) else {
@@ -161,8 +161,8 @@ impl ClusterRun {
                 server.process.kill();
             }
             self.disks.remove(&number);
-            let farewell = self.gossip.clone().leave(number);
-            self.scheduler.process(number).spawn(farewell);
+            let leave_task = self.gossip.clone().leave(number);
+            self.scheduler.process(number).spawn(leave_task);
             self.network.record("removed", &[number]);
             self.announce_servers();
         }

@@ -25,7 +25,7 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(5);
 const SLOW_FAILOVER_LIMIT: Duration = Duration::from_secs(20);
 /// Observation period after an outage. Longer than any grace period and than twice the TTL, so that any wrongful expiry
 /// has happened by then.
-const AFTERMATH: Duration = Duration::from_secs(40);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(40);
 const TTL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -72,9 +72,9 @@ pub fn survive(outage: Outage, seed: u64) -> Result<Duration, String> {
             process.spawn(renew_session(client));
         }
         sleep(Duration::from_millis(world.rng.random_range(5_000..8_000))).await;
-        let took = world.suffer(outage).await?;
+        let took = world.inject_outage(outage).await?;
         holders.drain(..usize::from(outage == Outage::MachineDies));
-        sleep(AFTERMATH).await;
+        sleep(OBSERVATION_PERIOD).await;
         holders.retain(|machine| !world.holds_lock(*machine));
         if holders.is_empty() {
             Ok(took)
@@ -87,7 +87,7 @@ pub fn survive(outage: Outage, seed: u64) -> Result<Duration, String> {
 }
 
 impl ClusterRun {
-    async fn suffer(&mut self, outage: Outage) -> Result<Duration, String> {
+    async fn inject_outage(&mut self, outage: Outage) -> Result<Duration, String> {
         let (leader, _) = leader_status(&self.network).ok_or("there is no leader")?;
         let followers: Vec<u64> = self
             .disks
@@ -126,7 +126,7 @@ impl ClusterRun {
                 self.stop(leader, false);
                 return self.time_to_write(SLOW_FAILOVER_LIMIT).await;
             }
-            Outage::LeaderHasWrongClock => self.outvote_clock(leader).await?,
+            Outage::LeaderHasWrongClock => self.skew_leader_clock(leader).await?,
             Outage::FollowersAreDown => {
                 followers.iter().for_each(|number| self.stop(*number, true));
                 sleep(long).await;
@@ -149,8 +149,8 @@ impl ClusterRun {
         self.time_to_write(FAILOVER_LIMIT).await
     }
 
-    async fn outvote_clock(&mut self, leader: u64) -> Result<(), String> {
-        self.wrong_clock(leader, AFTERMATH);
+    async fn skew_leader_clock(&mut self, leader: u64) -> Result<(), String> {
+        self.wrong_clock(leader, OBSERVATION_PERIOD);
         let right = SimulatedClock::start(self.begun).wall();
         for (number, server) in self.network.servers() {
             if server.catalog.wall().get().abs_diff(right.get()) > 1_000 {

@@ -18,7 +18,7 @@ use super::client::{CLIENTS_FROM, ClusterClient};
 use super::faults::FaultCounts;
 use super::gossip::GossipPool;
 use super::locks::{SESSION_NODE, check_holds, create_session, use_locks};
-use super::members::{WantedServers, keep_members};
+use super::members::{WantedServers, reconcile_members};
 use super::network::SimulatedNetwork;
 use super::server::{ServerDisk, SimulatedServer, peer, server_tags};
 use super::workload::{SimulatedOperations, key_name, record_of, session_name, use_keys};
@@ -141,7 +141,7 @@ impl ClusterRun {
                 lockers.push(process.spawn(use_locks(client, end)));
             }
         }
-        process.spawn(keep_members(self.network.clone(), self.wanted.clone()));
+        process.spawn(reconcile_members(self.network.clone(), self.wanted.clone()));
         while Instant::now() < end {
             sleep(Duration::from_millis(self.rng.random_range(100..3_000))).await;
             self.fault().await?;

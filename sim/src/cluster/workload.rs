@@ -16,7 +16,7 @@ use super::client::{CLIENTS_FROM, ClusterClient, UnansweredWrite};
 const KEYS_AT_ONCE: u64 = 3;
 /// Interval after which clients move on to new keys. Bounds the length of each key's history, and thus the cost of
 /// checking it.
-const KEYS_LAST: Duration = Duration::from_secs(4);
+const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Size of each client's value range. A value is the client's number times this constant, plus a per-client counter.
 const VALUES_PER_CLIENT: u64 = 1 << 32;
 
@@ -90,7 +90,7 @@ struct KeyUser {
 impl KeyUser {
     /// Chooses one of the newest keys, the most recently read key, or occasionally an old key to detect lost writes.
     fn choose_key(&mut self, now: Duration) -> u64 {
-        let periods = now.as_millis() / KEYS_LAST.as_millis();
+        let periods = now.as_millis() / KEY_ROTATION_INTERVAL.as_millis();
         let newest = u64::try_from(periods).unwrap_or_default() * KEYS_AT_ONCE;
         match self.client.rng.random_range(0..10) {
             0 => self.client.rng.random_range(0..newest + KEYS_AT_ONCE),
