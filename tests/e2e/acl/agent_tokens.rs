@@ -7,13 +7,13 @@ use weft_harness::{Api, World, acl};
 
 const SERVFAIL: u8 = 2;
 
-fn delete_tokens(operator: &Api, is_meant: impl Fn(&serde_json::Value) -> bool) {
+fn delete_tokens(operator: &Api, predicate: impl Fn(&serde_json::Value) -> bool) {
     let tokens = operator.try_json("/v1/acl/tokens").unwrap();
     for token in tokens
         .as_array()
         .unwrap()
         .iter()
-        .filter(|token| is_meant(token))
+        .filter(|token| predicate(token))
     {
         operator
             .delete(&format!(

@@ -9,12 +9,12 @@ const GOSSIP_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const AGENT_TOKEN: &str = "5ea1ed00-7007-4a11-8bad-c0ffee000001";
 
 /// Returns the sorted names of the files that contain a secret in plaintext.
-fn revealing(dir: &Path) -> Vec<String> {
+fn files_with_plaintext_secrets(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found.extend(revealing(&path));
+            found.extend(files_with_plaintext_secrets(&path));
         } else if path.is_file() {
             // Ignore read errors, because a running agent may have just deleted the file.
             let bytes = std::fs::read(&path).unwrap_or_default();
@@ -54,7 +54,7 @@ fn sealing_key_encrypts_all_secrets_in_data_directory() {
         "sealing-key.pem",
         "server-key.pem",
     ];
-    assert_eq!(revealing(&data_dir), all);
+    assert_eq!(files_with_plaintext_secrets(&data_dir), all);
 
     let use_keys = |keys: &str| files::write(&key_file, keys.as_bytes(), 0o600).unwrap();
     let old = "o".repeat(40);
@@ -66,7 +66,7 @@ fn sealing_key_encrypts_all_secrets_in_data_directory() {
     );
     use_keys(&old);
     w.restart(1);
-    assert_eq!(revealing(&data_dir), [""; 0]);
+    assert_eq!(files_with_plaintext_secrets(&data_dir), [""; 0]);
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("red"));
 
     // With the wrong sealing key, startup must fail instead of generating a new identity.
@@ -83,12 +83,12 @@ fn sealing_key_encrypts_all_secrets_in_data_directory() {
     for keys in [format!("{new}\n{old}\n"), new.clone()] {
         use_keys(&keys);
         w.restart(1);
-        assert_eq!(revealing(&data_dir), [""; 0]);
+        assert_eq!(files_with_plaintext_secrets(&data_dir), [""; 0]);
         assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("red"));
         w.kill(1);
     }
 
     use_keys(&format!("none\n{new}\n"));
     w.restart(1);
-    assert_eq!(revealing(&data_dir), all);
+    assert_eq!(files_with_plaintext_secrets(&data_dir), all);
 }

@@ -210,33 +210,33 @@ fn blocking_query_returns_403_when_token_loses_permission() {
 
 /// A common ACL mistake: the token's policies, the action that the user expects to work, and a substring of the
 /// expected explanation.
-struct Confusion {
+struct PolicyMistake {
     policies: &'static [&'static str],
     action: &'static str,
     name: &'static str,
     cause: &'static str,
 }
 
-const CONFUSIONS: [Confusion; 7] = [
-    Confusion {
+const POLICY_MISTAKES: [PolicyMistake; 7] = [
+    PolicyMistake {
         policies: &[r#"key "app" { policy = "read" }"#],
         action: "key:read",
         name: "app/limits",
         cause: "only a prefix rule includes longer names",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[r#"service "web" { policy = "write" }"#],
         action: "intention:write",
         name: "web",
         cause: "Changing them needs `intentions = \"write\"`",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[r#"service "web" { policy = "read" }"#],
         action: "service:read",
         name: "web",
         cause: "this token may read no node",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[
             r#"key_prefix "" { policy = "write" }"#,
             r#"key_prefix "app/" { policy = "read" }"#,
@@ -245,7 +245,7 @@ const CONFUSIONS: [Confusion; 7] = [
         name: "app/limits",
         cause: "the rule with the longer prefix has precedence",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[
             r#"key_prefix "app/" { policy = "write" }"#,
             r#"key "app/limits" { policy = "read" }"#,
@@ -254,7 +254,7 @@ const CONFUSIONS: [Confusion; 7] = [
         name: "app/limits",
         cause: "a rule for the exact name has precedence",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[
             r#"service "web" { policy = "write" }"#,
             r#"service "web" { policy = "deny" }"#,
@@ -263,7 +263,7 @@ const CONFUSIONS: [Confusion; 7] = [
         name: "web",
         cause: "deny has precedence over any other access",
     },
-    Confusion {
+    PolicyMistake {
         policies: &[r#"node "n1" { policy = "read" }"#],
         action: "node:write",
         name: "n1",
@@ -280,7 +280,7 @@ fn acl_why_explains_common_policy_mistakes() {
         let text = output_text(&output);
         assert!(text.contains(cause), "{expected:?}: {text}");
     };
-    for one in CONFUSIONS {
+    for one in POLICY_MISTAKES {
         let policies = one.policies.iter();
         let policies = policies.map(|rules| json!({"Name": acl::policy(&api, rules)}));
         let token = json!({"Policies": policies.collect::<Vec<_>>()});

@@ -128,7 +128,7 @@ fn agent_logs_unresponsive_server_and_fails_over() {
 
 /// Writes a certificate that was issued in 2001 and has expired, plus its key. Returns the HCL settings that reference
 /// both files.
-fn run_out(at: &Path) -> String {
+fn write_expired_certificate(at: &Path) -> String {
     let then = UnixMillis(1_000_000_000_000);
     let ca = pki::create_ca(&pki::CaRequest::new("consul"), then).unwrap();
     let request = pki::CertRequest::new(pki::CertKind::Cli, "dc1", "consul");
@@ -195,7 +195,7 @@ fn invalid_tls_config_aborts_startup_with_reason() {
         ),
         (
             17,
-            run_out(&w.path("old")),
+            write_expired_certificate(&w.path("old")),
             vec!["cert_file", "old.pem", "expired"],
         ),
     ] {

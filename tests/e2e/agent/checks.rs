@@ -123,7 +123,7 @@ fn check(at: &Api, id: &str) -> Value {
     at.get("/v1/agent/checks").unwrap().ok().json()[id].clone()
 }
 
-fn becomes(w: &World, id: &str, status: &str) -> Value {
+fn wait_for_status(w: &World, id: &str, status: &str) -> Value {
     let at = w.at(1);
     w.until(&format!("{id} to be {status}"), || {
         Some(check(&at, id)).filter(|check| check["Status"] == status)
@@ -215,7 +215,7 @@ service {{
         ("ttl", String::new()),
     ];
     for (id, output) in &outputs {
-        let seen = becomes(&w, id, "passing");
+        let seen = wait_for_status(&w, id, "passing");
         assert_eq!(
             (&seen["Type"], &seen["Output"]),
             (&json!(id), &json!(output))
@@ -262,7 +262,7 @@ fn script_checks_are_rejected_unless_enabled() {
         .with(by_file)
         .with("-enable-local-script-checks")
         .start();
-    becomes(&w, "by-file", "passing");
+    wait_for_status(&w, "by-file", "passing");
     let at = w.at(1);
     for (path, body) in [
         ("/v1/agent/check/register", by_api.to_owned()),
@@ -299,7 +299,7 @@ fn script_checks_are_rejected_unless_enabled() {
         .put("/v1/agent/check/register", by_api)
         .unwrap()
         .ok();
-    becomes(&w, "by-api", "passing");
+    wait_for_status(&w, "by-api", "passing");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn hanging_and_flooding_checks_do_not_affect_other_checks() {
     printed("hangs", "Timed out (500ms) running check\n\nbegun\n");
     let flood = printed("floods", "Killed: wrote more than 64 MiB of output");
     assert!(flood.len() < 4_096 + 200, "{} bytes", flood.len());
-    becomes(&w, "good", "passing");
+    wait_for_status(&w, "good", "passing");
 
     // Deregistering the check must kill the script and all of its child processes.
     at.put("/v1/agent/check/deregister/hangs", "").unwrap().ok();
@@ -370,7 +370,7 @@ fn check_status_is_preserved_across_restart() {
         ("ttl", "warning"),
     ];
     for (id, status) in expected {
-        becomes(&w, id, status);
+        wait_for_status(&w, id, status);
     }
     let peer_answers = TcpStream::connect(&peer).is_ok();
     assert!(peer_answers);

@@ -152,7 +152,7 @@ const KEY: &str = "bmV3IGtleSBvZiB0aGUgZXhhbXBsZXMgaGVyZSAzMkI=";
 const MANAGEMENT_TOKEN: &str = "0b2a5d3c-6f5e-4f0a-9a38-2b5f0e6d7c11";
 
 /// Prefixes of the examples that are expected to exit with a non-zero code, each with that code.
-const ENDS_WITH: &[(&str, i32)] = &[
+const EXPECTED_EXIT_CODES: &[(&str, i32)] = &[
     ("weft members -status='^(failed|left)$'", 2),
     ("weft explain call web db", 1),
     ("weft apply -dry-run -detailed-exitcode", 9),
@@ -160,8 +160,8 @@ const ENDS_WITH: &[(&str, i32)] = &[
 
 #[test]
 fn all_help_examples_run() {
-    let open = Stage::new();
-    let closed = Stage::with_acls();
+    let open = ExampleFixture::new();
+    let closed = ExampleFixture::with_acls();
     let mut ran = 0;
     let mut wrong = Vec::new();
     for (verb, example) in examples() {
@@ -171,10 +171,10 @@ fn all_help_examples_run() {
         if is_endless || NOT_RUN.iter().any(|(begin, _)| begins(begin)) {
             continue;
         }
-        let expected = ENDS_WITH.iter().find(|(begin, _)| begins(begin));
+        let expected = EXPECTED_EXIT_CODES.iter().find(|(begin, _)| begins(begin));
         let needs_acls = begins("weft acl") || begins("weft migrate acls");
         let stage = if needs_acls { &closed } else { &open };
-        let output = stage.play(&example);
+        let output = stage.run_example(&example);
         if output.status.code() != Some(expected.map_or(0, |(_, code)| *code)) {
             let status = output.status;
             let printed = output_text(&output);
@@ -236,14 +236,14 @@ fn examples() -> Vec<(String, String)> {
 }
 
 /// A single server plus all the data and files that the examples refer to.
-struct Stage {
+struct ExampleFixture {
     world: World,
     bin: PathBuf,
     /// Directory containing the input files of the examples.
     files: PathBuf,
 }
 
-impl Stage {
+impl ExampleFixture {
     fn new() -> Self {
         Self::of(World::plain(1).with(format!("-encrypt={OLD_KEY}")))
     }
@@ -404,7 +404,7 @@ impl Stage {
     }
 
     /// Runs an example in a fresh directory, after replacing its sample IDs with real IDs.
-    fn play(&self, example: &str) -> Output {
+    fn run_example(&self, example: &str) -> Output {
         self.prepare();
         let at = self.world.at(1);
         for path in ["/v1/namespace/shop", "/v1/namespace/staging"] {
@@ -493,7 +493,7 @@ impl Stage {
 
 #[test]
 fn every_command_supports_json_output() {
-    let stage = Stage::new();
+    let stage = ExampleFixture::new();
     let place = stage.files.clone();
     let run = |line: &str| stage.shell(&place, line);
     for (line, expected) in [

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rustix::process::Signal;
-use weft_harness::dns::{self, A, AAAA, ANY, Does, PTR, Recursor, SRV, TXT};
+use weft_harness::dns::{self, A, AAAA, ANY, PTR, Recursor, RecursorBehavior, SRV, TXT};
 use weft_harness::{Api, World};
 
 fn register(at: &Api, node: &str, address: &str, service: &str) {
@@ -15,8 +15,8 @@ fn register(at: &Api, node: &str, address: &str, service: &str) {
 
 #[test]
 fn external_names_are_forwarded_to_recursors_in_order() {
-    let first = Recursor::start(Does::Addresses(vec![[192, 0, 2, 1]]));
-    let second = Recursor::start(Does::Addresses(vec![[192, 0, 2, 2]]));
+    let first = Recursor::start(RecursorBehavior::Addresses(vec![[192, 0, 2, 1]]));
+    let second = Recursor::start(RecursorBehavior::Addresses(vec![[192, 0, 2, 2]]));
     let w = World::servers(1)
         .clients(1)
         .with(format!(
@@ -34,14 +34,18 @@ fn external_names_are_forwarded_to_recursors_in_order() {
     assert!(answer.ra && answer.rcode == 0);
     assert!(second.seen().is_empty(), "the first one knew");
 
-    for mute in [Does::Silence, Does::Code(2), Does::Code(5)] {
+    for mute in [
+        RecursorBehavior::Silence,
+        RecursorBehavior::Code(2),
+        RecursorBehavior::Code(5),
+    ] {
         first.now(mute);
         assert_eq!(ask("a.example").answers, ["a.example. 60 A 192.0.2.2"]);
     }
-    second.now(Does::Silence);
+    second.now(RecursorBehavior::Silence);
     let none = ask("b.example");
     assert_eq!((none.rcode, none.ra), (2, true), "SERVFAIL");
-    first.now(Does::Code(3));
+    first.now(RecursorBehavior::Code(3));
     assert_eq!(ask("c.example").rcode, 3, "NXDOMAIN is an answer");
 
     // Names in the cluster's domains are never forwarded to a recursor, even if they do not exist.
@@ -72,7 +76,7 @@ fn external_names_are_forwarded_to_recursors_in_order() {
 #[test]
 fn truncated_recursor_response_is_retried_over_tcp() {
     let many = (0..100).map(|n| [198, 51, 100, n]).collect();
-    let recursor = Recursor::start(Does::Addresses(many));
+    let recursor = Recursor::start(RecursorBehavior::Addresses(many));
     let w = World::servers(1)
         .clients(1)
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
@@ -90,7 +94,7 @@ fn truncated_recursor_response_is_retried_over_tcp() {
     assert!(recursor.seen().iter().all(|seen| seen.tcp), "as the client");
 
     // Query IDs and source ports must be unpredictable.
-    recursor.now(Does::Addresses(vec![[192, 0, 2, 1]]));
+    recursor.now(RecursorBehavior::Addresses(vec![[192, 0, 2, 1]]));
     for n in 0..40 {
         dns::udp(&server, &format!("h{n}.example"), A, None);
     }
@@ -107,7 +111,7 @@ fn truncated_recursor_response_is_retried_over_tcp() {
 
 #[test]
 fn cname_answer_includes_addresses_of_target_host() {
-    let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 7]]));
+    let recursor = Recursor::start(RecursorBehavior::Addresses(vec![[192, 0, 2, 7]]));
     let w = World::servers(1)
         .clients(1)
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
@@ -174,7 +178,7 @@ fn cname_answer_includes_addresses_of_target_host() {
         ]
     );
     assert_eq!(recursor.seen(), [], "its address is known here");
-    recursor.now(Does::Silence);
+    recursor.now(RecursorBehavior::Silence);
     assert_eq!(
         ask("ext.service.consul", AAAA).answers,
         ["ext.service.consul. 5 CNAME db.example.org."],

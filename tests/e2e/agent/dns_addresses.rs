@@ -1,6 +1,6 @@
 //! Tests DNS on a wildcard listen address: each response must be sent from the address that received the query.
 
-use weft_harness::dns::{self, A, AAAA, Does, Recursor};
+use weft_harness::dns::{self, A, AAAA, Recursor, RecursorBehavior};
 use weft_harness::machines::in_own_network;
 use weft_harness::{World, netns};
 
@@ -19,7 +19,7 @@ fn answers_come_from_each_address() {
     ] {
         netns::ip(line).unwrap();
     }
-    let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 1]]));
+    let recursor = Recursor::start(RecursorBehavior::Addresses(vec![[192, 0, 2, 1]]));
     // `::` alone listens on both IPv4 and IPv6, as it does for HTTP.
     for listen in ["0.0.0.0 ::", "::"] {
         let w = World::servers(1)

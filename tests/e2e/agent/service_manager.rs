@@ -31,7 +31,7 @@ impl Manager {
     }
 
     /// Waits for a message at index `from` or later that satisfies `fits`. Returns its index and text.
-    fn hear(
+    fn wait_for_message(
         &mut self,
         w: &World,
         from: usize,
@@ -76,7 +76,7 @@ fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
     let mut manager = Manager::at(&w);
     let command = notified(&w, 1);
     w.launch_as(1, command);
-    let (ready, _) = manager.hear(&w, 0, "READY=1", has("READY=1"));
+    let (ready, _) = manager.wait_for_message(&w, 0, "READY=1", has("READY=1"));
     assert!(
         w.at(1).get("/v1/agent/self").unwrap().status == 200,
         "it answers once it is ready"
@@ -85,9 +85,9 @@ fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
         TcpStream::connect(format!("{}:8600", w.address(1))).is_ok(),
         "so does DNS"
     );
-    manager.hear(&w, 0, "who leads", status_with("leads dc1; 1 servers"));
-    let (alive, _) = manager.hear(&w, 0, "a sign of life", has("WATCHDOG=1"));
-    manager.hear(&w, alive + 1, "a second one", has("WATCHDOG=1"));
+    manager.wait_for_message(&w, 0, "who leads", status_with("leads dc1; 1 servers"));
+    let (alive, _) = manager.wait_for_message(&w, 0, "a sign of life", has("WATCHDOG=1"));
+    manager.wait_for_message(&w, alive + 1, "a second one", has("WATCHDOG=1"));
 
     for by_signal in [true, false] {
         let before = manager.received.len().max(ready + 1);
@@ -96,7 +96,8 @@ fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
         } else {
             assert!(w.cli(1, &["reload"]).status.success());
         }
-        let (at, reloading) = manager.hear(&w, before, "RELOADING=1", has("RELOADING=1"));
+        let (at, reloading) =
+            manager.wait_for_message(&w, before, "RELOADING=1", has("RELOADING=1"));
         let stamp = reloading
             .lines()
             .find_map(|line| line.strip_prefix("MONOTONIC_USEC="));
@@ -104,7 +105,7 @@ fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
             stamp.is_some_and(|stamp| stamp.parse::<u64>().is_ok_and(|micros| micros > 0)),
             "{reloading}"
         );
-        manager.hear(&w, at + 1, "READY=1 again", has("READY=1"));
+        manager.wait_for_message(&w, at + 1, "READY=1 again", has("READY=1"));
     }
 
     let metrics = w.at(1).get("/v1/agent/metrics?format=prometheus").unwrap();
@@ -119,7 +120,7 @@ fn agent_sends_ready_status_reload_watchdog_and_stopping_notifications() {
 
     let before = manager.received.len();
     assert!(w.stop(1).success());
-    manager.hear(&w, before, "STOPPING=1", has("STOPPING=1"));
+    manager.wait_for_message(&w, before, "STOPPING=1", has("STOPPING=1"));
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn client_agent_notifies_ready_only_after_joining() {
     let mut manager = Manager::at(&w);
     let command = notified(&w, 11);
     w.launch_as(11, command);
-    manager.hear(
+    manager.wait_for_message(
         &w,
         0,
         "that it joins",
@@ -142,12 +143,12 @@ fn client_agent_notifies_ready_only_after_joining() {
         .collect();
     assert!(early.is_empty(), "nobody is there to join: {early:?}");
     w.launch(1);
-    manager.hear(&w, 0, "READY=1", has("READY=1"));
+    manager.wait_for_message(&w, 0, "READY=1", has("READY=1"));
     assert!(
         w.log(11).contains("joined the LAN pool"),
         "ready before it had joined"
     );
-    manager.hear(
+    manager.wait_for_message(
         &w,
         0,
         "whom it asks",
@@ -162,7 +163,7 @@ fn client_agent_notifies_ready_only_after_joining() {
     std::thread::sleep(Duration::from_secs(4));
     assert!(manager.socket.recv(&mut message).is_err());
     w.resume(11);
-    manager.hear(&w, 0, "a sign of life", has("WATCHDOG=1"));
+    manager.wait_for_message(&w, 0, "a sign of life", has("WATCHDOG=1"));
 }
 
 /// Builds the command to start agent `n` with socket activation. The sockets are passed as descriptors from 3 upwards

@@ -7,7 +7,7 @@ use std::time::Duration;
 use weft_harness::{Api, World, output_text};
 
 /// Waits for a line with the prefix `begins` and the suffix `ends`. Returns all lines received.
-fn hear(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {
+fn wait_for_line(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {
     let mut lines = Vec::new();
     w.until(&format!("a line {begins}…{ends}"), || {
         // Generate activity, because counters are sent only after they have been incremented.
@@ -56,13 +56,13 @@ fn metrics_are_pushed_to_all_sinks_with_consul_names() {
     write(r#""-acme.runtime""#);
     w.argument(1, format!("-config-file={}", file.display()));
     let w = w.start();
-    let lines = hear(&w, &statsd, "acme.server.isLeader:", "1|g");
-    hear(&w, &statsd, "acme.api.http.PUT.v1.kv._:", "");
+    let lines = wait_for_line(&w, &statsd, "acme.server.isLeader:", "1|g");
+    wait_for_line(&w, &statsd, "acme.api.http.PUT.v1.kv._:", "");
     assert!(
         !lines.iter().any(|line| line.starts_with("acme.runtime")),
         "filtered: {lines:?}"
     );
-    hear(
+    wait_for_line(
         &w,
         &dog,
         "acme.api.http:",
@@ -86,7 +86,7 @@ fn metrics_are_pushed_to_all_sinks_with_consul_names() {
     let reloaded = w.cli(1, &["reload"]);
     assert!(reloaded.status.success(), "{}", output_text(&reloaded));
     assert!(!shown().contains("acme_server_isLeader") && shown().contains("acme_runtime"));
-    hear(&w, &statsd, "acme.runtime.num_goroutines:", "|g");
+    wait_for_line(&w, &statsd, "acme.runtime.num_goroutines:", "|g");
 }
 
 #[test]

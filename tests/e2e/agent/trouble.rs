@@ -26,9 +26,9 @@ fn random_server_faults_do_not_lose_writes() {
         } else {
             w.follower()
         };
-        let trouble = TROUBLES[random.below(TROUBLES.len())];
+        let trouble = SERVER_FAULTS[random.below(SERVER_FAULTS.len())];
         println!("step {step}: {trouble:?} of s{victim}");
-        befall(&mut w, trouble, victim);
+        inject_fault(&mut w, trouble, victim);
         w.settle();
         w.until("three voters", || (voters(&w) == 3).then_some(()));
     }
@@ -37,58 +37,58 @@ fn random_server_faults_do_not_lose_writes() {
 
 /// A fault that can be injected into a server.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum ServerFault {
     Kill,
     Freeze,
     Terminate,
     Transfer,
     LoseDisk,
     Leave,
-    KillEverybody,
+    KillAll,
 }
 
-const TROUBLES: [Trouble; 7] = [
-    Trouble::Kill,
-    Trouble::Freeze,
-    Trouble::Terminate,
-    Trouble::Transfer,
-    Trouble::LoseDisk,
-    Trouble::Leave,
-    Trouble::KillEverybody,
+const SERVER_FAULTS: [ServerFault; 7] = [
+    ServerFault::Kill,
+    ServerFault::Freeze,
+    ServerFault::Terminate,
+    ServerFault::Transfer,
+    ServerFault::LoseDisk,
+    ServerFault::Leave,
+    ServerFault::KillAll,
 ];
 
-fn befall(w: &mut World, trouble: Trouble, victim: usize) {
+fn inject_fault(w: &mut World, trouble: ServerFault, victim: usize) {
     match trouble {
-        Trouble::Kill => {
+        ServerFault::Kill => {
             w.kill(victim);
             w.restart(victim);
         }
-        Trouble::Freeze => {
+        ServerFault::Freeze => {
             w.pause(victim);
             std::thread::sleep(Duration::from_secs(1));
             w.resume(victim);
         }
-        Trouble::Terminate => {
+        ServerFault::Terminate => {
             w.stop(victim);
             w.restart(victim);
         }
-        Trouble::Transfer => {
+        ServerFault::Transfer => {
             // The transfer may be rejected (e.g. if the target is already the leader). No data may be lost either way.
             let moved = w.cli(victim, &["operator", "raft", "transfer-leader"]);
             println!("{}", output_text(&moved).trim_end());
         }
-        Trouble::LoseDisk => {
+        ServerFault::LoseDisk => {
             w.kill(victim);
             std::fs::remove_dir_all(w.data_dir(victim)).unwrap();
             w.restart(victim);
         }
-        Trouble::Leave => {
+        ServerFault::Leave => {
             let left = w.cli(victim, &["leave"]);
             assert!(left.status.success(), "{}", output_text(&left));
             w.wait_exit(victim);
             w.restart(victim);
         }
-        Trouble::KillEverybody => {
+        ServerFault::KillAll => {
             for n in w.names() {
                 w.kill(n);
             }

@@ -11,9 +11,9 @@ use weft_harness::{Api, World, check_duration, output_text};
 const SERVERS: [usize; 3] = [1, 2, 3];
 const AGENT: usize = 11;
 /// Documented recovery time for a follower that is partitioned from only the leader.
-const PROMISED: Duration = Duration::from_secs(2);
+const DOCUMENTED_RECOVERY_TIME: Duration = Duration::from_secs(2);
 /// Upper bound for failover. Much shorter than the time a request would block on a partitioned server.
-const SOON: Duration = Duration::from_secs(6);
+const FAILOVER_LIMIT: Duration = Duration::from_secs(6);
 
 #[test]
 #[ignore = "needs network namespaces"]
@@ -58,13 +58,13 @@ fn cut_off_servers() {
     let world = world.on_machines(Network::first()).start();
     world.at(AGENT).kv_put("color", "red");
     a_follower_reaches_its_leader_through_the_third(&world);
-    the_agent_leaves(
+    check_agent_fails_over(
         &world,
         "a leader that has lost the others",
         Cut::FromServers,
     );
-    the_agent_leaves(&world, "a leader that nobody reaches", Cut::FromAll);
-    the_agent_leaves(&world, "a leader that is frozen", Cut::Frozen);
+    check_agent_fails_over(&world, "a leader that nobody reaches", Cut::FromAll);
+    check_agent_fails_over(&world, "a leader that is frozen", Cut::Frozen);
 }
 
 fn a_follower_reaches_its_leader_through_the_third(world: &World) {
@@ -82,9 +82,9 @@ fn a_follower_reaches_its_leader_through_the_third(world: &World) {
         (reply.status == 200).then_some(())
     };
     let written = first(world, follower, write);
-    check_duration("the cut-off follower reads", read, PROMISED);
-    check_duration("it then writes", written, PROMISED);
-    assert!(read < SOON && written < SOON);
+    check_duration("the cut-off follower reads", read, DOCUMENTED_RECOVERY_TIME);
+    check_duration("it then writes", written, DOCUMENTED_RECOVERY_TIME);
+    assert!(read < FAILOVER_LIMIT && written < FAILOVER_LIMIT);
     world.until("the log to say how", || {
         let detour = |server| world.log(server).contains("server.detour");
         (detour(leader) || detour(follower)).then_some(())
@@ -110,7 +110,7 @@ fn a_follower_reaches_its_leader_through_the_third(world: &World) {
         separate(world, third, end, true);
         let written = first(world, follower, write);
         println!("the detour was cut off from the {role}: written after {written:?}");
-        assert!(written < SOON);
+        assert!(written < FAILOVER_LIMIT);
         separate(world, third, end, false);
     }
     world.wait_all_alive();
@@ -124,8 +124,8 @@ enum Cut {
 }
 
 /// Partitions or pauses the leader while the agent is using it. Reads and writes must fail over promptly.
-fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
-    let leader = lead_the_agent(world);
+fn check_agent_fails_over(world: &World, what: &str, cut: Cut) {
+    let leader = make_current_server_leader(world);
     let others = SERVERS.into_iter().filter(|s| *s != leader);
     // Also keep a blocking query open on that server.
     let agent = world.at(AGENT).within(Duration::from_secs(110));
@@ -154,7 +154,10 @@ fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
     println!(
         "{what}: read after {read:?}, written after {written:?} more, seen after {woken:?} more"
     );
-    assert!(read < SOON && written < SOON && woken < SOON, "{what}");
+    assert!(
+        read < FAILOVER_LIMIT && written < FAILOVER_LIMIT && woken < FAILOVER_LIMIT,
+        "{what}"
+    );
     match cut {
         Cut::FromServers => {
             let others = SERVERS.into_iter().filter(|s| *s != leader);
@@ -169,14 +172,14 @@ fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
 
 /// Returns the time it takes until `probe` succeeds against agent `n`.
 fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duration {
-    let api = world.at(n).within(SOON);
+    let api = world.at(n).within(FAILOVER_LIMIT);
     let begun = world.now();
     world.until(&format!("an answer at {n}"), || probe(&api));
     world.now().saturating_sub(begun)
 }
 
 /// Transfers leadership to the server that the agent currently uses, and returns that server's number.
-fn lead_the_agent(world: &World) -> usize {
+fn make_current_server_leader(world: &World) -> usize {
     world.until("the agent's server to lead", || {
         let about = world.at(AGENT).get("/v1/agent/self").ok()?.json();
         let request = about["Stats"]["consul"]["current_server"]

@@ -25,18 +25,18 @@ fn lock_delays_and_ttls_do_not_expire_early_after_leader_restart() {
         .with("-hcl=session_ttl_min = \"1s\"")
         .start();
     for round in 1..=times(2, 20) {
-        restart_after_a_quiet_spell(&mut w);
+        restart_after_idle_period(&mut w);
         let at = w.at(RESTARTED);
         // Disable node checks, so that the sessions cannot be invalidated by a health check.
         let holder = session(&at, r#"{"LockDelay":"7s","NodeChecks":[]}"#);
         let rival = session(&at, r#"{"LockDelay":"0s","NodeChecks":[]}"#);
         assert!(acquire(&at, "lock", &holder));
         let begun = w.now();
-        let mortal = session(&at, r#"{"TTL":"4s","NodeChecks":[]}"#);
+        let expiring = session(&at, r#"{"TTL":"4s","NodeChecks":[]}"#);
         let destroyed = at.put(&format!("/v1/session/destroy/{holder}"), "");
         destroyed.unwrap().ok();
 
-        lead(&w, STEADY);
+        transfer_leadership(&w, STEADY);
         let at = w.at(STEADY);
         let mut freed = None;
         let mut ended = None;
@@ -44,7 +44,7 @@ fn lock_delays_and_ttls_do_not_expire_early_after_leader_restart() {
             if freed.is_none() && acquire(&at, "lock", &rival) {
                 freed = Some(w.now() - begun);
             }
-            if ended.is_none() && !is_there(&at, &mortal) {
+            if ended.is_none() && !session_exists(&at, &expiring) {
                 ended = Some(w.now() - begun);
             }
             freed.zip(ended)
@@ -63,7 +63,7 @@ fn join_token_does_not_expire_early_after_leader_change() {
     let mut w = World::servers(3)
         .with(format!("-hcl={NO_COORDINATES}"))
         .start();
-    restart_after_a_quiet_spell(&mut w);
+    restart_after_idle_period(&mut w);
     let begun = w.now();
     let body = r#"{"Node":"web-1","TTL":"10s"}"#;
     let made = w.at(RESTARTED).put("/v1/operator/join-token", body);
@@ -71,7 +71,7 @@ fn join_token_does_not_expire_early_after_leader_change() {
         .as_str()
         .unwrap()
         .to_owned();
-    lead(&w, STEADY);
+    transfer_leadership(&w, STEADY);
 
     w.add_client(11);
     let mut machine = std::process::Command::new(weft_harness::weft())
@@ -96,18 +96,18 @@ fn join_token_does_not_expire_early_after_leader_change() {
 }
 
 /// Leaves the cluster idle, then restarts [`RESTARTED`] and makes it the leader without writing anything.
-fn restart_after_a_quiet_spell(w: &mut World) {
+fn restart_after_idle_period(w: &mut World) {
     if w.leader() == RESTARTED {
-        lead(w, STEADY);
+        transfer_leadership(w, STEADY);
     }
     std::thread::sleep(QUIET);
     w.kill(RESTARTED);
     w.restart(RESTARTED);
-    lead(w, RESTARTED);
+    transfer_leadership(w, RESTARTED);
 }
 
 /// Transfers leadership to server `n`.
-fn lead(w: &World, n: usize) {
+fn transfer_leadership(w: &World, n: usize) {
     let name = w.node(n);
     w.until(&format!("{name} to lead"), || {
         let leader = w.leader();
@@ -125,7 +125,7 @@ fn lead(w: &World, n: usize) {
     });
 }
 
-fn is_there(at: &Api, session: &str) -> bool {
+fn session_exists(at: &Api, session: &str) -> bool {
     let info = at.get(&format!("/v1/session/info/{session}")).unwrap();
     info.ok().json() != serde_json::json!([])
 }

@@ -51,13 +51,14 @@ fn answers(file: &Path) -> Vec<(String, Value)> {
 }
 
 /// Returns `true` if `now` contains everything in `before`. Later versions may add fields.
-fn holds(before: &Value, now: &Value) -> bool {
+fn is_subset_of(before: &Value, now: &Value) -> bool {
     match (before, now) {
         (Value::Object(before), Value::Object(now)) => before.iter().all(|(name, value)| {
-            VOLATILE.contains(&name.as_str()) || now.get(name).is_some_and(|now| holds(value, now))
+            VOLATILE.contains(&name.as_str())
+                || now.get(name).is_some_and(|now| is_subset_of(value, now))
         }),
         (Value::Array(before), Value::Array(now)) => {
-            before.len() == now.len() && before.iter().zip(now).all(|(a, b)| holds(a, b))
+            before.len() == now.len() && before.iter().zip(now).all(|(a, b)| is_subset_of(a, b))
         }
         _ => before == now,
     }
@@ -67,7 +68,7 @@ fn holds(before: &Value, now: &Value) -> bool {
 fn compare(at: &Api, expected: &[(String, Value)]) {
     for (path, before) in expected {
         until(&format!("{path} to answer {before}"), || {
-            holds(before, &at.try_json(path)?).then_some(())
+            is_subset_of(before, &at.try_json(path)?).then_some(())
         });
     }
 }

@@ -251,11 +251,11 @@ fn lock_is_lost_when_watch_gets_no_response() {
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("Lock lost"), "{stderr}");
     assert!(agent.requests("PUT /v1/session/renew/") > 0);
-    for farewell in ["kv/job/.lock?release=", "session/destroy/"] {
+    for cleanup_path in ["kv/job/.lock?release=", "session/destroy/"] {
         assert_eq!(
-            agent.requests(&format!("PUT /v1/{farewell}")),
+            agent.requests(&format!("PUT /v1/{cleanup_path}")),
             1,
-            "{farewell}"
+            "{cleanup_path}"
         );
     }
 }

@@ -31,13 +31,13 @@ fn fail_and_return() {
     pool.wait_all_alive();
     pool.services_are_found_everywhere();
     let writer = Writer::start(pool.at(11));
-    pool.a_node_is_lost_and_comes_back();
-    pool.a_minority_is_cut_off(&writer);
-    pool.the_leader_is_cut_off(&writer);
-    pool.keys_are_changed_under_traffic(&writer);
+    pool.fail_and_restore_nodes();
+    pool.partition_minority(&writer);
+    pool.partition_leader(&writer);
+    pool.rotate_keys_under_traffic(&writer);
     writer.finish(&pool);
-    pool.all_servers_are_gone_for_a_while();
-    pool.a_server_lost_for_ever_is_replaced();
+    pool.stop_all_servers_temporarily();
+    pool.replace_lost_server();
 }
 
 struct Pool(World);
@@ -71,7 +71,7 @@ impl Pool {
         }
     }
 
-    fn a_node_is_lost_and_comes_back(&mut self) {
+    fn fail_and_restore_nodes(&mut self) {
         self.kill(15);
         self.wait_failed(15);
         self.until("its check to be critical", || {
@@ -90,11 +90,11 @@ impl Pool {
         println!("a machine was lost, and a cable; both are back");
     }
 
-    fn a_minority_is_cut_off(&self, writer: &Writer) {
+    fn partition_minority(&self, writer: &Writer) {
         let leader = self.confirmed_leader(&SERVERS);
         let alone = SERVERS.into_iter().find(|s| *s != leader).unwrap();
         self.machine(alone).cut_off();
-        writer.goes_on(self, 20);
+        writer.wait_for_progress(self, 20);
         let refused = self.refuses(alone);
         assert_eq!(
             self.at(alone).kv_get("before", "stale"),
@@ -104,25 +104,25 @@ impl Pool {
         self.machine(alone).reconnect();
         self.wait_ready(alone);
         self.wait_all_alive();
-        self.is_nowhere(&refused);
+        self.assert_not_written(&refused);
         println!("a server was cut off and is back");
     }
 
-    fn the_leader_is_cut_off(&self, writer: &Writer) {
+    fn partition_leader(&self, writer: &Writer) {
         let old = self.confirmed_leader(&SERVERS);
         self.machine(old).cut_off();
         let others: Vec<_> = SERVERS.into_iter().filter(|s| *s != old).collect();
         self.confirmed_leader(&others);
-        writer.goes_on(self, 20);
+        writer.wait_for_progress(self, 20);
         let refused = self.refuses(old);
         self.machine(old).reconnect();
         self.wait_ready(old);
         self.wait_all_alive();
-        self.is_nowhere(&refused);
+        self.assert_not_written(&refused);
         println!("the leader was cut off and is back");
     }
 
-    fn keys_are_changed_under_traffic(&mut self, writer: &Writer) {
+    fn rotate_keys_under_traffic(&mut self, writer: &Writer) {
         let old = self.files().gossip_key();
         let new = output_text(&self.cli(1, &["keygen"])).trim().to_owned();
         for step in [
@@ -134,7 +134,7 @@ impl Pool {
                 let done = self.cli(2, &["keyring", &step]);
                 done.status.success().then_some(())
             });
-            writer.goes_on(self, 5);
+            writer.wait_for_progress(self, 5);
             self.wait_all_alive();
         }
         let listed = output_text(&self.cli(13, &["keyring", "-list"]));
@@ -146,7 +146,7 @@ impl Pool {
         println!("the pool has another key");
     }
 
-    fn all_servers_are_gone_for_a_while(&mut self) {
+    fn stop_all_servers_temporarily(&mut self) {
         let mut rises = Vec::new();
         // Allow up to three attempts, because simultaneous candidates occasionally split the vote.
         for _ in 0..3 {
@@ -221,7 +221,7 @@ impl Pool {
         }
     }
 
-    fn a_server_lost_for_ever_is_replaced(&mut self) {
+    fn replace_lost_server(&mut self) {
         let leader = self.confirmed_leader(&SERVERS);
         let lost = SERVERS.into_iter().find(|s| *s != leader).unwrap();
         self.kill(lost);
@@ -302,7 +302,7 @@ impl Pool {
     }
 
     /// Asserts that the rejected write to `key` was not applied.
-    fn is_nowhere(&self, key: &str) {
+    fn assert_not_written(&self, key: &str) {
         let path = format!("/v1/kv/{key}?consistent");
         let status = self.until("an answer about a key", || {
             let reply = self.at(self.confirmed_leader(&SERVERS)).get(&path).ok()?;
@@ -376,7 +376,7 @@ impl Writer {
     }
 
     /// Waits until `more` additional writes have been acknowledged.
-    fn goes_on(&self, pool: &Pool, more: u64) {
+    fn wait_for_progress(&self, pool: &Pool, more: u64) {
         let now = self.acknowledged.load(Ordering::SeqCst);
         pool.until("writes to go on", || {
             (self.acknowledged.load(Ordering::SeqCst) >= now + more).then_some(())

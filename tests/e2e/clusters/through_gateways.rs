@@ -23,9 +23,9 @@ const EAST_GATEWAY: &str = "10.77.0.1:8443";
 const ORDERS: &str = "127.0.0.1:8080";
 
 /// Upstream address from `shop` in `west` to the local `orders`.
-const AT_HOME: &str = "127.0.0.1:9191";
+const LOCAL_UPSTREAM: &str = "127.0.0.1:9191";
 /// Upstream address from `shop` in `west` to `orders` in `east`.
-const OF_PEER: &str = "127.0.0.1:9292";
+const PEER_UPSTREAM: &str = "127.0.0.1:9292";
 /// Upstream address from `shop` in `west` to `internal` in `east`, which is not exported.
 const NOT_EXPORTED: &str = "127.0.0.1:9393";
 /// Upstream address from `report` in `west` to `orders` in `east`. No intention allows this call.
@@ -42,14 +42,14 @@ fn peered_clusters_share_services_through_mesh_gateways() {
 
 fn share_services() {
     let mut clusters = PeeredClusters::start();
-    let [east, west] = clusters.services_are_registered();
-    clusters.gateways_are_registered();
-    clusters.a_service_of_the_peer_is_called();
-    clusters.only_the_applications_read_what_they_send();
-    let _west = clusters.the_peer_replaces_what_is_stopped_at_home(west);
-    let _east = clusters.a_local_service_never_answers_for_the_peer(east);
-    clusters.what_is_not_allowed_is_refused();
-    clusters.the_server_of_the_peer_is_away();
+    let [east, west] = clusters.register_services();
+    clusters.register_gateways();
+    clusters.check_call_to_peer();
+    clusters.check_payload_is_encrypted();
+    let _west = clusters.check_failover_to_peer(west);
+    let _east = clusters.check_no_fallback_to_local_service(east);
+    clusters.check_unauthorized_calls_are_denied();
+    clusters.check_peer_server_outage();
 }
 
 struct PeeredClusters {
@@ -72,7 +72,7 @@ impl PeeredClusters {
     }
 
     /// Registers the services of both clusters. Returns the two `orders` applications.
-    fn services_are_registered(&self) -> [Application; 2] {
+    fn register_services(&self) -> [Application; 2] {
         let orders = [("east", &self.east), ("west", &self.west)].map(|(name, cluster)| {
             let application = cluster.on(APPS, || {
                 Application::start(&format!("orders@{name}"), ORDERS)
@@ -89,8 +89,8 @@ impl PeeredClusters {
         let other = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let internal = proxy("internal", 21_001, other(8_081), &[]);
         register(&self.east.at(APPS), other(8_081), &internal);
-        let shop = proxy("shop", 21_001, other(8_081), &[("orders", AT_HOME)]);
-        let shop = calling_east(shop, "orders", OF_PEER);
+        let shop = proxy("shop", 21_001, other(8_081), &[("orders", LOCAL_UPSTREAM)]);
+        let shop = calling_east(shop, "orders", PEER_UPSTREAM);
         let shop = calling_east(shop, "internal", NOT_EXPORTED);
         register(&self.west.at(APPS), other(8_081), &shop);
         let report = proxy("report", 21_002, other(8_082), &[]);
@@ -103,7 +103,7 @@ impl PeeredClusters {
         orders
     }
 
-    fn gateways_are_registered(&self) {
+    fn register_gateways(&self) {
         for (number, cluster) in [(1, &self.east), (2, &self.west)] {
             for entry in [
                 json!({"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": true}}),
@@ -121,7 +121,7 @@ impl PeeredClusters {
         }
     }
 
-    fn a_service_of_the_peer_is_called(&self) {
+    fn check_call_to_peer(&self) {
         // Retry, because a token can be generated only once the servers are ready and the gateway is in the catalog.
         let token = until("a token", || {
             succeeds(
@@ -143,7 +143,7 @@ impl PeeredClusters {
             json!([{"Name": "shop", "Peer": "west", "Action": "allow"}]),
         );
         let configured = self.west.now();
-        self.answers(OF_PEER, "orders@east");
+        self.answers(PEER_UPSTREAM, "orders@east");
         println!(
             "a peer's service answers {:?} after the last of four commands, {:?} after the token",
             self.west.now() - configured,
@@ -151,10 +151,12 @@ impl PeeredClusters {
         );
     }
 
-    fn only_the_applications_read_what_they_send(&self) {
+    fn check_payload_is_encrypted(&self) {
         let capture = PacketCapture::start();
         for _ in 0..5 {
-            let answer = self.west.on(APPS, || Call::open(OF_PEER)?.ask(PAYLOAD));
+            let answer = self
+                .west
+                .on(APPS, || Call::open(PEER_UPSTREAM)?.ask(PAYLOAD));
             assert_eq!(answer.unwrap(), "orders@east");
         }
         // Sanity check: the capture must see plaintext that is sent between the gateway machines.
@@ -169,45 +171,45 @@ impl PeeredClusters {
         println!("nothing of the payload is on any network");
     }
 
-    fn the_peer_replaces_what_is_stopped_at_home(&self, home: Application) -> Application {
+    fn check_failover_to_peer(&self, home: Application) -> Application {
         allow(&self.west, json!([{"Name": "shop", "Action": "allow"}]));
         let failover = json!({"*": {"Targets": [{"Peer": "east"}]}});
         self.west.at(APPS).write_entry(
             &json!({"Kind": "service-resolver", "Name": "orders", "Failover": failover}),
         );
-        self.answers(AT_HOME, "orders@west");
+        self.answers(LOCAL_UPSTREAM, "orders@west");
         self.west.on(APPS, move || drop(home));
         let began = self.west.now();
-        self.answers(AT_HOME, "orders@east");
+        self.answers(LOCAL_UPSTREAM, "orders@east");
         println!("the peer took over after {:?}", self.west.now() - began);
         let home = self
             .west
             .on(APPS, || Application::start("orders@west", ORDERS));
         let began = self.west.now();
-        self.answers(AT_HOME, "orders@west");
+        self.answers(LOCAL_UPSTREAM, "orders@west");
         println!("and home again after {:?}", self.west.now() - began);
         home
     }
 
-    fn a_local_service_never_answers_for_the_peer(&self, peer: Application) -> Application {
+    fn check_no_fallback_to_local_service(&self, peer: Application) -> Application {
         for _ in 0..10 {
-            assert_eq!(self.called(AT_HOME).unwrap(), "orders@west");
-            assert_eq!(self.called(OF_PEER).unwrap(), "orders@east");
+            assert_eq!(self.called(LOCAL_UPSTREAM).unwrap(), "orders@west");
+            assert_eq!(self.called(PEER_UPSTREAM).unwrap(), "orders@east");
         }
         self.east.on(APPS, move || drop(peer));
         for _ in 0..10 {
-            let answer = self.called(OF_PEER);
+            let answer = self.called(PEER_UPSTREAM);
             assert!(answer.is_err(), "{answer:?}");
         }
         let peer = self
             .east
             .on(APPS, || Application::start("orders@east", ORDERS));
-        self.answers(OF_PEER, "orders@east");
+        self.answers(PEER_UPSTREAM, "orders@east");
         println!("the service of the same name never answered");
         peer
     }
 
-    fn what_is_not_allowed_is_refused(&self) {
+    fn check_unauthorized_calls_are_denied(&self) {
         assert!(self.called(NOT_EXPORTED).is_err());
         let explain = ["explain", "call", "shop", "internal", "-o", "json"];
         until("the missing export to be explained", || {
@@ -259,7 +261,7 @@ impl PeeredClusters {
         println!("refused: a service that is not exported, and a caller that is not allowed");
     }
 
-    fn the_server_of_the_peer_is_away(&mut self) {
+    fn check_peer_server_outage(&mut self) {
         self.east.kill(SERVER);
         until("west to notice", || {
             let peering = self.west.at(APPS).get("/v1/peering/east").ok()?;
@@ -271,7 +273,7 @@ impl PeeredClusters {
             (self.resolved() == ["10.81.1.11"]).then_some(())
         });
         for _ in 0..20 {
-            assert_eq!(self.called(OF_PEER).unwrap(), "orders@east");
+            assert_eq!(self.called(PEER_UPSTREAM).unwrap(), "orders@east");
             assert_eq!(self.resolved(), ["10.81.1.11"]);
             let agent = self.west.at(APPS);
             agent.kv_put("still", "here");

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
-use weft_harness::dns::{Does, Recursor};
+use weft_harness::dns::{Recursor, RecursorBehavior};
 use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
 use weft_harness::{Api, World, output_text};
 use weft_identity::CertificateFields;
@@ -136,14 +136,14 @@ fn register_caller(w: &World, n: usize, name: &str, number: u16, called: &str) -
 
 #[test]
 fn terminating_gateway_originates_tls_and_enforces_intentions() {
-    let recursor = Recursor::start(Does::Silence);
+    let recursor = Recursor::start(RecursorBehavior::Silence);
     let w = World::servers(1)
         .clients(2)
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
         .start();
     let at = w.at(11);
     let address = w.address(11);
-    recursor.now(Does::Addresses(vec![
+    recursor.now(RecursorBehavior::Addresses(vec![
         address.parse::<Ipv4Addr>().unwrap().octets(),
     ]));
     let authority = OutsideAuthority::new();

@@ -152,12 +152,12 @@ fn start(w: &World, steps: &str) {
     });
 }
 
-/// Waits until the canary's status satisfies `is_so`, and returns that status.
-fn wait_for(w: &World, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+/// Waits until the canary's status satisfies `predicate`, and returns that status.
+fn wait_for(w: &World, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     w.until(what, || {
         let answer = w.at(12).get("/v1/canary/status/shop").ok()?;
         let canary = (answer.status == 200).then(|| answer.json())?;
-        is_so(&canary).then_some(canary)
+        predicate(&canary).then_some(canary)
     })
 }
 

@@ -19,7 +19,7 @@ fn leaf(at: &Api, service: &str) -> Value {
 }
 
 /// Verifies a leaf certificate against `roots`. Returns its SPIFFE ID and serial number.
-fn proven(leaf: &Value, roots: &Value) -> Result<String, String> {
+fn verify_leaf(leaf: &Value, roots: &Value) -> Result<String, String> {
     let domain = TrustDomain::parse(roots["TrustDomain"].as_str().unwrap()).unwrap();
     let pems: Vec<&str> = roots["Roots"]
         .as_array()
@@ -49,7 +49,7 @@ fn leaf_verifies_against_roots_and_survives_outage_and_restart() {
     let known = ready(&w, &agent);
     let web = agent.as_service("web");
     let first = leaf(&web, "web");
-    let identity = proven(&first, &known).unwrap();
+    let identity = verify_leaf(&first, &known).unwrap();
     let uri = first["ServiceURI"].as_str().unwrap();
     assert_eq!(
         identity,
@@ -92,7 +92,7 @@ fn leaf_verifies_against_roots_and_survives_outage_and_restart() {
         let answer = agent.get("/v1/agent/connect/ca/roots").ok()?;
         (answer.status == 200).then(|| answer.json())
     });
-    proven(&again, &there).unwrap();
+    verify_leaf(&again, &there).unwrap();
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn leaves_stay_valid_during_root_rotation() {
             while !done.load(Ordering::Relaxed) || request < 20 {
                 let leaf = leaf(&agent, &format!("svc-{request}"));
                 // A peer that trusts only the original root must still accept the newest leaf.
-                proven(&leaf, &before).unwrap();
+                verify_leaf(&leaf, &before).unwrap();
                 assert!(serials.insert(leaf["SerialNumber"].as_str().unwrap().to_owned()));
                 request += 1;
             }
@@ -155,7 +155,7 @@ fn leaves_stay_valid_during_root_rotation() {
     assert!(forced.status.success(), "{}", output_text(&forced));
     let leaf = leaf(&w.at(2), "after-force");
     assert!(
-        proven(&leaf, &before)
+        verify_leaf(&leaf, &before)
             .unwrap_err()
             .contains("not signed by a root")
     );
@@ -181,7 +181,7 @@ fn leaves_renew_automatically_and_rate_limit_error_names_setting() {
             (next["ModifyIndex"].as_u64()? > index).then_some(next)
         });
         assert_ne!(next["SerialNumber"], seen["SerialNumber"]);
-        proven(&next, &known).unwrap();
+        verify_leaf(&next, &known).unwrap();
         seen = next;
     }
     let slow = json!({"Config": {"CSRMaxPerSecond": 0.001}});

@@ -21,15 +21,15 @@ impl Slow {
     fn start(address: &str) -> Self {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
-        let (tells, received_requests) = channel();
+        let (notify_received, received_requests) = channel();
         let (answers, may_answer) = channel();
         let may_answer = Arc::new(Mutex::new(may_answer));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let tells = tells.clone();
+                let notify_received = notify_received.clone();
                 let may_answer = may_answer.clone();
                 // Ignore errors from clients that disconnect without sending a request.
-                thread::spawn(move || drop(answer(&stream, &tells, &may_answer)));
+                thread::spawn(move || drop(answer(&stream, &notify_received, &may_answer)));
             }
         });
         Self {
@@ -42,7 +42,7 @@ impl Slow {
 
 fn answer(
     mut stream: &TcpStream,
-    tells: &Sender<()>,
+    notify_received: &Sender<()>,
     may_answer: &Mutex<Receiver<()>>,
 ) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
@@ -55,7 +55,7 @@ fn answer(
         .is_some_and(|line| !line.is_empty())
     {}
     if first.contains("/slow") {
-        tells.send(()).unwrap();
+        notify_received.send(()).unwrap();
         let waiting = may_answer.lock().unwrap();
         waiting.recv_timeout(TIME_LIMIT).unwrap();
     }

@@ -30,19 +30,19 @@ fn cross_machine_calls_survive_mesh_changes() {
 
 fn call_through_changes() {
     let mut mesh = Mesh::start(World::servers(3));
-    let mut applications = mesh.services_are_registered();
-    mesh.a_caller_that_is_not_allowed_is_refused();
-    mesh.a_denial_ends_what_is_open_and_nothing_else();
+    let mut applications = mesh.register_services();
+    mesh.check_unauthorized_caller_is_denied();
+    mesh.check_deny_closes_open_connections();
     let web = Caller::start(mesh.machine(11));
-    mesh.roots_are_replaced(&web);
-    mesh.endpoints_come_and_go(&web, &mut applications);
+    mesh.rotate_roots(&web);
+    mesh.check_endpoint_churn(&web, &mut applications);
     web.finish();
-    mesh.a_service_is_called_by_its_name_alone();
-    mesh.calls_to_the_outside_are_listed_or_denied();
-    mesh.callers_without_a_proxy_are_served_for_a_while();
-    mesh.a_machine_is_lost();
-    mesh.servers_are_away();
-    mesh.servers_are_back();
+    mesh.check_transparent_proxy();
+    mesh.check_egress_control();
+    mesh.check_permissive_mtls();
+    mesh.check_machine_failure();
+    mesh.kill_servers();
+    mesh.restart_servers();
 }
 
 #[test]
@@ -51,14 +51,14 @@ fn intentions_are_enforced_after_agents_restart_without_servers() {
     in_own_network(|| {
         let world = World::servers(3);
         let mut mesh = Mesh::start(world);
-        let mut applications = mesh.services_are_registered();
-        mesh.a_caller_that_is_not_allowed_is_refused();
+        let mut applications = mesh.register_services();
+        mesh.check_unauthorized_caller_is_denied();
         applications.push(mesh.serve(13, "db"));
         mesh.answers(11, &[12, 13]);
-        mesh.servers_are_away();
+        mesh.kill_servers();
         mesh.agents_restart();
-        mesh.a_new_service_waits_for_its_certificate();
-        mesh.servers_are_back();
+        mesh.check_new_service_waits_for_certificate();
+        mesh.restart_servers();
     });
 }
 
@@ -87,7 +87,7 @@ impl Mesh {
         Self(world)
     }
 
-    fn services_are_registered(&self) -> Vec<Application> {
+    fn register_services(&self) -> Vec<Application> {
         let mut applications = vec![self.serve(12, "db")];
         for (machine, name) in [(11, "web"), (14, "report")] {
             self.on(machine, || {
@@ -104,7 +104,7 @@ impl Mesh {
         applications
     }
 
-    fn a_caller_that_is_not_allowed_is_refused(&self) {
+    fn check_unauthorized_caller_is_denied(&self) {
         for (machine, source) in [(11, "web"), (14, "report")] {
             self.until(&format!("{source} to be refused by db"), || {
                 self.on(machine, || ask(DB)).err()?;
@@ -119,7 +119,7 @@ impl Mesh {
         println!("denied by default, allowed by an intention");
     }
 
-    fn a_denial_ends_what_is_open_and_nothing_else(&self) {
+    fn check_deny_closes_open_connections(&self) {
         let open = |machine| self.on(machine, || Call::open(DB).unwrap());
         let mut web = open(11);
         let mut report = open(14);
@@ -142,7 +142,7 @@ impl Mesh {
 
     /// Rotates the root CA. Proxies trust the new root immediately, while leaves are reissued gradually (see
     /// `tests/e2e/mesh/rotation.rs`).
-    fn roots_are_replaced(&self, web: &Caller) {
+    fn rotate_roots(&self, web: &Caller) {
         let rotated = self.cli(1, &["ca", "rotate"]);
         assert!(rotated.status.success(), "{}", output_text(&rotated));
         let began = self.now();
@@ -154,15 +154,15 @@ impl Mesh {
             });
         }
         println!("new roots are trusted after {:?}", self.now() - began);
-        web.goes_on(self, 20);
+        web.wait_for_progress(self, 20);
     }
 
-    fn endpoints_come_and_go(&self, web: &Caller, applications: &mut Vec<Application>) {
+    fn check_endpoint_churn(&self, web: &Caller, applications: &mut Vec<Application>) {
         let began = self.now();
         applications.push(self.serve(13, "db"));
         self.answers(11, &[12, 13]);
         println!("a new endpoint answers after {:?}", self.now() - began);
-        web.goes_on(self, 20);
+        web.wait_for_progress(self, 20);
         // Put one endpoint into maintenance. New connections must use the other endpoint, and none may fail.
         let path = "/v1/agent/service/maintenance/db-sidecar-proxy?enable=true";
         self.at(13).put(path, "").unwrap().ok();
@@ -172,17 +172,17 @@ impl Mesh {
         for _ in 0..10 {
             assert_eq!(self.on(11, || ask(DB)).unwrap(), "db@c12");
         }
-        web.goes_on(self, 20);
+        web.wait_for_progress(self, 20);
         let path = "/v1/agent/service/maintenance/db-sidecar-proxy?enable=false";
         self.at(13).put(path, "").unwrap().ok();
         self.answers(11, &[12, 13]);
-        web.goes_on(self, 20);
+        web.wait_for_progress(self, 20);
         println!("an endpoint was out of service for a while");
     }
 
     /// Tests transparent proxying: the application connects to the virtual DNS name and port of `db`, and the kernel
     /// redirects the call to the proxy.
-    fn a_service_is_called_by_its_name_alone(&self) {
+    fn check_transparent_proxy(&self) {
         let transparent = json!({"Kind": "service-defaults", "Name": "web", "Mode": "transparent"});
         let written = self.at(11).put("/v1/config", transparent.to_string());
         written.unwrap().ok();
@@ -220,7 +220,7 @@ impl Mesh {
     }
 
     /// Tests egress control for an application that runs under a dedicated user and calls a host outside the mesh.
-    fn calls_to_the_outside_are_listed_or_denied(&self) {
+    fn check_egress_control(&self) {
         let place = format!("{}:8443", self.address(14));
         let outside = self.on(14, || Application::start("outside", &place));
         let redirect = |arguments: &[&str]| {
@@ -321,7 +321,7 @@ impl Mesh {
 
     /// Tests permissive mTLS: during a gradual migration, a service accepts callers without a proxy and reports them in
     /// its metrics.
-    fn callers_without_a_proxy_are_served_for_a_while(&self) {
+    fn check_permissive_mtls(&self) {
         let db = format!("{}:5432", self.address(12));
         let name = "db";
         let unproven = || {
@@ -359,7 +359,7 @@ impl Mesh {
         println!("a caller without a proxy was served for a while, and counted");
     }
 
-    fn a_machine_is_lost(&mut self) {
+    fn check_machine_failure(&mut self) {
         let mut open = self.on(11, || Call::open(DB).unwrap());
         let lost = match open.ask("one").unwrap().as_str() {
             "db@c12" => (12, 13),
@@ -382,7 +382,7 @@ impl Mesh {
         println!("a machine was lost and is back");
     }
 
-    fn servers_are_away(&mut self) {
+    fn kill_servers(&mut self) {
         intend(&self.at(11), "report", "db", "deny");
         self.until("report to be denied", || self.on(14, || ask(DB)).err());
         let mut open = self.on(11, || Call::open(DB).unwrap());
@@ -393,7 +393,7 @@ impl Mesh {
         for server in SERVERS {
             self.kill(server);
         }
-        web.goes_on(self, 50);
+        web.wait_for_progress(self, 50);
         open.ask("two").unwrap();
         web.finish();
         println!("without servers, calls go on");
@@ -424,7 +424,7 @@ impl Mesh {
         });
     }
 
-    fn a_new_service_waits_for_its_certificate(&self) {
+    fn check_new_service_waits_for_certificate(&self) {
         let new = proxy("new", 21_001, "127.0.0.1:8081".parse().unwrap(), &[]);
         // Use a token that the agent has cached, because no server is available to create or resolve another token.
         self.at(14).register(&json!({"Name": "new", "Port": 8081}));
@@ -437,7 +437,7 @@ impl Mesh {
         println!("without servers all goes on, also after a restart; what is new waits");
     }
 
-    fn servers_are_back(&mut self) {
+    fn restart_servers(&mut self) {
         for server in SERVERS {
             self.launch(server);
         }
@@ -556,7 +556,7 @@ impl Caller {
     }
 
     /// Waits until `more` additional calls have succeeded.
-    fn goes_on(&self, mesh: &Mesh, more: u64) {
+    fn wait_for_progress(&self, mesh: &Mesh, more: u64) {
         let now = self.answered.load(Ordering::SeqCst);
         mesh.until("calls to go on", || {
             (self.answered.load(Ordering::SeqCst) >= now + more).then_some(())

@@ -37,14 +37,19 @@ fn mesh_on(server: World) -> (World, [Application; 2]) {
     intend(&w.at(DB), "web", "db", "allow");
     let of_db = proxy("db", 21_000, db.address(), &[]);
     register(&w.at(DB), db.address(), &of_db);
-    let of_web = proxy("web", 21_000, web.address(), &[("db", &way(&w))]);
+    let of_web = proxy(
+        "web",
+        21_000,
+        web.address(),
+        &[("db", &upstream_address(&w))],
+    );
     register(&w.at(WEB), web.address(), &of_web);
-    w.until("db to answer web", || ask(&way(&w)).ok());
+    w.until("db to answer web", || ask(&upstream_address(&w)).ok());
     (w, [db, web])
 }
 
 /// Returns the upstream address through which `web` calls `db`.
-fn way(w: &World) -> String {
+fn upstream_address(w: &World) -> String {
     format!("{}:9191", w.address(WEB))
 }
 
@@ -60,28 +65,30 @@ impl Load {
         Self::of(w, false)
     }
 
-    /// Starts the load. Sends HTTP requests if `speaks_http` is set, and plain lines otherwise.
-    fn of(w: &World, speaks_http: bool) -> Self {
+    /// Starts the load. Sends HTTP requests if `use_http` is set, and plain lines otherwise.
+    fn of(w: &World, use_http: bool) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let done = Arc::new(AtomicU64::new(0));
         let threads = (0..6).map(|n| {
             let stop = stop.clone();
             let done = done.clone();
-            let way = way(w);
+            let upstream_address = upstream_address(w);
             std::thread::spawn(move || {
                 let mut failures = Vec::new();
-                let mut staying = (n < 3).then(|| Call::open(&way).unwrap());
+                let mut staying = (n < 3).then(|| Call::open(&upstream_address).unwrap());
                 while !stop.load(Ordering::Relaxed) {
                     let printed = match &mut staying {
-                        Some(call) if speaks_http => call.get().and_then(|(_, stays)| {
+                        Some(call) if use_http => call.get().and_then(|(_, stays)| {
                             if !stays {
-                                *call = Call::open(&way)?;
+                                *call = Call::open(&upstream_address)?;
                             }
                             Ok(())
                         }),
                         Some(call) => call.ask("again").map(drop),
-                        None if speaks_http => Call::open(&way).and_then(|mut c| c.get()).map(drop),
-                        None => ask(&way).map(drop),
+                        None if use_http => Call::open(&upstream_address)
+                            .and_then(|mut c| c.get())
+                            .map(drop),
+                        None => ask(&upstream_address).map(drop),
                     };
                     match printed {
                         Ok(()) => drop(done.fetch_add(1, Ordering::Relaxed)),
@@ -106,7 +113,7 @@ impl Load {
     }
 
     /// Waits until 200 more exchanges have completed or a load thread has exited.
-    fn goes_on(&self, w: &World) {
+    fn wait_for_progress(&self, w: &World) {
         let before = self.done.load(Ordering::Relaxed);
         w.until("the load to go on", || {
             (self.done.load(Ordering::Relaxed) > before + 200
@@ -138,13 +145,13 @@ fn process(w: &World, n: usize) -> (i32, Value) {
     })
 }
 
-fn is_there(pid: i32) -> bool {
+fn is_running(pid: i32) -> bool {
     let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     !state.is_empty() && !state.contains(") Z ")
 }
 
 /// Starts `weft connect proxy` for a service at the server, with the token of that service.
-fn own_process(w: &World, service: &str) -> Process {
+fn spawn_standalone_proxy(w: &World, service: &str) -> Process {
     let id = format!("-proxy-id={service}-sidecar-proxy");
     let agent = w.at(DB).as_service(service);
     let mut command = w.cli_command(DB, agent.token(), &["connect", "proxy", &id]);
@@ -152,7 +159,7 @@ fn own_process(w: &World, service: &str) -> Process {
 }
 
 /// Returns a command with the same arguments but a different executable, to simulate an upgrade.
-fn of_program(command: &Command, program: &Path) -> Command {
+fn with_program(command: &Command, program: &Path) -> Command {
     let mut other = Command::new(program);
     other.args(command.get_args());
     other
@@ -166,16 +173,16 @@ fn connections_survive_agent_kill_restart_and_upgrade() {
 
     for n in [DB, WEB] {
         let load = Load::on(&w);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         w.kill(n);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         w.restart(n);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         w.stop(n);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         w.restart(n);
         process(&w, n);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         println!(
             "killed and restarted {n}: {} exchanges",
             load.end("killed and restarted")
@@ -191,26 +198,26 @@ fn connections_survive_agent_kill_restart_and_upgrade() {
     std::fs::copy(weft_harness::weft(), &newer).unwrap();
     for (at, n) in [DB, WEB].into_iter().enumerate() {
         let load = Load::on(&w);
-        load.goes_on(&w);
-        let mut open = Call::open(&way(&w)).unwrap();
+        load.wait_for_progress(&w);
+        let mut open = Call::open(&upstream_address(&w)).unwrap();
         open.ask("before").unwrap();
         w.stop(n);
-        let command = of_program(&w.command(n), &newer);
+        let command = with_program(&w.command(n), &newer);
         w.launch_as(n, command);
         w.until("the newer program to carry the proxy", || {
             (process(&w, n).0 != pids[at]).then_some(())
         });
-        load.goes_on(&w);
-        assert!(is_there(pids[at]), "the older one carries what was open");
+        load.wait_for_progress(&w);
+        assert!(is_running(pids[at]), "the older one carries what was open");
         println!("upgraded {n}: {} exchanges", load.end("upgraded"));
         // Connections that remain in the old process are still subject to new intentions.
         assert_eq!(open.ask("after").unwrap(), "db");
         intend(&w.at(DB), "web", "db", "deny");
         open.ended().unwrap();
         intend(&w.at(DB), "web", "db", "allow");
-        w.until("db to answer web again", || ask(&way(&w)).ok());
+        w.until("db to answer web again", || ask(&upstream_address(&w)).ok());
         w.until("the older process to end", || {
-            (!is_there(pids[at])).then_some(())
+            (!is_running(pids[at])).then_some(())
         });
         // Read `cmdline` instead of `exe`, which only root may read for a process that disables core dumps.
         let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", process(&w, n).0));
@@ -221,16 +228,18 @@ fn connections_survive_agent_kill_restart_and_upgrade() {
 #[test]
 fn agent_takes_over_when_standalone_proxy_is_killed() {
     let (w, _applications) = mesh();
-    let carrier = own_process(&w, "db");
+    let carrier = spawn_standalone_proxy(&w, "db");
     w.until("the agent to leave the proxy to it", || {
         let proxies = w.at(DB).get("/v1/agent/connect/proxies").ok()?;
         let by = proxies.json()[0]["CarriedBy"].as_str()?.to_owned();
         by.contains("connect proxy").then_some(())
     });
-    w.until("db to answer web through it", || ask(&way(&w)).ok());
+    w.until("db to answer web through it", || {
+        ask(&upstream_address(&w)).ok()
+    });
     drop(carrier);
     let killed = w.now();
-    w.until("db to answer web again", || ask(&way(&w)).ok());
+    w.until("db to answer web again", || ask(&upstream_address(&w)).ok());
     let took = w.now().saturating_sub(killed);
     // Takeover typically takes about two seconds. The limit leaves slack for a busy machine.
     weft_harness::check_duration("db answers again", took, Duration::from_secs(8));
@@ -258,7 +267,7 @@ fn standalone_proxy_prefers_nearby_instances() {
     let mut of_web = proxy("web", 21_002, web.address(), &[("db", &upstream)]);
     of_web["Proxy"]["Upstreams"][0]["Config"] = json!({"load_balancer": "random"});
     register(&at, web.address(), &of_web);
-    let carrier = own_process(&w, "web");
+    let carrier = spawn_standalone_proxy(&w, "web");
     w.until("the agent to leave the proxy to it", || {
         let proxies = at.get("/v1/agent/connect/proxies").ok()?.json();
         let mut proxies = proxies.as_array()?.iter();
@@ -292,26 +301,26 @@ fn http_requests_succeed_during_binary_upgrade() {
     let http = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
     w.at(DB).put("/v1/config", http.to_string()).unwrap().ok();
     w.until("db to answer requests", || {
-        Call::open(&way(&w)).ok()?.get().ok()
+        Call::open(&upstream_address(&w)).ok()?.get().ok()
     });
     let newer = w.path("weft-newer");
     std::fs::copy(weft_harness::weft(), &newer).unwrap();
     for n in [DB, WEB] {
         let pid = process(&w, n).0;
         let load = Load::of(&w, true);
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         w.stop(n);
-        let command = of_program(&w.command(n), &newer);
+        let command = with_program(&w.command(n), &newer);
         w.launch_as(n, command);
         w.until("the newer program to carry the proxy", || {
             (process(&w, n).0 != pid).then_some(())
         });
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         // The old process signals keep-alive clients to reconnect, so it can exit while the load continues.
         w.until("the older process to end", || {
-            (!is_there(pid)).then_some(())
+            (!is_running(pid)).then_some(())
         });
-        load.goes_on(&w);
+        load.wait_for_progress(&w);
         println!("upgraded {n}: {} requests", load.end("upgraded"));
     }
 }
@@ -321,7 +330,7 @@ fn agent_restarted_without_cached_views_keeps_proxy_config() {
     let (mut w, _applications) = mesh_on(World::servers(1));
     let pid = process(&w, WEB).0;
     let load = Load::on(&w);
-    load.goes_on(&w);
+    load.wait_for_progress(&w);
     w.until("the agent to store its tokens and views", || {
         ["acl-cache", "views"]
             .iter()
@@ -338,9 +347,9 @@ fn agent_restarted_without_cached_views_keeps_proxy_config() {
         proxy["Upstreams"][0]["Endpoints"],
         json!([format!("{}:21000", w.address(DB))])
     );
-    load.goes_on(&w);
+    load.wait_for_progress(&w);
     w.restart(DB);
-    load.goes_on(&w);
+    load.wait_for_progress(&w);
     load.end("without servers");
     assert_eq!(process(&w, WEB).0, pid);
 }
@@ -354,7 +363,7 @@ fn proxy_process_restarts_after_crash_and_exits_when_unused() {
     let next = w.until("another process", || {
         Some(process(&w, WEB).0).filter(|next| *next != pid)
     });
-    w.until("db to be called again", || ask(&way(&w)).ok());
+    w.until("db to be called again", || ask(&upstream_address(&w)).ok());
     assert!(w.log(WEB).contains("the proxy process has ended"));
     let restarts = counted(&w.at(WEB), "weft_proxy_process_restarts_total", &[]);
     assert_eq!(restarts, 1);
@@ -362,7 +371,7 @@ fn proxy_process_restarts_after_crash_and_exits_when_unused() {
     // After the last proxy is deregistered, the process exits once its connections have closed. A proxy registered in
     // the meantime gets a new process.
     let gone = "/v1/agent/service/deregister/web-sidecar-proxy";
-    let mut open = Call::open(&way(&w)).unwrap();
+    let mut open = Call::open(&upstream_address(&w)).unwrap();
     open.ask("before").unwrap();
     w.at(WEB).put(gone, "").unwrap().ok();
     // Wait for the deregistration to complete, because an immediate re-registration would reuse the same process.
@@ -370,22 +379,27 @@ fn proxy_process_restarts_after_crash_and_exits_when_unused() {
         let proxies = w.at(WEB).get("/v1/agent/connect/proxies").ok()?.json();
         proxies.as_array()?.is_empty().then_some(())
     });
-    let of_web = proxy("web", 21_000, web.address(), &[("db", &way(&w))]);
+    let of_web = proxy(
+        "web",
+        21_000,
+        web.address(),
+        &[("db", &upstream_address(&w))],
+    );
     register(&w.at(WEB), web.address(), &of_web);
-    w.until("db to be called again", || ask(&way(&w)).ok());
+    w.until("db to be called again", || ask(&upstream_address(&w)).ok());
     open.ask("after").unwrap();
     drop(open);
-    w.until("the process to end", || (!is_there(next)).then_some(()));
+    w.until("the process to end", || (!is_running(next)).then_some(()));
     let last = process(&w, WEB).0;
     w.at(WEB).put(gone, "").unwrap().ok();
-    w.until("the process to end", || (!is_there(last)).then_some(()));
+    w.until("the process to end", || (!is_running(last)).then_some(()));
 
     // The proxy process exits when the agent's data directory is deleted.
     let db = process(&w, DB).0;
     w.kill(DB);
-    assert!(is_there(db));
+    assert!(is_running(db));
     std::fs::remove_dir_all(w.data_dir(DB)).unwrap();
-    w.until("the process to end", || (!is_there(db)).then_some(()));
+    w.until("the process to end", || (!is_running(db)).then_some(()));
 }
 
 #[test]
@@ -394,7 +408,7 @@ fn proxy_process_exits_when_agent_leaves() {
     let pid = process(&w, WEB).0;
     assert!(w.cli(WEB, &["leave"]).status.success());
     w.wait_exit(WEB);
-    w.until("the process to end", || (!is_there(pid)).then_some(()));
+    w.until("the process to end", || (!is_running(pid)).then_some(()));
 }
 
 #[test]
@@ -402,12 +416,12 @@ fn proxy_process_exits_when_agent_switches_to_in_process_mode() {
     let (mut w, _applications) = mesh();
     let pid = process(&w, WEB).0;
     w.stop(WEB);
-    assert!(is_there(pid));
+    assert!(is_running(pid));
     let mut agent = w.command(WEB);
     agent.arg("-hcl=proxy { in_process = true }");
     w.launch_as(WEB, agent);
-    w.until("the process to end", || (!is_there(pid)).then_some(()));
-    w.until("db to be called again", || ask(&way(&w)).ok());
+    w.until("the process to end", || (!is_running(pid)).then_some(()));
+    w.until("db to be called again", || ask(&upstream_address(&w)).ok());
 }
 
 #[test]
@@ -454,12 +468,12 @@ fn proxy_process_can_be_socket_activated() {
     let gone = "/v1/agent/service/deregister/db-sidecar-proxy";
 
     // The process keeps running if the proxy is registered again while a connection is still open.
-    let way = format!("{}:9191", w.address(DB));
-    let mut open = Call::open(&way).unwrap();
+    let upstream_address = format!("{}:9191", w.address(DB));
+    let mut open = Call::open(&upstream_address).unwrap();
     open.ask("before").unwrap();
     w.at(DB).put(gone, "").unwrap().ok();
     register(&w.at(DB), db.address(), &of_db);
-    w.until("db to answer itself again", || ask(&way).ok());
+    w.until("db to answer itself again", || ask(&upstream_address).ok());
     assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
     open.ask("after").unwrap();
     drop(open);
