@@ -16,7 +16,7 @@ use crate::compare::compare;
 use crate::differences::{self, Difference, explain};
 use crate::play::{Place, play};
 use crate::report::{Counts, Mismatch, Report};
-use crate::script::{self, Family, Story};
+use crate::script::{self, Family, TestScenario};
 use crate::side::{Recipe, Side};
 use crate::stopwatch::Stopwatch;
 
@@ -125,22 +125,27 @@ fn run(arguments: &Arguments) -> Result<Report> {
     };
     let families = load(arguments)?;
     let next = AtomicUsize::new(0);
-    let book = Mutex::new((known, Report::default()));
+    let results = Mutex::new((known, Report::default()));
     std::thread::scope(|scope| {
         for worker in 0..arguments
             .jobs
             .min(u8::try_from(families.len()).unwrap_or(u8::MAX))
         {
             let next = &next;
-            let book = &book;
+            let results = &results;
             let families = &families;
             let recipes = [consul.moved(2 * worker), weft.moved(2 * worker)];
             scope.spawn(move || {
                 while let Some(family) = families.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    eprintln!("playing {} ({} stories)", family.name, family.stories.len());
-                    if let Err(error) = run_family(family, &recipes, book, arguments.show) {
-                        let mut book = book.lock().expect("no worker panics");
-                        book.1
+                    eprintln!(
+                        "playing {} ({} stories)",
+                        family.name,
+                        family.scenarios.len()
+                    );
+                    if let Err(error) = run_family(family, &recipes, results, arguments.show) {
+                        let mut results = results.lock().expect("no worker panics");
+                        results
+                            .1
                             .broken
                             .push((family.name.clone(), format!("{error:#}")));
                     }
@@ -148,7 +153,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
             });
         }
     });
-    let (known, mut report) = book.into_inner().expect("no worker panics");
+    let (known, mut report) = results.into_inner().expect("no worker panics");
     report.sort();
     // When running through a client agent, only `client-*` entries must be used, because entries written for a single
     // node may not apply.
@@ -200,10 +205,10 @@ fn load(arguments: &Arguments) -> Result<Vec<Family>> {
         let mut family = script::parse(&name, &std::fs::read_to_string(&path)?)?;
         if let Some(filter) = &arguments.filter {
             family
-                .stories
-                .retain(|story| format!("{name}/{}", story.name).contains(filter.as_str()));
+                .scenarios
+                .retain(|scenario| format!("{name}/{}", scenario.name).contains(filter.as_str()));
         }
-        if !family.stories.is_empty() {
+        if !family.scenarios.is_empty() {
             families.push(family);
         }
     }
@@ -214,9 +219,14 @@ fn load(arguments: &Arguments) -> Result<Vec<Family>> {
 }
 
 /// The list of known differences and the report, shared by the workers.
-type Book = Mutex<(Vec<Difference>, Report)>;
+type SharedResults = Mutex<(Vec<Difference>, Report)>;
 
-fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -> Result<()> {
+fn run_family(
+    family: &Family,
+    recipes: &[Recipe; 2],
+    results: &SharedResults,
+    show: bool,
+) -> Result<()> {
     let clock = Stopwatch::start();
     let started = std::thread::scope(|scope| {
         let handles = recipes
@@ -228,23 +238,23 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
     let mut sides = [consul?, weft?];
     let mut counts = Counts {
         family: family.name.clone(),
-        stories: family.stories.len(),
+        scenarios: family.scenarios.len(),
         ..Counts::default()
     };
     let mut ended = Ok(());
     let mut of_weft = Vec::new();
-    for story in &family.stories {
+    for scenario in &family.scenarios {
         let outcomes = std::thread::scope(|scope| {
             let handles = sides
                 .each_mut()
-                .map(|side| scope.spawn(move || play(Place::of(side), Some(side), story)));
+                .map(|side| scope.spawn(move || play(Place::of(side), Some(side), scenario)));
             handles.map(|handle| handle.join().expect("playing a story does not panic"))
         });
-        let mut book = book.lock().expect("no worker panics");
-        let (known, report) = &mut *book;
-        judge(family, story, &outcomes, known, &mut counts, report);
+        let mut results = results.lock().expect("no worker panics");
+        let (known, report) = &mut *results;
+        compare_outcomes(family, scenario, &outcomes, known, &mut counts, report);
         if show {
-            print_outcomes(family, story, &outcomes[0]);
+            print_outcomes(family, scenario, &outcomes[0]);
         }
         let [_, outcomes] = outcomes;
         of_weft.push(outcomes);
@@ -255,7 +265,7 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
             ended = Err(anyhow!(
                 "{} ended during `{}`:\n{}",
                 side.recipe.label,
-                story.name,
+                scenario.name,
                 side.log_tail()
             ));
             break;
@@ -264,9 +274,14 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
     counts.seconds = clock.elapsed().as_secs_f64();
     drop(sides);
     if ended.is_ok() && counts.mismatches > 0 {
-        ended = confirm_mismatches(family, &recipes[0], of_weft, book, &mut counts);
+        ended = confirm_mismatches(family, &recipes[0], of_weft, results, &mut counts);
     }
-    book.lock().expect("no worker panics").1.counts.push(counts);
+    results
+        .lock()
+        .expect("no worker panics")
+        .1
+        .counts
+        .push(counts);
     ended
 }
 
@@ -276,25 +291,25 @@ fn confirm_mismatches(
     family: &Family,
     consul: &Recipe,
     of_weft: Vec<Vec<serde_json::Value>>,
-    book: &Book,
+    results: &SharedResults,
     counts: &mut Counts,
 ) -> Result<()> {
     eprintln!("playing {} on Consul again", family.name);
     let mut side = Side::start(consul, family)?;
     let mut again = Report::default();
-    for (story, of_weft) in family.stories.iter().zip(of_weft) {
-        let outcomes = [play(Place::of(&side), Some(&mut side), story), of_weft];
-        let known = &mut book.lock().expect("no worker panics").0;
-        judge(
+    for (scenario, of_weft) in family.scenarios.iter().zip(of_weft) {
+        let outcomes = [play(Place::of(&side), Some(&mut side), scenario), of_weft];
+        let known = &mut results.lock().expect("no worker panics").0;
+        compare_outcomes(
             family,
-            story,
+            scenario,
             &outcomes,
             known,
             &mut Counts::default(),
             &mut again,
         );
     }
-    let mismatches = &mut book.lock().expect("no worker panics").1.mismatches;
+    let mismatches = &mut results.lock().expect("no worker panics").1.mismatches;
     let is_gone = |first: &mut Mismatch| {
         first.family == family.name
             && again
@@ -312,23 +327,23 @@ fn confirm_mismatches(
     Ok(())
 }
 
-fn print_outcomes(family: &Family, story: &Story, outcomes: &[serde_json::Value]) {
-    println!("== {} / {}", family.name, story.name);
-    for (step, outcome) in story.steps.iter().zip(outcomes) {
+fn print_outcomes(family: &Family, scenario: &TestScenario, outcomes: &[serde_json::Value]) {
+    println!("== {} / {}", family.name, scenario.name);
+    for (step, outcome) in scenario.steps.iter().zip(outcomes) {
         println!("{}\n    {outcome}", step.text);
     }
 }
 
 /// Compares the outcomes of one scenario and records each difference as either known or a mismatch.
-pub(crate) fn judge(
+pub(crate) fn compare_outcomes(
     family: &Family,
-    story: &Story,
+    scenario: &TestScenario,
     [consul, weft]: &[Vec<serde_json::Value>; 2],
     known: &mut [Difference],
     counts: &mut Counts,
     report: &mut Report,
 ) {
-    for (step, (ours, theirs)) in story.steps.iter().zip(consul.iter().zip(weft)) {
+    for (step, (ours, theirs)) in scenario.steps.iter().zip(consul.iter().zip(weft)) {
         counts.steps += 1;
         report.distinct.count(step);
         let mut deltas = compare(ours, theirs);
@@ -347,10 +362,10 @@ pub(crate) fn judge(
         if !deltas.is_empty() {
             counts.mismatches += 1;
             let family = family.name.clone();
-            let story = story.name.clone();
+            let scenario = scenario.name.clone();
             report.mismatches.push(Mismatch {
                 family,
-                story,
+                scenario,
                 line: step.line,
                 step: step.text.clone(),
                 deltas,

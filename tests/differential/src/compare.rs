@@ -19,11 +19,16 @@ pub(crate) struct Delta {
 /// Returns all paths at which the documents differ. The result is empty if they are equal.
 pub(crate) fn compare(consul: &Value, weft: &Value) -> Vec<Delta> {
     let mut deltas = Vec::new();
-    walk("", Some(consul), Some(weft), &mut deltas);
+    collect_deltas("", Some(consul), Some(weft), &mut deltas);
     deltas
 }
 
-fn walk(path: &str, consul: Option<&Value>, weft: Option<&Value>, deltas: &mut Vec<Delta>) {
+fn collect_deltas(
+    path: &str,
+    consul: Option<&Value>,
+    weft: Option<&Value>,
+    deltas: &mut Vec<Delta>,
+) {
     match (consul, weft) {
         (a, b) if a == b => {}
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
@@ -31,12 +36,12 @@ fn walk(path: &str, consul: Option<&Value>, weft: Option<&Value>, deltas: &mut V
             keys.sort();
             keys.dedup();
             for key in keys {
-                walk(&join(path, key), a.get(key), b.get(key), deltas);
+                collect_deltas(&join(path, key), a.get(key), b.get(key), deltas);
             }
         }
         (Some(Value::Array(a)), Some(Value::Array(b))) => {
             for position in 0..a.len().max(b.len()) {
-                walk(
+                collect_deltas(
                     &join(path, &position.to_string()),
                     a.get(position),
                     b.get(position),

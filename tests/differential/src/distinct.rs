@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::script::{Body, Request, Step, Verb};
 
 /// Minimum coverage of a full run, so that test cases cannot be dropped unnoticed.
-pub(crate) const LEAST_REQUESTS: usize = 600;
-pub(crate) const LEAST_STORIES: usize = 40;
+pub(crate) const MIN_REQUESTS: usize = 600;
+pub(crate) const MIN_SCENARIOS: usize = 40;
 
 /// Path prefixes that are followed by an object name.
 const NAMED: [&str; 37] = [
@@ -55,7 +55,7 @@ const NAMED: [&str; 37] = [
 ];
 
 /// Body fields that select an operation, so their values are part of the request's identity.
-const CHOOSING: [&str; 4] = ["verb", "kind", "protocol", "provider"];
+const OPERATION_FIELDS: [&str; 4] = ["verb", "kind", "protocol", "provider"];
 
 /// The distinct HTTP requests, DNS queries and CLI commands seen in a run.
 #[derive(Debug, Default)]
@@ -189,7 +189,7 @@ fn shape(name: &str, value: &Value) -> String {
         Value::Null => "null".to_owned(),
         Value::Bool(_) => "bool".to_owned(),
         Value::Number(_) => "number".to_owned(),
-        Value::String(text) if CHOOSING.contains(&name.to_ascii_lowercase().as_str()) => {
+        Value::String(text) if OPERATION_FIELDS.contains(&name.to_ascii_lowercase().as_str()) => {
             text.clone()
         }
         Value::String(text) => if text.is_empty() { "empty" } else { "text" }.to_owned(),
@@ -237,7 +237,7 @@ mod tests {
     fn count(lines: &[&str]) -> (usize, usize, usize) {
         let family = script::parse("t", &format!("== s\n{}", lines.join("\n"))).unwrap();
         let mut distinct = Distinct::default();
-        for step in &family.stories[0].steps {
+        for step in &family.scenarios[0].steps {
             distinct.count(step);
         }
         (

@@ -25,7 +25,7 @@ const SCOPE: &str = ".default.default";
 /// Equivalent of `SCOPE` in Consul 1.8.7, which has no partitions.
 const NAMESPACE: &str = ".default";
 /// Prefix that Consul's client agents add to an error message from a server.
-const OF_SERVER: &str = "rpc error making call: ";
+const SERVER_ERROR_PREFIX: &str = "rpc error making call: ";
 
 impl Names {
     /// Registers `text` to be replaced with `{name}`. Short strings (indexes, flags) are ignored, because they would
@@ -45,7 +45,7 @@ impl Names {
     /// Returns `text` with registered names, UUIDs and timestamps replaced by placeholders.
     pub(crate) fn text(&self, text: &str) -> String {
         let mut out = if self.through_client {
-            text.replace(OF_SERVER, "")
+            text.replace(SERVER_ERROR_PREFIX, "")
         } else {
             text.to_owned()
         };
@@ -156,7 +156,7 @@ fn replace_whole(text: &str, found: &str, name: &str) -> String {
     if !found.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return text.replace(found, name);
     }
-    let goes_on = |rest: &[u8]| {
+    let continues_number = |rest: &[u8]| {
         rest.first().is_some_and(u8::is_ascii_digit)
             || (rest.first() == Some(&b'.') && rest.get(1).is_some_and(u8::is_ascii_digit))
     };
@@ -166,7 +166,7 @@ fn replace_whole(text: &str, found: &str, name: &str) -> String {
         let end = at + found.len();
         let before = text.as_bytes()[..at].last();
         let inside = before.is_some_and(|b| b.is_ascii_digit() || *b == b'.');
-        if !inside && !goes_on(&text.as_bytes()[end..]) {
+        if !inside && !continues_number(&text.as_bytes()[end..]) {
             out.push_str(&text[from..at]);
             out.push_str(name);
             from = end;

@@ -17,14 +17,14 @@ use crate::dns::{self, Question};
 use crate::http;
 use crate::normal::Names;
 use crate::outcome;
-use crate::script::{Body, Qualifiers, Request, Source, Step, Story, Until, Verb};
+use crate::script::{Body, Qualifiers, Request, Source, Step, TestScenario, Until, Verb};
 use crate::side::{NODE, Side, hex_of};
 use crate::stopwatch::Stopwatch;
 
 /// Timeout for `until` polling. Much longer than the anti-entropy and health check intervals.
 pub(crate) const UNTIL_LIMIT: Duration = Duration::from_secs(15);
 const UNTIL_PAUSE: Duration = Duration::from_millis(40);
-const ANSWER_LIMIT: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Length of `{long}` in bytes. Exceeds the limits for check output (4,096) and metadata (512).
 const LONG: usize = 5_000;
@@ -60,7 +60,7 @@ impl Place {
     }
 }
 
-struct Player<'s> {
+struct ScenarioRunner<'s> {
     place: Place,
     side: Option<&'s mut Side>,
     variables: BTreeMap<String, String>,
@@ -69,7 +69,7 @@ struct Player<'s> {
 
 /// Runs a scenario and returns the outcome of every step, in order. A step that cannot be executed yields a `failed`
 /// outcome, which is also compared.
-pub(crate) fn play(place: Place, side: Option<&mut Side>, story: &Story) -> Vec<Value> {
+pub(crate) fn play(place: Place, side: Option<&mut Side>, scenario: &TestScenario) -> Vec<Value> {
     let address = place.http.ip();
     let variables = [
         ("addr", address.to_string()),
@@ -90,28 +90,28 @@ pub(crate) fn play(place: Place, side: Option<&mut Side>, story: &Story) -> Vec<
     let variables = variables
         .map(|(name, value)| (name.to_owned(), value))
         .into();
-    let mut player = Player {
+    let mut runner = ScenarioRunner {
         place,
         side,
         variables,
         waiting: VecDeque::new(),
     };
-    player
+    runner
         .place
         .names
-        .add(&player.variables["dir"].clone(), "dir");
-    story
+        .add(&runner.variables["dir"].clone(), "dir");
+    scenario
         .steps
         .iter()
         .map(|step| {
-            player
+            runner
                 .step(step)
                 .unwrap_or_else(|error| json!({"failed": format!("{error:#}")}))
         })
         .collect()
 }
 
-impl Player<'_> {
+impl ScenarioRunner<'_> {
     fn step(&mut self, step: &Step) -> Result<Value> {
         let waited = Stopwatch::start();
         loop {
@@ -144,7 +144,7 @@ impl Player<'_> {
                 tcp,
                 edns,
             } => {
-                self.views_of_now();
+                self.wait_for_fresh_views();
                 let name = self.fill(name);
                 let question = Question {
                     name: &name,
@@ -193,7 +193,7 @@ impl Player<'_> {
 
     /// Waits for a client agent's views to catch up. Views lag a few milliseconds behind acknowledged writes, and
     /// scenarios are not intended to test that lag.
-    fn views_of_now(&self) {
+    fn wait_for_fresh_views(&self) {
         if !self.place.names.through_client {
             return;
         }
@@ -206,7 +206,7 @@ impl Player<'_> {
             "/v1/catalog/services?cached",
             &headers,
             None,
-            ANSWER_LIMIT,
+            RESPONSE_TIMEOUT,
         );
     }
 
@@ -214,7 +214,7 @@ impl Player<'_> {
         let target = self.fill(&request.target);
         let body = self.body(&request.body)?;
         if target.contains("cached") {
-            self.views_of_now();
+            self.wait_for_fresh_views();
         }
         // Send `Content-Length: 0` for a PUT or POST without a body, as real clients do.
         let body =
@@ -225,7 +225,7 @@ impl Player<'_> {
             &target,
             &self.headers(with),
             body.as_deref(),
-            ANSWER_LIMIT,
+            RESPONSE_TIMEOUT,
         )
     }
 
@@ -304,7 +304,7 @@ impl Player<'_> {
                 &target,
                 &headers,
                 body.as_deref(),
-                ANSWER_LIMIT,
+                RESPONSE_TIMEOUT,
             );
             // Ignore send errors, because the scenario may have finished without joining this request.
             let _ = sender.send((answer, clock.elapsed()));
@@ -319,7 +319,7 @@ impl Player<'_> {
         let waiting = self.waiting.pop_front().context("JOIN without WATCH")?;
         let (answer, took) = waiting
             .receiver
-            .recv_timeout(ANSWER_LIMIT)
+            .recv_timeout(RESPONSE_TIMEOUT)
             .context("the waiting request never ended")?;
         let (mut document, raw) = self.take(&answer?, with)?;
         let woken = waiting.wait.is_none_or(|wait| took < wait.mul_f64(0.9));

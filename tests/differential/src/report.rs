@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use crate::compare::Delta;
-use crate::distinct::{Distinct, LEAST_REQUESTS, LEAST_STORIES};
+use crate::distinct::{Distinct, MIN_REQUESTS, MIN_SCENARIOS};
 
 /// Maximum number of differing paths printed per mismatch. The JSON report includes all paths.
 const DELTAS_SHOWN: usize = 12;
@@ -14,7 +14,7 @@ const DELTAS_SHOWN: usize = 12;
 #[derive(Debug)]
 pub(crate) struct Mismatch {
     pub(crate) family: String,
-    pub(crate) story: String,
+    pub(crate) scenario: String,
     pub(crate) line: usize,
     pub(crate) step: String,
     pub(crate) deltas: Vec<Delta>,
@@ -23,7 +23,7 @@ pub(crate) struct Mismatch {
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) family: String,
-    pub(crate) stories: usize,
+    pub(crate) scenarios: usize,
     pub(crate) steps: usize,
     /// Number of differing paths that are covered by known differences.
     pub(crate) known: usize,
@@ -53,18 +53,18 @@ impl Report {
             && self.too_few.is_none()
     }
 
-    fn stories(&self) -> usize {
-        self.counts.iter().map(|counts| counts.stories).sum()
+    fn scenarios(&self) -> usize {
+        self.counts.iter().map(|counts| counts.scenarios).sum()
     }
 
     /// Returns a description of the missing coverage, or `None` if the run meets the minimum for a full run.
     pub(crate) fn shortfall(&self) -> Option<String> {
         let requests = self.distinct.requests();
-        let stories = self.stories();
-        (requests < LEAST_REQUESTS || stories < LEAST_STORIES).then(|| {
+        let scenarios = self.scenarios();
+        (requests < MIN_REQUESTS || scenarios < MIN_SCENARIOS).then(|| {
             format!(
-                "{requests} distinct requests and {stories} stories; a full run has at least \
-                 {LEAST_REQUESTS} and {LEAST_STORIES}"
+                "{requests} distinct requests and {scenarios} stories; a full run has at least \
+                 {MIN_REQUESTS} and {MIN_SCENARIOS}"
             )
         })
     }
@@ -99,7 +99,7 @@ impl Report {
         };
         for counts in &self.counts {
             out.push_str(&counts.to_text());
-            total.stories += counts.stories;
+            total.scenarios += counts.scenarios;
             total.steps += counts.steps;
             total.known += counts.known;
             total.mismatches += counts.mismatches;
@@ -112,7 +112,7 @@ impl Report {
             self.distinct.requests(),
             self.distinct.questions(),
             self.distinct.commands(),
-            self.stories()
+            self.scenarios()
         );
         if let Some(why) = &self.too_few {
             let _ = writeln!(out, "✗ too few: {why}");
@@ -124,10 +124,10 @@ impl Report {
         let delta = |d: &Delta| json!({"at": d.path, "consul": d.consul, "weft": d.weft});
         let mismatch = |m: &Mismatch| {
             let deltas: Vec<Value> = m.deltas.iter().map(delta).collect();
-            json!({"family": m.family, "story": m.story, "line": m.line, "step": m.step, "deltas": deltas})
+            json!({"family": m.family, "story": m.scenario, "line": m.line, "step": m.step, "deltas": deltas})
         };
         let counts = |c: &Counts| {
-            json!({"family": c.family, "stories": c.stories, "steps": c.steps, "known": c.known,
+            json!({"family": c.family, "stories": c.scenarios, "steps": c.steps, "known": c.known,
                    "mismatches": c.mismatches, "seconds": c.seconds})
         };
         json!({
@@ -146,13 +146,15 @@ impl Counts {
     fn to_text(&self) -> String {
         let Self {
             family,
-            stories,
+            scenarios,
             steps,
             known,
             mismatches,
             seconds,
         } = self;
-        format!("{family:<14} {stories:>8} {steps:>7} {known:>7} {mismatches:>11} {seconds:>9.1}\n")
+        format!(
+            "{family:<14} {scenarios:>8} {steps:>7} {known:>7} {mismatches:>11} {seconds:>9.1}\n"
+        )
     }
 }
 
@@ -161,7 +163,7 @@ impl Mismatch {
         let mut out = format!(
             "\n✗ {} / {} (line {})\n  {}\n",
             self.family,
-            self.story,
+            self.scenario,
             self.line,
             cut(&self.step, 160)
         );

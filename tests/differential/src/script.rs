@@ -23,11 +23,11 @@ pub(crate) struct Family {
     pub(crate) config: Vec<String>,
     /// Name of an optional second datacenter, started with one server on each side.
     pub(crate) datacenter: Option<String>,
-    pub(crate) stories: Vec<Story>,
+    pub(crate) scenarios: Vec<TestScenario>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Story {
+pub(crate) struct TestScenario {
     pub(crate) name: String,
     pub(crate) steps: Vec<Step>,
 }
@@ -153,13 +153,13 @@ fn parse_line(family: &mut Family, number: usize, line: &str) -> Result<()> {
         return Ok(());
     }
     if let Some(title) = line.strip_prefix("== ") {
-        family.stories.push(Story {
+        family.scenarios.push(TestScenario {
             name: title.to_owned(),
             steps: Vec::new(),
         });
         return Ok(());
     }
-    let Some(story) = family.stories.last_mut() else {
+    let Some(scenario) = family.scenarios.last_mut() else {
         if let Some(name) = line.strip_prefix("datacenter ") {
             family.datacenter = Some(name.to_owned());
             return Ok(());
@@ -171,14 +171,14 @@ fn parse_line(family: &mut Family, number: usize, line: &str) -> Result<()> {
         return Ok(());
     };
     if line.starts_with(' ') {
-        let step = story
+        let step = scenario
             .steps
             .last_mut()
             .context("a qualifier needs a step above it")?;
         return qualify(&mut step.with, line.trim_start());
     }
     let verb = parse_verb(line)?;
-    story.steps.push(Step {
+    scenario.steps.push(Step {
         line: number,
         text: shown(line),
         verb,
@@ -192,14 +192,14 @@ fn parse_line(family: &mut Family, number: usize, line: &str) -> Result<()> {
 fn shown(line: &str) -> String {
     match line.strip_prefix("FILTER ").and_then(|l| l.split_once(' ')) {
         Some((target, expression)) => {
-            format!("GET {target}{}filter={expression}", joint(target))
+            format!("GET {target}{}filter={expression}", query_separator(target))
         }
         None => line.to_owned(),
     }
 }
 
 /// Returns the separator (`?` or `&`) needed to append a query parameter to `target`.
-fn joint(target: &str) -> char {
+fn query_separator(target: &str) -> char {
     if target.contains('?') { '&' } else { '?' }
 }
 
@@ -218,7 +218,11 @@ fn parse_verb(line: &str) -> Result<Verb> {
         "WATCH" => Verb::Watch(parse_request(rest)?),
         "FILTER" => {
             let (target, expression) = rest.split_once(' ').context("FILTER /path EXPRESSION")?;
-            let target = format!("{target}{}filter={}", joint(target), encoded(expression));
+            let target = format!(
+                "{target}{}filter={}",
+                query_separator(target),
+                encoded(expression)
+            );
             Verb::Http(parse_request(&format!("GET {target}"))?)
         }
         "DIG" => parse_dig(rest)?,
@@ -406,7 +410,7 @@ mod tests {
     fn only_step(text: &str) -> Step {
         parse("t", &format!("== s\n{text}"))
             .unwrap()
-            .stories
+            .scenarios
             .remove(0)
             .steps
             .remove(0)

@@ -73,23 +73,23 @@ impl Recipe {
     /// Returns a copy with the address incremented by `by`.
     pub(crate) fn moved(&self, by: u8) -> Self {
         Self {
-            address: further(self.address, u32::from(by)),
+            address: offset_address(self.address, u32::from(by)),
             ..self.clone()
         }
     }
 
     /// Returns the address of the server behind a client agent, in the next /24.
     fn server_address(&self) -> IpAddr {
-        further(self.address, 256)
+        offset_address(self.address, 256)
     }
 
     /// Returns the address of the second datacenter's server, two /24 networks higher.
     fn remote_address(&self) -> IpAddr {
-        further(self.address, 512)
+        offset_address(self.address, 512)
     }
 }
 
-fn further(address: IpAddr, by: u32) -> IpAddr {
+fn offset_address(address: IpAddr, by: u32) -> IpAddr {
     match address {
         IpAddr::V4(v4) => IpAddr::V4(Ipv4Addr::from_bits(v4.to_bits().wrapping_add(by))),
         IpAddr::V6(v6) => IpAddr::V6(v6),
@@ -142,7 +142,7 @@ impl Side {
             .collect();
         write_config(&dir.path().join("config"), &texts)?;
         if recipe.through_client {
-            let texts: Result<Vec<String>> = texts.iter().map(|text| of_server(text)).collect();
+            let texts: Result<Vec<String>> = texts.iter().map(|text| server_config(text)).collect();
             write_config(&dir.path().join("server-config"), &texts?)?;
         }
         let mut names = Names::default();
@@ -439,7 +439,7 @@ fn management_token(texts: &[String]) -> Result<String> {
 
 /// Returns the config for the server behind a client agent, without the services, checks, watches and node metadata
 /// that belong to the agent.
-fn of_server(text: &str) -> Result<String> {
+fn server_config(text: &str) -> Result<String> {
     let mut config: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text)?;
     for key in [
         "service",

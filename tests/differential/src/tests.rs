@@ -7,20 +7,20 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::cli::judge;
+use crate::cli::compare_outcomes;
 use crate::differences::{self, Difference};
 use crate::normal::Names;
 use crate::play::{Place, play};
 use crate::report::{Counts, Report};
 use crate::script;
 
-const TRUTH: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nVary: Accept-Encoding\r\nX-Consul-Index: 12\r\n\
+const BASELINE_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nVary: Accept-Encoding\r\nX-Consul-Index: 12\r\n\
     X-Consul-Knownleader: true\r\nX-Consul-Lastcontact: 0\r\nContent-Length: LEN\r\n\r\n\
     [{\"Node\":\"s1\",\"ID\":\"0f0c1111-2222-3333-4444-555566667777\",\"Tags\":[\"a\",\"b\"],\"CreateIndex\":9,\"ModifyIndex\":12}]";
 
 /// Starts a stub server that sends `answer` on every connection until the test exits. `LEN` is replaced with the body
 /// length.
-fn stand_in(answer: &str) -> SocketAddr {
+fn start_stub_server(answer: &str) -> SocketAddr {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let answer = format!(
         "{}\r\n\r\n{body}",
@@ -48,8 +48,8 @@ fn serve(mut stream: TcpStream, answer: &str) {
     let _ = stream.write_all(answer.as_bytes());
 }
 
-fn outcomes(address: SocketAddr, story: &str) -> Vec<Value> {
-    let family = script::parse("t", story).unwrap();
+fn outcomes(address: SocketAddr, scenario: &str) -> Vec<Value> {
+    let family = script::parse("t", scenario).unwrap();
     let place = Place {
         http: address,
         dns: address,
@@ -58,21 +58,21 @@ fn outcomes(address: SocketAddr, story: &str) -> Vec<Value> {
         names: Names::default(),
         token: String::new(),
     };
-    play(place, None, &family.stories[0])
+    play(place, None, &family.scenarios[0])
 }
 
-/// Returns the mismatching paths when the second server responds with `lie`.
-fn flagged(lie: &str, known: &mut [Difference]) -> Vec<String> {
-    const STORY: &str = "== s\nGET /v1/x";
+/// Returns the mismatching paths when the second server responds with `altered`.
+fn flagged(altered: &str, known: &mut [Difference]) -> Vec<String> {
+    const SCENARIO: &str = "== s\nGET /v1/x";
     let sides = [
-        outcomes(stand_in(TRUTH), STORY),
-        outcomes(stand_in(lie), STORY),
+        outcomes(start_stub_server(BASELINE_RESPONSE), SCENARIO),
+        outcomes(start_stub_server(altered), SCENARIO),
     ];
-    let family = script::parse("t", STORY).unwrap();
+    let family = script::parse("t", SCENARIO).unwrap();
     let mut report = Report::default();
-    judge(
+    compare_outcomes(
         &family,
-        &family.stories[0],
+        &family.scenarios[0],
         &sides,
         known,
         &mut Counts::default(),
@@ -87,7 +87,7 @@ fn flagged(lie: &str, known: &mut [Difference]) -> Vec<String> {
 
 #[test]
 fn values_that_may_differ_are_not_flagged() {
-    for (truth, other) in [
+    for (original, other) in [
         (
             "0f0c1111-2222-3333-4444-555566667777",
             "aaaa1111-2222-3333-4444-555566667777",
@@ -100,9 +100,9 @@ fn values_that_may_differ_are_not_flagged() {
         ),
         ("\"Node\":\"s1\",", ""),
     ] {
-        let lie = TRUTH.replace(truth, other);
-        assert_ne!(lie, TRUTH, "{truth}");
-        let found = flagged(&lie, &mut []);
+        let altered = BASELINE_RESPONSE.replace(original, other);
+        assert_ne!(altered, BASELINE_RESPONSE, "{original}");
+        let found = flagged(&altered, &mut []);
         // The last case is a real difference, which verifies that this test can detect a mismatch.
         assert_eq!(found.is_empty(), !other.is_empty(), "{other}: {found:?}");
     }
@@ -110,7 +110,7 @@ fn values_that_may_differ_are_not_flagged() {
 
 #[test]
 fn every_altered_response_is_flagged() {
-    for (truth, lie, place) in [
+    for (original, altered, place) in [
         ("200 OK", "404 Not Found", "status"),
         (
             "application/json",
@@ -153,12 +153,12 @@ fn every_altered_response_is_flagged() {
         ("\"Node\"", "\"Extra\":0,\"Node\"", "body.0.Extra"),
         ("0f0c1111-2222-3333-4444-555566667777", "", "body.0.ID"),
     ] {
-        let answer = TRUTH.replace(truth, lie);
-        assert_ne!(answer, TRUTH, "{truth}");
+        let answer = BASELINE_RESPONSE.replace(original, altered);
+        assert_ne!(answer, BASELINE_RESPONSE, "{original}");
         let found = flagged(&answer, &mut []);
         assert!(
             found.iter().any(|path| path == place),
-            "{truth} → {lie}: {found:?}"
+            "{original} → {altered}: {found:?}"
         );
     }
 }
@@ -167,33 +167,33 @@ fn every_altered_response_is_flagged() {
 fn known_difference_suppresses_only_matching_value() {
     let list = "[other-node]\nstep: GET /v1/x\nat: body.*.Node\nweft: \"s2\"\nreason: a test\n";
     let mut known = differences::parse(list).unwrap();
-    assert!(flagged(&TRUTH.replace("\"s1\"", "\"s2\""), &mut known).is_empty());
+    assert!(flagged(&BASELINE_RESPONSE.replace("\"s1\"", "\"s2\""), &mut known).is_empty());
     assert_eq!(known[0].used, 1);
     assert_eq!(
-        flagged(&TRUTH.replace("\"s1\"", "\"s3\""), &mut known),
+        flagged(&BASELINE_RESPONSE.replace("\"s1\"", "\"s3\""), &mut known),
         ["body.0.Node"]
     );
 }
 
 #[test]
 fn saved_id_is_replaced_with_variable_name() {
-    let story = "== s\nGET /v1/x\n  save id .0.ID\nGET /v1/{id}";
-    let outcome = outcomes(stand_in(TRUTH), story);
+    let scenario = "== s\nGET /v1/x\n  save id .0.ID\nGET /v1/{id}";
+    let outcome = outcomes(start_stub_server(BASELINE_RESPONSE), scenario);
     assert_eq!(outcome[1]["body"][0]["ID"], "{id}");
 }
 
 #[test]
 fn failure_on_both_sides_counts_as_mismatch() {
-    let story = "== s\nGET /v1/x";
+    let scenario = "== s\nGET /v1/x";
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let unused = listener.local_addr().unwrap();
     drop(listener);
-    let sides = [outcomes(unused, story), outcomes(unused, story)];
-    let family = script::parse("t", story).unwrap();
+    let sides = [outcomes(unused, scenario), outcomes(unused, scenario)];
+    let family = script::parse("t", scenario).unwrap();
     let mut report = Report::default();
-    judge(
+    compare_outcomes(
         &family,
-        &family.stories[0],
+        &family.scenarios[0],
         &sides,
         &mut [],
         &mut Counts::default(),
