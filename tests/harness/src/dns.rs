@@ -199,7 +199,7 @@ fn data(bytes: &[u8], kind: usize, from: usize, to: usize) -> String {
 
 /// The fake recursor's behavior for incoming queries.
 #[derive(Clone)]
-pub enum Does {
+pub enum RecursorBehavior {
     /// Responds with these addresses (TTL 60). UDP responses over 512 bytes are truncated.
     Addresses(Vec<[u8; 4]>),
     /// Responds with this response code.
@@ -221,11 +221,11 @@ pub struct Seen {
 pub struct Recursor {
     pub address: String,
     seen: Arc<Mutex<Vec<Seen>>>,
-    does: Arc<Mutex<Does>>,
+    behavior: Arc<Mutex<RecursorBehavior>>,
 }
 
 impl Recursor {
-    pub fn start(does: Does) -> Self {
+    pub fn start(behavior: RecursorBehavior) -> Self {
         let (udp, tcp) = loop {
             let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
             if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()) {
@@ -235,14 +235,14 @@ impl Recursor {
         let recursor = Self {
             address: udp.local_addr().unwrap().to_string(),
             seen: Arc::default(),
-            does: Arc::new(Mutex::new(does)),
+            behavior: Arc::new(Mutex::new(behavior)),
         };
         let seen = recursor.seen.clone();
-        let does = recursor.does.clone();
+        let behavior = recursor.behavior.clone();
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok((length, from)) = udp.recv_from(&mut bytes) {
-                let doing = does.lock().unwrap().clone();
+                let doing = behavior.lock().unwrap().clone();
                 note(&seen, &bytes[..length], from.port(), false);
                 if let Some(answer) = answer(&bytes[..length], &doing, true) {
                     let _ = udp.send_to(&answer, from);
@@ -250,13 +250,13 @@ impl Recursor {
             }
         });
         let seen = recursor.seen.clone();
-        let does = recursor.does.clone();
+        let behavior = recursor.behavior.clone();
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
                 let Some(request) = take(&mut stream) else {
                     continue;
                 };
-                let doing = does.lock().unwrap().clone();
+                let doing = behavior.lock().unwrap().clone();
                 note(&seen, &request, 0, true);
                 if let Some(answer) = answer(&request, &doing, false) {
                     let _ = stream.write_all(&framed(&answer));
@@ -266,8 +266,8 @@ impl Recursor {
         recursor
     }
 
-    pub fn now(&self, does: Does) {
-        *self.does.lock().unwrap() = does;
+    pub fn now(&self, behavior: RecursorBehavior) {
+        *self.behavior.lock().unwrap() = behavior;
     }
 
     /// Returns the queries received since the previous call.
@@ -285,14 +285,14 @@ fn note(seen: &Mutex<Vec<Seen>>, request: &[u8], port: u16, tcp: bool) {
     });
 }
 
-fn answer(request: &[u8], does: &Does, udp: bool) -> Option<Vec<u8>> {
+fn answer(request: &[u8], behavior: &RecursorBehavior, udp: bool) -> Option<Vec<u8>> {
     let end = name(request, 12).1 + 4;
     let kind = number(request, end - 4);
-    let (code, addresses): (u8, &[[u8; 4]]) = match does {
-        Does::Addresses(all) if kind == usize::from(A) => (0, all),
-        Does::Addresses(_) => (0, &[]),
-        Does::Code(code) => (*code, &[]),
-        Does::Silence => return None,
+    let (code, addresses): (u8, &[[u8; 4]]) = match behavior {
+        RecursorBehavior::Addresses(all) if kind == usize::from(A) => (0, all),
+        RecursorBehavior::Addresses(_) => (0, &[]),
+        RecursorBehavior::Code(code) => (*code, &[]),
+        RecursorBehavior::Silence => return None,
     };
     let cut = udp && end + addresses.len() * 16 > 512;
     let addresses = if cut { &[] } else { addresses };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::{Api, World};
 
 /// Request timeout, after which the outcome is treated as unknown.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff after a failed request.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -56,7 +56,7 @@ impl Load {
         let apis: Vec<_> = world
             .names()
             .into_iter()
-            .map(|n| world.at(n).within(ANSWER_WITHIN))
+            .map(|n| world.at(n).within(REQUEST_TIMEOUT))
             .collect();
         let keys: Vec<_> = (0..writers).map(|n| Arc::new(Key::new(n))).collect();
         let mut threads = Vec::new();
@@ -109,7 +109,7 @@ impl Load {
             thread.join().expect("writers and readers do not panic");
         }
         world.settle();
-        let mut figures = Figures::default();
+        let mut totals = Figures::default();
         for key in &self.keys {
             let floor = key.floor.load(Ordering::SeqCst);
             for n in world.running() {
@@ -122,17 +122,17 @@ impl Load {
                     "{} holds {value}, which nobody wrote",
                     key.name
                 );
-                figures.lost += u64::from(value < floor);
+                totals.lost += u64::from(value < floor);
             }
             let read = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
-            figures.acknowledged += read(&key.acknowledged);
-            figures.unknown += read(&key.unknown);
-            figures.reads += read(&key.reads);
-            figures.unanswered_reads += read(&key.unanswered);
-            figures.stale_reads += read(&key.stale);
+            totals.acknowledged += read(&key.acknowledged);
+            totals.unknown += read(&key.unknown);
+            totals.reads += read(&key.reads);
+            totals.unanswered_reads += read(&key.unanswered);
+            totals.stale_reads += read(&key.stale);
         }
-        println!("{figures:?}");
-        figures
+        println!("{totals:?}");
+        totals
     }
 }
 
@@ -183,7 +183,7 @@ impl Key {
     fn read(&self, stop: &AtomicBool, api: &Api) {
         while !stop.load(Ordering::SeqCst) {
             let floor = self.floor.load(Ordering::SeqCst);
-            let Some(value) = self.look(api) else {
+            let Some(value) = self.read_once(api) else {
                 self.unanswered.fetch_add(1, Ordering::SeqCst);
                 std::thread::sleep(PAUSE);
                 continue;
@@ -201,7 +201,7 @@ impl Key {
     }
 
     /// Performs a linearizable read. Returns 0 if the key does not exist yet, and `None` if the request fails.
-    fn look(&self, api: &Api) -> Option<u64> {
+    fn read_once(&self, api: &Api) -> Option<u64> {
         let reply = api.get(&format!("/v1/kv/{}?raw", self.name)).ok()?;
         match reply.status {
             200 => Some(reply.text().parse().expect("a number we wrote")),

@@ -7,7 +7,7 @@ use crate::{cannot_run, output_text};
 
 const INSIDE: &str = "WEFT_TEST_INSIDE_NAMESPACES";
 /// A MAC address that belongs to no machine.
-const NOWHERE: &str = "02:00:00:00:00:99";
+const UNUSED_MAC: &str = "02:00:00:00:00:99";
 
 /// Re-executes the current test in a new process with private namespaces, where it can create simulated machines.
 ///
@@ -128,7 +128,7 @@ impl Machine {
             let neighbour = format!("{}.{host} dev eth0", network.prefix);
             if is_separated {
                 from.ip(&format!(
-                    "neigh replace {neighbour} lladdr {NOWHERE} nud permanent"
+                    "neigh replace {neighbour} lladdr {UNUSED_MAC} nud permanent"
                 ));
             } else {
                 from.ip(&format!("neigh del {neighbour}"));

@@ -75,7 +75,9 @@ impl World {
     /// Waits until a running server reports itself as the leader, and returns its number.
     pub fn leader(&self) -> usize {
         self.until("a leader", || {
-            self.running().into_iter().find(|n| self.names_itself(*n))
+            self.running()
+                .into_iter()
+                .find(|n| self.claims_leadership(*n))
         })
     }
 
@@ -88,11 +90,11 @@ impl World {
         };
         self.until("a leader", || {
             let mut servers = among.iter().copied();
-            servers.find(|n| self.names_itself(*n) && confirms(*n))
+            servers.find(|n| self.claims_leadership(*n) && confirms(*n))
         })
     }
 
-    fn names_itself(&self, n: usize) -> bool {
+    fn claims_leadership(&self, n: usize) -> bool {
         let leader = self.at(n).within(PROBE_LIMIT).try_json("/v1/status/leader");
         leader.is_some_and(|leader| leader == format!("{}:8300", self.address(n)))
     }
