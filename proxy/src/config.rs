@@ -97,6 +97,18 @@ impl RunningConfig {
         })
     }
 
+    /// Returns the first service that runs in the same pod as `own` and matches `predicate`.
+    pub(crate) fn service_in_pod(
+        &self,
+        own: &MeshService,
+        predicate: impl Fn(&MeshService) -> bool,
+    ) -> Option<Arc<MeshService>> {
+        let namespace = &own.container()?.plan.namespace;
+        self.names_of_pod(namespace)
+            .find(|service| predicate(service))
+            .cloned()
+    }
+
     pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerPlan> {
         self.services
             .iter()

@@ -341,7 +341,8 @@ impl DataPlane {
                 &trusted.tls,
                 self.clock.clone(),
                 self.seed,
-                (self.ports.clone(), inherited_listeners.unwrap_or_default()),
+                self.ports.clone(),
+                inherited_listeners.unwrap_or_default(),
                 self.is_observed.then(|| self.outbox.clone()),
             )?;
             self.shards.push(shard);

@@ -16,7 +16,6 @@ use tokio::time::timeout;
 use weft_proto::traffic_names::OUTSIDE;
 
 use super::container_call::ContainerCall;
-use super::open_connections::OutgoingHandle;
 use super::outbound::outbound_pair;
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
@@ -24,7 +23,6 @@ use crate::app_socket::AppSocket;
 use crate::config::{CaptureListener, MeshService, TcpOrUnixAddress};
 use crate::egress::{CalledHost, OutsideCallCounts, OutsideHost, observed_port};
 use crate::observe::telemetry::ServicePair;
-use crate::relay::{ConnectionRelay, RelayHandle};
 
 /// Timeout for reading the host name from the application when the name determines the route.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,6 +83,7 @@ impl ProxyShard {
         if let Some(address) = destination.and_then(|found| found.address) {
             let to = SocketAddr::new(address, to.port());
             let found = self
+                .destinations
                 .find_upstream(
                     &service,
                     &captured,
@@ -129,60 +128,19 @@ impl ProxyShard {
             denied: cause.is_some().into(),
         };
         self.recorder.metrics().outside.add(&called, counts);
-        let ends = ConnectionAddresses {
-            remote: caller.as_ref().map(|address| address as _),
-            upstream: Some(&to),
-            local: None,
-        };
         match cause {
             Some(cause) => {
+                let ends = ConnectionAddresses::captured(caller.as_ref(), &to);
                 local.abort_on_close();
                 self.recorder
-                    .refused(&service, &outside(&service), &cause, ends);
+                    .refused(&service, &outside_pair(&service), &cause, ends);
             }
             None => {
-                self.pass(&service, &captured, local, early, (caller, to, ends))
+                self.relays
+                    .forward_outside(&service, &captured, local, early, caller, to)
                     .await
             }
         }
-    }
-
-    /// Forwards a connection to its original address.
-    async fn pass(
-        &self,
-        service: &Arc<MeshService>,
-        captured: &CaptureListener,
-        local: AppSocket,
-        early: Option<TcpStream>,
-        (caller, to, ends): (Option<SocketAddr>, SocketAddr, ConnectionAddresses<'_>),
-    ) {
-        let pair = outside(service);
-        let began = self.context.clock.monotonic();
-        let connected = match early {
-            Some(stream) => Ok(stream),
-            None => connect_outside(service, to)
-                .await
-                .map_err(|error| outside_failure(to, &error)),
-        };
-        let stream = match connected {
-            Ok(stream) => stream,
-            Err(cause) => {
-                local.abort_on_close();
-                return self.recorder.refused(service, &pair, &cause, ends);
-            }
-        };
-        let _open = stream
-            .local_addr()
-            .map(|own| captured.outside_calls.insert(caller, own, to));
-        let counter = self.recorder.opened(&pair);
-        let relay_handle = RelayHandle::new(self.context.tick.clone());
-        // Use no idle timeout. As without a proxy, the application and the remote host decide when to close the
-        // connection.
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), Duration::ZERO);
-        self.connections.watch_call(service, None, relay);
-        let outcome =
-            ConnectionRelay::new(local, AppSocket::from(stream), relay_handle, counter).await;
-        self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }
 
@@ -223,6 +181,6 @@ pub(super) async fn read_host(
 }
 
 /// Returns the metric labels for connections to hosts outside the mesh.
-fn outside(service: &MeshService) -> ServicePair {
+pub(super) fn outside_pair(service: &MeshService) -> ServicePair {
     outbound_pair(service, OUTSIDE.into())
 }

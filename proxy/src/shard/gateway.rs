@@ -107,7 +107,7 @@ impl ProxyShard {
                         .write_refusal(&service, &pair, &cause, false, ends);
                 }
                 let local = local.replay(received);
-                self.forward_connection((&service, upstream), &pair, ends, local, None)
+                self.forward_connection(&service, upstream, &pair, ends, local, None)
                     .await;
             }
             None => {

@@ -68,8 +68,10 @@ impl CallerHandshakes {
         mut stream: TcpStream,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let hello = handshake::read_client_hello(&mut stream).await;
-        let hello = hello.map_err(|error| RefusalCause::of_client_hello(&error))?;
-        self.complete_handshake(service, stream, hello).await
+        let (received, knows_tunnel) =
+            hello.map_err(|error| RefusalCause::of_client_hello(&error))?;
+        self.complete_handshake(service, stream, received, knows_tunnel)
+            .await
     }
 
     /// Completes a handshake on behalf of `service`. `received` contains the bytes already read, and `knows_tunnel` is
@@ -78,7 +80,8 @@ impl CallerHandshakes {
         &self,
         service: &MeshService,
         stream: TcpStream,
-        (received, knows_tunnel): (BytesMut, bool),
+        received: BytesMut,
+        knows_tunnel: bool,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let inbound = service.inbound.as_ref();
         let is_admitted = |peer: Option<&str>| {

@@ -18,12 +18,13 @@ use weft_base::Backoff;
 use weft_capture::{HEARTBEAT_INTERVAL, HeldCalls, HeldPacket, NetworkNamespace};
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION};
 
-use super::captured::CallDestination;
+use super::connector::{TRIES, no_endpoint};
 use super::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
+use super::destinations::CallDestination;
 use super::egress::{connect_outside, outside_failure};
 use super::listen::pause;
 use super::listener_query::check_listener;
-use super::outbound::{TRIES, no_endpoint, outbound_pair};
+use super::outbound::outbound_pair;
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::config::{CapturedContainer, MeshService, OutboundListener};
@@ -177,7 +178,11 @@ impl CallHolder {
         if let Some(CalledAddress::Instance(called)) = meaning() {
             self.wait_until_settled(&called, to).await;
         }
-        let (destination, checked) = match self.shard.find_destination(service, captured, to).await
+        let (destination, checked) = match self
+            .shard
+            .destinations
+            .find_destination(service, captured, to)
+            .await
         {
             Some(Err(cause)) => (UNKNOWN_DESTINATION.into(), Err(cause)),
             Some(Ok(CallDestination::Container(called))) => (
@@ -189,7 +194,8 @@ impl CallHolder {
                 self.check_upstream(&service, &outbound, &call).await,
             ),
             None => {
-                let is_in_mesh = || meaning().is_some() || self.shard.is_in_mesh(service, to);
+                let is_in_mesh =
+                    || meaning().is_some() || self.shard.destinations.is_in_mesh(service, to);
                 let connected = tokio::select! {
                     biased;
                     // The address turned out to belong to a container that has just started.
@@ -344,6 +350,7 @@ impl CallHolder {
             let target = target.clone();
             queries.spawn_local(async move {
                 shard
+                    .connector
                     .query_listener(&service, &target, &endpoint, port.as_deref())
                     .await
             });

@@ -79,8 +79,8 @@ use crate::observe::outcome::{ClientOutcome, GrpcCall, RequestEnd, ResponseSumma
 use crate::relay::RelayStream;
 
 pub(super) use authorization::{AUTHORIZATION_CHECKS_MAX, authorize_connection};
-pub(super) use exposed::serve_exposed_paths;
-pub(super) use request_copy::COPIES_MAX;
+pub(super) use exposed::{ExposedPort, serve_exposed_paths};
+pub(super) use request_copy::RequestMirrors;
 pub(super) use request_tokens::RequestTokens;
 pub(super) use transport::HttpTransport;
 

@@ -19,6 +19,7 @@ use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
 use super::http::authorize_connection;
 use super::open_connections::OutgoingHandle;
 use super::pod_ports::PodCall;
+use super::probe::IncomingProbe;
 use super::recorder::ConnectionAddresses;
 use super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
@@ -57,7 +58,8 @@ impl ProxyShard {
             && let Some(application) = captured::wanted_application(&stream, &inbound)
         {
             return self
-                .serve_plaintext(&service, &inbound, application, (stream.into(), address))
+                .relays
+                .serve_plaintext(&service, &inbound, application, stream.into(), address)
                 .await;
         }
         let proving = self.handshakes.authenticate(&service, stream);
@@ -200,13 +202,14 @@ impl ProxyShard {
         let port = tunnel.port(stream);
         let port = port.as_deref();
         if let Some(port) = port.and_then(crate::wire::probed_port) {
-            return Box::pin(self.answer_probe(
-                (service, inbound),
+            let probe = IncomingProbe {
+                service,
+                inbound,
                 port,
                 caller,
-                tunnel.pipe(stream),
-            ))
-            .await;
+            };
+            let responding = probe.respond(&self.connections, &self.connector, tunnel.pipe(stream));
+            return Box::pin(responding).await;
         }
         let own_port = caller.port_of(service, port);
         let port = own_port.as_deref();
@@ -314,17 +317,6 @@ impl ProxyShard {
         (outcome, None)
     }
 
-    /// Checks that the caller's certificate has not expired or been revoked. A tunnel can outlive the certificate that
-    /// it was opened with.
-    pub(super) fn check_validity(&self, caller: &AuthenticatedCaller) -> Result<(), RefusalCause> {
-        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after || self.connections.is_cut_off(caller) {
-            let detail = "the caller's certificate has expired or was revoked";
-            return Err(RefusalCause::with("proxy.identity", &detail));
-        }
-        Ok(())
-    }
-
     /// Authorizes a caller and connects to the application's `port`, or to an instance outside the mesh.
     async fn admit(
         &self,
@@ -334,7 +326,7 @@ impl ProxyShard {
         caller: &AuthenticatedCaller,
         source: Option<IpAddr>,
     ) -> Result<(AdmissionPermits, AppSocket), RefusalCause> {
-        self.check_validity(caller)?;
+        self.connections.check_validity(caller)?;
         let decision = inbound.intentions.decide(caller.service());
         if inbound.intentions.is_audited(&decision) {
             self.recorder
@@ -353,8 +345,10 @@ impl ProxyShard {
             .ok_or(RefusalCause::new("proxy.limit"))?;
         let limit = inbound.connect_timeout;
         if let Some(external) = &inbound.external {
-            let called = (&service.name, external);
-            let connected = self.dial_external(called, None, limit).await?;
+            let connected = self
+                .connector
+                .dial_external(&service.name, external, None, limit)
+                .await?;
             return Ok(((permit, Some(connected.active)), connected.socket));
         }
         let local = dial_from(source, Some(service), &application, limit).await?;

@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use weft_base::platform::{self, AsFd as _, OwnedFd, lacks_address, remove_socket};
 
 use super::container_listeners::ContainerListeners;
-use super::http::serve_exposed_paths;
+use super::http::{ExposedPort, serve_exposed_paths};
 use super::ports::{PortShare, SharedPorts};
 use super::{PassedListener, ProxyShard};
 use crate::app_socket::AppSocket;
@@ -366,7 +366,10 @@ impl ProxyShard {
                 });
             }
             ListenerRole::Exposed(id, bind) => {
-                let port = (id.clone(), *bind);
+                let port = ExposedPort {
+                    proxy: id.clone(),
+                    bind: *bind,
+                };
                 spawn_boxed(async move {
                     serve_exposed_paths(shard, port, local).await;
                     drop(open);

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::RefusalCause;
+use super::connector::EndpointConnector;
 use super::inbound::{NO_APPLICATION, dial};
 use super::pools::UpstreamConnection;
 use super::probe::read_answer;
-use super::{ProxyShard, RefusalCause};
 use crate::balance::Endpoint;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::wire::{LISTENER_QUERY, PORT_BYTES_MAX, PROBE_PORT};
@@ -46,7 +47,7 @@ pub(super) async fn check_listener(
         .map(drop)
 }
 
-impl ProxyShard {
+impl EndpointConnector {
     /// Like [`check_listener`], for an endpoint on another machine.
     pub(super) async fn query_listener(
         &self,

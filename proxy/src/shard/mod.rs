@@ -8,12 +8,13 @@
 mod acme_check;
 mod captured;
 mod client_failure;
+mod connector;
 mod container_call;
 mod container_listeners;
 mod container_names;
 mod context;
+mod destinations;
 mod egress;
-mod external;
 mod gateway;
 mod handshakes;
 mod held_calls;
@@ -31,6 +32,7 @@ mod pools;
 mod ports;
 pub(crate) mod probe;
 mod recorder;
+mod relays;
 mod terminating;
 #[cfg(test)]
 mod tests;
@@ -52,18 +54,18 @@ use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
-use self::captured::PendingLookups;
+use self::connector::EndpointConnector;
 use self::context::ShardContext;
+use self::destinations::DestinationResolver;
 use self::handshakes::CallerHandshakes;
-use self::http::RequestTokens;
+use self::http::{RequestMirrors, RequestTokens};
 pub use self::listen::ListenerFailure;
 use self::listen::ShardListeners;
 use self::open_connections::{DRAIN_SECONDS, IncomingHandle, OpenConnections};
-use self::picker::EndpointPicker;
-use self::pools::ConnectionPools;
 use self::pools::pinned::DownstreamKind;
 pub(crate) use self::ports::SharedPorts;
 use self::recorder::ShardRecorder;
+use self::relays::TrackedRelays;
 use crate::config::MeshService;
 use crate::config::{ConcurrencyLimit, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress};
 use crate::observe::access_log::line_queue::LineQueue;
@@ -140,7 +142,7 @@ impl RefusalCause {
     fn reset_reason(&self) -> ResetReason {
         match self.reason {
             "proxy.limit" => ResetReason::Limit,
-            "proxy.no_application" | external::TLS_FAILED => ResetReason::NoApplication,
+            "proxy.no_application" | connector::external::TLS_FAILED => ResetReason::NoApplication,
             NO_PORT => ResetReason::NoPort,
             NO_INTENTIONS => ResetReason::NoIntentions,
             "proxy.identity" => ResetReason::Identity,
@@ -255,19 +257,15 @@ struct ProxyShard {
     itself: Weak<Self>,
     context: Rc<ShardContext>,
     handshakes: CallerHandshakes,
-    connections: OpenConnections,
-    picker: EndpointPicker,
-    pools: ConnectionPools,
+    connections: Rc<OpenConnections>,
+    destinations: DestinationResolver,
+    connector: EndpointConnector,
+    relays: TrackedRelays,
     tokens: RequestTokens,
-    recorder: ShardRecorder,
-    /// Captured connections that wait for an upstream.
-    captured: PendingLookups,
-    /// Mesh gateway connections waiting for a route. They are unauthenticated, so they have a separate limit.
-    unrouted: PendingLookups,
-    /// Limits the number of concurrently mirrored requests.
-    copies: ConcurrencyLimit,
+    mirrors: RequestMirrors,
+    recorder: Rc<ShardRecorder>,
     /// Limits the number of concurrent requests to authorization services.
-    questions: ConcurrencyLimit,
+    authorization_checks: ConcurrencyLimit,
 }
 
 impl ShardHandle {
@@ -286,7 +284,8 @@ impl ShardHandle {
             tls,
             clock,
             seed,
-            (SharedPorts::default(), Vec::new()),
+            SharedPorts::default(),
+            Vec::new(),
             None,
         )
     }
@@ -301,27 +300,30 @@ impl ShardHandle {
         tls: &ProxyTls,
         clock: Arc<dyn Clock>,
         seed: u64,
-        (ports, given): (SharedPorts, Vec<PassedListener>),
+        ports: SharedPorts,
+        given: Vec<PassedListener>,
         outbox: Option<Arc<LineQueue>>,
     ) -> std::io::Result<Self> {
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
-        let verifiers = (tls.callers(), tls.callers());
+        let handshake_verifier = tls.callers();
+        let revocation_verifier = tls.callers();
         let last = Arc::new(Mutex::default());
         let thread_metrics = last.clone();
         let thread = spawn_runtime(format!("proxy-{number}"), move |runtime| {
             let context = Rc::new(ShardContext::new(clock, seed ^ number as u64));
+            let connections = Rc::new(OpenConnections::new(context.clone(), revocation_verifier));
+            let recorder = Rc::new(ShardRecorder::new(context.clone(), outbox.clone()));
             let shard = Rc::new_cyclic(|itself| ProxyShard {
                 itself: itself.clone(),
-                handshakes: CallerHandshakes::new(context.clone(), verifiers.0),
-                connections: OpenConnections::new(context.clone(), verifiers.1),
-                picker: EndpointPicker::new(context.clone()),
-                pools: ConnectionPools::new(context.clone()),
-                tokens: RequestTokens::new(context.clone(), outbox.clone()),
-                recorder: ShardRecorder::new(context.clone(), outbox),
-                captured: PendingLookups::default(),
-                unrouted: PendingLookups::default(),
-                copies: ConcurrencyLimit::new(http::COPIES_MAX),
-                questions: ConcurrencyLimit::new(http::AUTHORIZATION_CHECKS_MAX),
+                handshakes: CallerHandshakes::new(context.clone(), handshake_verifier),
+                destinations: DestinationResolver::new(context.clone()),
+                connector: EndpointConnector::new(context.clone()),
+                relays: TrackedRelays::new(context.clone(), connections.clone(), recorder.clone()),
+                tokens: RequestTokens::new(context.clone(), outbox),
+                mirrors: RequestMirrors::new(context.clone(), recorder.clone()),
+                authorization_checks: ConcurrencyLimit::new(http::AUTHORIZATION_CHECKS_MAX),
+                connections,
+                recorder,
                 context,
             });
             let running = shard.clone().run(number == 0, ports, given, inbox);
@@ -429,67 +431,67 @@ impl ProxyShard {
         let mut idle_until = None;
         loop {
             tokio::select! {
-                   biased;
-                   order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
-                       // While draining, do not reopen the listeners, but still apply the configuration to open
-                       // connections.
-                       Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
-                           self.apply_config(config);
-                           let _ = answer.send(Vec::new());
-                       }
-                       Some(ShardCommand::Apply(config, answer)) => {
-                           let failures = listeners.follow(&config);
-                           self.apply_config(config);
-                           // Yield so that the aborted listener tasks close their sockets before the caller reuses the
-                           // ports.
-                           tokio::task::yield_now().await;
-                           let _ = answer.send(failures);
-                       }
-                       Some(ShardCommand::Count(answer)) => {
-                           let _ = answer.send(self.counted());
-                       }
-                       Some(ShardCommand::Drain(within)) => {
-                           listeners.close();
-                           self.pools.drain();
-                           self.connections.drain();
-                           let now = self.context.clock.monotonic();
-                           let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
-                           until = Some((now + within, now + within.max(for_answers)));
-                           idle_until = Some(now + TIMEOUT_CHECK_INTERVAL);
-                       }
-                       Some(ShardCommand::DuplicateListeners(answer)) => {
-                           let _ = answer.send(listeners.duplicate_sockets());
-                       }
-                       Some(ShardCommand::Retire) => {
-                           listeners.leave();
-                           self.pools.drain();
-                           self.connections.drain();
-                           until = Some((Duration::MAX, Duration::MAX));
-                       }
-                       // The handle was dropped during a drain, so let the open connections finish.
-                       None if until.is_some() => {}
-                       None => return,
-                   },
-                   _ = timeout_check.tick() => {
-                       let now = self.context.clock.monotonic();
-                       let seconds = now.saturating_sub(began).as_secs();
-                       self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
-                       listeners.retry(&self.context.config());
-                       self.connections.check_timeouts();
-                       self.pools.check_timeouts();
-            self.recorder.collect_bytes();
-                       if idle_until.is_some_and(|end| now >= end) {
-                           self.connections.end_idle_requests();
-                       }
-                       let is_over = until.is_some_and(|(until, last)| {
-                           let is_answering = self.connections.has_requests();
-                           self.connections.is_quiet() || now >= if is_answering { last } else { until }
-                       });
-                       if is_over {
-                           return;
-                       }
-                   }
-               }
+                biased;
+                order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
+                    // While draining, do not reopen the listeners, but still apply the configuration to open
+                    // connections.
+                    Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
+                        self.apply_config(config);
+                        let _ = answer.send(Vec::new());
+                    }
+                    Some(ShardCommand::Apply(config, answer)) => {
+                        let failures = listeners.follow(&config);
+                        self.apply_config(config);
+                        // Yield so that the aborted listener tasks close their sockets before the caller reuses the
+                        // ports.
+                        tokio::task::yield_now().await;
+                        let _ = answer.send(failures);
+                    }
+                    Some(ShardCommand::Count(answer)) => {
+                        let _ = answer.send(self.counted());
+                    }
+                    Some(ShardCommand::Drain(within)) => {
+                        listeners.close();
+                        self.connector.pools.drain();
+                        self.connections.drain();
+                        let now = self.context.clock.monotonic();
+                        let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
+                        until = Some((now + within, now + within.max(for_answers)));
+                        idle_until = Some(now + TIMEOUT_CHECK_INTERVAL);
+                    }
+                    Some(ShardCommand::DuplicateListeners(answer)) => {
+                        let _ = answer.send(listeners.duplicate_sockets());
+                    }
+                    Some(ShardCommand::Retire) => {
+                        listeners.leave();
+                        self.connector.pools.drain();
+                        self.connections.drain();
+                        until = Some((Duration::MAX, Duration::MAX));
+                    }
+                    // The handle was dropped during a drain, so let the open connections finish.
+                    None if until.is_some() => {}
+                    None => return,
+                },
+                _ = timeout_check.tick() => {
+                    let now = self.context.clock.monotonic();
+                    let seconds = now.saturating_sub(began).as_secs();
+                    self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
+                    listeners.retry(&self.context.config());
+                    self.connections.check_timeouts();
+                    self.connector.pools.check_timeouts();
+                    self.recorder.collect_bytes();
+                    if idle_until.is_some_and(|end| now >= end) {
+                        self.connections.end_idle_requests();
+                    }
+                    let is_over = until.is_some_and(|(until, last)| {
+                        let is_answering = self.connections.has_requests();
+                        self.connections.is_quiet() || now >= if is_answering { last } else { until }
+                    });
+                    if is_over {
+                        return;
+                    }
+                }
+            }
         }
     }
 
@@ -497,7 +499,7 @@ impl ProxyShard {
         self.recorder.collect_bytes();
         let mut metrics = self.recorder.metrics();
         metrics.forget_successes_after(self.context.clock.wall().get());
-        metrics.ejections = self.picker.ejections();
+        metrics.ejections = self.connector.picker.ejections();
         metrics.clone()
     }
 
@@ -506,7 +508,7 @@ impl ProxyShard {
         // Skip an unchanged configuration, which is reapplied only to retry failed listeners.
         if !Arc::ptr_eq(&self.context.config(), &config) {
             self.context.set_config(config);
-            self.pools.follow_config();
+            self.connector.pools.follow_config();
             self.connections.follow_config();
         }
     }

@@ -17,7 +17,7 @@ use weft_identity::ca::{MeshVerifier, PeerRole, RefusalReason};
 
 use super::context::ShardContext;
 use super::tunnel_limit::{CallingMachine, TunnelEnds, TunnelLimit, TunnelPermit};
-use super::{AuthenticatedCaller, seconds};
+use super::{AuthenticatedCaller, RefusalCause, seconds};
 use crate::config::{IDLE_TIMEOUT, PlaintextPolicy};
 use crate::config::{MeshService, OutboundListener, RunningConfig, TcpOrUnixAddress};
 use crate::relay::RelayHandle;
@@ -403,6 +403,17 @@ impl OpenConnections {
             return Some(ResetReason::Identity);
         }
         (!inbound.may_connect(caller.service())).then_some(ResetReason::Denied)
+    }
+
+    /// Checks that the caller's certificate has not expired or been revoked. A tunnel can outlive the certificate that
+    /// it was opened with.
+    pub(super) fn check_validity(&self, caller: &AuthenticatedCaller) -> Result<(), RefusalCause> {
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        if now > caller.not_after || self.is_cut_off(caller) {
+            let detail = "the caller's certificate has expired or was revoked";
+            return Err(RefusalCause::with("proxy.identity", &detail));
+        }
+        Ok(())
     }
 
     /// Returns `true` if the caller's certificate was revoked after the handshake, or if its trust domain no longer

@@ -9,23 +9,22 @@ use std::sync::Arc;
 
 use weft_identity::ca::MeshVerifier;
 
-use super::container_call::{ContainerCall, port_at};
+use super::connector::ConnectedEndpoint;
+use super::container_call::ContainerCall;
 use super::open_connections::OutgoingHandle;
 use super::pools::{UpstreamConnection, WAITED};
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
-use crate::balance::{Endpoint, EndpointKey};
+use crate::balance::Endpoint;
 use crate::byte_counter::ByteCounter;
-use crate::config::{MeshService, OutboundListener, UpstreamBranch};
+use crate::config::{MeshService, OutboundListener};
 use crate::numbered_port::NumberedPort;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 
-/// Maximum number of endpoints tried for one connection.
-pub(super) const TRIES: usize = 3;
 /// Reason id: the service is outside the mesh, and none of its terminating gateways can be reached.
 pub(super) const NO_GATEWAY: &str = "egress.no_gateway";
 
@@ -50,8 +49,7 @@ impl ProxyShard {
             local: Some(&outbound.bind),
             upstream: None,
         };
-        let to = (&service, &*outbound);
-        self.forward_connection(to, &pair, ends, local, call.as_deref())
+        self.forward_connection(&service, &outbound, &pair, ends, local, call.as_deref())
             .await;
     }
 
@@ -86,7 +84,8 @@ impl ProxyShard {
     /// address and the local listener address.
     pub(super) async fn forward_connection(
         &self,
-        (service, outbound): (&Arc<MeshService>, &OutboundListener),
+        service: &Arc<MeshService>,
+        outbound: &OutboundListener,
         pair: &ServicePair,
         ends: ConnectionAddresses<'_>,
         mut local: AppSocket,
@@ -105,9 +104,15 @@ impl ProxyShard {
         let mut refusal: Option<(ConnectionOutcome, Endpoint)> = None;
         let (outcome, endpoint) = loop {
             let reached = self
-                .connect_to_endpoint(service, outbound, call, pair, &mut tried)
+                .connector
+                .connect_to_endpoint(service, outbound, call, &mut tried)
                 .await;
-            let (connection, port, endpoint) = match (reached, refusal.take()) {
+            let ConnectedEndpoint {
+                connection,
+                port,
+                endpoint,
+                is_failover,
+            } = match (reached, refusal.take()) {
                 (Ok(found), None) => {
                     self.recorder.metrics().opened(pair);
                     found
@@ -119,13 +124,16 @@ impl ProxyShard {
                     break refusal;
                 }
             };
+            if is_failover {
+                self.recorder.metrics().of(pair).failovers += 1;
+            }
             let _active = endpoint.state.begin();
-            let connection = (connection, port);
             let (outcome, refused) = self
                 .relay_to_endpoint(
                     service,
                     outbound,
                     connection,
+                    port,
                     local,
                     self.recorder.byte_counter(pair),
                 )
@@ -134,7 +142,9 @@ impl ProxyShard {
                 // A closed port other than the service's port does not indicate that the instance is unhealthy.
                 Some(ResetReason::NoApplication) if outbound.keeps_called_port() => {}
                 Some(reason @ (ResetReason::NoApplication | ResetReason::NoPort)) => {
-                    self.picker.record_reset(outbound, &endpoint.state, reason);
+                    self.connector
+                        .picker
+                        .record_reset(outbound, &endpoint.state, reason);
                 }
                 None => endpoint.state.record_success(),
                 Some(_) => {}
@@ -159,7 +169,8 @@ impl ProxyShard {
         &self,
         service: &Arc<MeshService>,
         outbound: &OutboundListener,
-        (connection, port): (UpstreamConnection, Option<Arc<str>>),
+        connection: UpstreamConnection,
+        port: Option<Arc<str>>,
         local: AppSocket,
         counter: ByteCounter,
     ) -> (ConnectionOutcome, Option<AppSocket>) {
@@ -219,68 +230,6 @@ impl ProxyShard {
             }
         }
     }
-
-    /// Connects to an endpoint that is not in `tried`. Also returns the named port to use there.
-    async fn connect_to_endpoint(
-        &self,
-        service: &MeshService,
-        outbound: &OutboundListener,
-        call: Option<&ContainerCall>,
-        pair: &ServicePair,
-        tried: &mut Vec<EndpointKey>,
-    ) -> Result<(UpstreamConnection, Option<Arc<str>>, Endpoint), RefusalCause> {
-        let mut last = None;
-        let branch = outbound
-            .branches
-            .first()
-            .ok_or(RefusalCause::new("proxy.no_endpoint"))?;
-        while tried.len() < TRIES {
-            let now = self.context.clock.monotonic();
-            let Some((target, endpoint)) = self.picker.pick(branch, call, tried, now, None) else {
-                break;
-            };
-            tried.push(endpoint.key());
-            let reaching =
-                self.pools
-                    .connect_endpoint(service, target, &endpoint, branch.connect_timeout);
-            match reaching.await {
-                Ok(connection) => {
-                    let now_after = self.context.clock.monotonic();
-                    if matches!(
-                        connection,
-                        UpstreamConnection::Direct(_) | UpstreamConnection::Plaintext(_)
-                    ) {
-                        let took = now_after.saturating_sub(now);
-                        endpoint.state.record_connection(took, now_after);
-                    }
-                    if branch.is_failover(target) {
-                        self.recorder.metrics().of(pair).failovers += 1;
-                    }
-                    return Ok((connection, port_at(call, target, &endpoint), endpoint));
-                }
-                // Do not record a failure, because the task that performed the handshake has already recorded it.
-                Err(cause) if cause.reason == WAITED => last = Some(cause),
-                Err(cause) => {
-                    self.picker.record_failure(target, &endpoint, cause.reason);
-                    last = Some(cause);
-                }
-            }
-        }
-        Err(match last {
-            Some(cause) if branch.is_outside_mesh() => cause.of_gateway(&outbound.destination),
-            Some(cause) => cause,
-            None => no_endpoint(branch, outbound),
-        })
-    }
-}
-
-pub(super) fn no_endpoint(branch: &UpstreamBranch, outbound: &OutboundListener) -> RefusalCause {
-    let reason = if branch.is_outside_mesh() {
-        NO_GATEWAY
-    } else {
-        "proxy.no_endpoint"
-    };
-    RefusalCause::with(reason, &branch.no_endpoint_detail(&outbound.destination))
 }
 
 /// Returns the metric labels for outbound calls from `service`.

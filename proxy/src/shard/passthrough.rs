@@ -4,7 +4,6 @@
 //! service with routes, and then forwards the caller's identity (ADR 49). Callers are authorized by the destination
 //! proxy.
 
-use std::io::Write as _;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,29 +12,16 @@ use bytes::BytesMut;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::external::ExternalConnection;
-use super::open_connections::OutgoingHandle;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
-use crate::balance::Endpoint;
 use crate::config::{PassthroughGateway, PassthroughRoute};
-use crate::observe::access_log::line_queue::LineDestination;
-use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::plan::passthrough::split_instance;
-use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::tls::OutsideTlsStream;
 use crate::tls::handshake;
 use crate::tls::handshake::AuthenticatedStream;
-use crate::wire::ResetReason;
 
 /// Timeout for receiving the caller's ClientHello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for connecting to one endpoint. It leaves time to try another endpoint within the caller's 5 s timeout.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Idle connections are closed after this time.
-const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
-/// Reason id: the server name is missing, or does not match a service that is reachable through the gateway.
-const UNKNOWN_NAME: &str = "gateway.unknown_name";
 
 impl ProxyShard {
     /// Serves one connection to a mesh gateway until it closes.
@@ -71,7 +57,7 @@ impl ProxyShard {
             Err(cause) => return self.recorder.reject_gateway_client(&gateway.name, &cause),
         };
         let (instance, name) = split_instance(&server_name);
-        match self.passthrough_route(&gateway, name).await {
+        match self.destinations.passthrough_route(&gateway, name).await {
             Ok(route) if instance.is_none() && route.plan.routed.is_some() => {
                 if let Err(cause) = route_requests(self, &gateway, &route, stream, received).await {
                     self.recorder.reject_gateway_client(&gateway.name, &cause);
@@ -80,98 +66,12 @@ impl ProxyShard {
             Ok(route) => {
                 let first = instance.and_then(|label| route.instance(label)).cloned();
                 let caller = AppSocket::from(stream).replay(received);
-                self.forward_passthrough(&gateway, &route, first, caller)
+                self.relays
+                    .forward_passthrough(&self.connector, &gateway, &route, first, caller)
                     .await;
             }
             Err(cause) => self.recorder.reject_gateway_client(&gateway.name, &cause),
         }
-    }
-
-    /// Returns the route for a server name, requesting it from the agent if it is not configured yet.
-    async fn passthrough_route(
-        &self,
-        gateway: &PassthroughGateway,
-        name: &str,
-    ) -> Result<Arc<PassthroughRoute>, RefusalCause> {
-        let unknown = || {
-            let detail = format!("the server name {name:?} matches no healthy instance");
-            RefusalCause::with(UNKNOWN_NAME, &detail)
-        };
-        if !gateway.is_known_domain(name) {
-            return Err(unknown());
-        }
-        let find = || {
-            let config = self.context.config();
-            config.passthrough(&gateway.id)?.route(name).cloned()
-        };
-        let report_use = || {
-            let sink = LineDestination::RequestedAddresses {
-                service: gateway.id.to_string(),
-            };
-            gateway.name_requests.push(&sink, |line| {
-                // Writing to a vector cannot fail.
-                let _ = writeln!(line, "{name}");
-            });
-        };
-        let found = self
-            .unrouted
-            .find_or_request(&self.context, find, report_use)
-            .await?;
-        let route = found.ok_or_else(unknown)?;
-        if route.take_report_due(self.context.clock.monotonic()) {
-            report_use();
-        }
-        if route.targets.balancer.endpoints().is_empty() && route.plan.routed.is_none() {
-            Err(unknown())
-        } else {
-            Ok(route)
-        }
-    }
-
-    /// Copies bytes between a caller and an endpoint of `route`. Tries the endpoint `first` before the other endpoints.
-    async fn forward_passthrough(
-        &self,
-        gateway: &PassthroughGateway,
-        route: &PassthroughRoute,
-        first: Option<Endpoint>,
-        caller: AppSocket,
-    ) {
-        let pair = ServicePair {
-            direction: TrafficDirection::Outbound,
-            source: gateway.name.clone(),
-            destination: route.destination.clone(),
-            instance: gateway.id.clone(),
-        };
-        let began = self.context.clock.monotonic();
-        let targets = (&route.destination, &route.targets);
-        let limit = gateway
-            .plan
-            .connect_timeout
-            .map_or(CONNECT_TIMEOUT, |limit| limit.min(CONNECT_TIMEOUT));
-        let connected = self.dial_external(targets, first, limit).await;
-        let ExternalConnection {
-            socket,
-            instance,
-            active: _active,
-        } = match connected {
-            Ok(connected) => connected,
-            Err(cause) => {
-                caller.abort_on_close();
-                self.recorder.metrics().refused(&pair, cause.reason);
-                tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
-                return;
-            }
-        };
-        let counter = self.recorder.opened(&pair);
-        let relay_handle = RelayHandle::new(self.context.tick.clone());
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), IDLE_TIMEOUT);
-        self.connections.watch_mesh_gateway(&gateway.id, relay);
-        let outcome = ConnectionRelay::new(caller, socket, relay_handle, counter).await;
-        let took = self.context.clock.monotonic().saturating_sub(began);
-        let mut telemetry = self.recorder.metrics();
-        telemetry.closed(&pair, &outcome, took);
-        let reason = outcome.reset.map_or("", ResetReason::id);
-        tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, peer.addr = %instance, duration_seconds = took.as_secs_f64(), reason, "connection closed");
     }
 }
 

@@ -65,7 +65,8 @@ impl EndpointPicker {
     /// Selects an instance of the external service `name` that is not in `tried`.
     pub(super) fn pick_instance(
         &self,
-        (name, external): (&Arc<str>, &ExternalService),
+        name: &Arc<str>,
+        external: &ExternalService,
         tried: &[EndpointKey],
         hash: Option<u64>,
     ) -> Option<Endpoint> {

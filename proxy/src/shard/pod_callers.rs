@@ -61,7 +61,9 @@ impl ProxyShard {
             return;
         };
         let named = name.filter(|_| is_tls).and_then(|name| {
-            self.service_in_pod(&own, |service| is_server_name_of(&name, &service.name))
+            self.context
+                .config()
+                .service_in_pod(&own, |service| is_server_name_of(&name, &service.name))
         });
         let at_port = || {
             let has_port = |service: &MeshService| {
@@ -70,7 +72,9 @@ impl ProxyShard {
                     .as_ref()
                     .is_some_and(|inbound| captured::wanted_application(&stream, inbound).is_some())
             };
-            self.service_in_pod(&own, has_port)
+            self.context
+                .config()
+                .service_in_pod(&own, has_port)
                 .unwrap_or_else(|| own.clone())
         };
         let service = match (named, wanted) {
@@ -83,9 +87,16 @@ impl ProxyShard {
             (None, Some(wanted)) => {
                 let service = at_port();
                 let inbound = service.inbound.as_ref().unwrap_or(&inbound);
-                let caller = (AppSocket::from(stream).replay(received), address);
+                let stream = AppSocket::from(stream).replay(received);
                 return self
-                    .serve_plaintext(&service, inbound, &TcpOrUnixAddress::Tcp(wanted), caller)
+                    .relays
+                    .serve_plaintext(
+                        &service,
+                        inbound,
+                        &TcpOrUnixAddress::Tcp(wanted),
+                        stream,
+                        address,
+                    )
                     .await;
             }
         };
@@ -99,7 +110,7 @@ impl ProxyShard {
             let knows_tunnel =
                 knows_tunnel.map_err(|error| RefusalCause::of_client_hello(&error))?;
             self.handshakes
-                .complete_handshake(&service, stream, (received, knows_tunnel))
+                .complete_handshake(&service, stream, received, knows_tunnel)
                 .await
         };
         let proven = self
@@ -123,19 +134,6 @@ impl ProxyShard {
             (caller, stream)
         });
         self.serve_authenticated(&service, proven, address).await;
-    }
-
-    fn service_in_pod(
-        &self,
-        own: &MeshService,
-        predicate: impl Fn(&MeshService) -> bool,
-    ) -> Option<Arc<MeshService>> {
-        let namespace = &own.container()?.plan.namespace;
-        self.context
-            .config()
-            .names_of_pod(namespace)
-            .find(|service| predicate(service))
-            .cloned()
     }
 }
 

@@ -17,9 +17,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_proto::v1;
 
+use super::connector::EndpointConnector;
 use super::inbound::dial;
 use super::listener_query::check_listener;
-use super::{AuthenticatedCaller, ProxyShard, RefusalCause};
+use super::open_connections::OpenConnections;
+use super::{AuthenticatedCaller, RefusalCause};
 use crate::config::{InboundListener, MeshService, TcpOrUnixAddress};
 use crate::http::exchange::ExchangeProgress;
 use crate::observe::telemetry::static_reason;
@@ -153,17 +155,25 @@ async fn connect_many(address: SocketAddr) -> Result<TcpStream, RefusalCause> {
     }
 }
 
-impl ProxyShard {
-    /// Responds to a probe with a tab-separated reason id and detail. The reason id is empty on success.
-    pub(super) async fn answer_probe(
-        &self,
-        to: (&MeshService, &InboundListener),
-        port: Option<&str>,
-        caller: &AuthenticatedCaller,
+/// A probe that another proxy has sent to a local service.
+pub(super) struct IncomingProbe<'a> {
+    pub(super) service: &'a MeshService,
+    pub(super) inbound: &'a InboundListener,
+    /// Named port to probe, or `None` for the default port.
+    pub(super) port: Option<&'a str>,
+    pub(super) caller: &'a AuthenticatedCaller,
+}
+
+impl IncomingProbe<'_> {
+    /// Responds with a tab-separated reason id and detail. The reason id is empty on success.
+    pub(super) async fn respond(
+        self,
+        connections: &OpenConnections,
+        connector: &EndpointConnector,
         mut pipe: StreamPipe,
     ) {
         let cause = self
-            .try_application(to, port, caller)
+            .try_application(connections, connector)
             .await
             .err()
             .unwrap_or(RefusalCause::new(""));
@@ -180,11 +190,16 @@ impl ProxyShard {
 
     async fn try_application(
         &self,
-        (service, inbound): (&MeshService, &InboundListener),
-        port: Option<&str>,
-        caller: &AuthenticatedCaller,
+        connections: &OpenConnections,
+        connector: &EndpointConnector,
     ) -> Result<(), RefusalCause> {
-        self.check_validity(caller)?;
+        let Self {
+            service,
+            inbound,
+            port,
+            caller,
+        } = *self;
+        connections.check_validity(caller)?;
         if !inbound.intentions_admit(caller.service()) {
             return Err(RefusalCause::denied(
                 inbound.intentions.decide(caller.service()),
@@ -203,7 +218,8 @@ impl ProxyShard {
             .ok_or(RefusalCause::new("proxy.limit"))?;
         let mut socket = match &inbound.external {
             Some(external) => {
-                self.dial_external((&service.name, external), None, APPLICATION_TIMEOUT)
+                connector
+                    .dial_external(&service.name, external, None, APPLICATION_TIMEOUT)
                     .await?
                     .socket
             }
@@ -219,5 +235,44 @@ impl ProxyShard {
             .await
             .map(drop)
             .map_err(|_| RefusalCause::new("probe.application_silent"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::tests::{ALLOW_WEB, application, fixtures, free};
+    use crate::testing::{CLUSTER, TestMesh, run};
+    use crate::tls::ProxyTls;
+
+    #[test]
+    fn probe_reports_first_check_that_fails() {
+        run(async {
+            let mesh = TestMesh::new(CLUSTER);
+            let verifier = ProxyTls::new(mesh.bundle()).callers();
+            let connections = OpenConnections::new(fixtures::context(), verifier);
+            let connector = EndpointConnector::new(fixtures::context());
+            let listening = application("db").await;
+            let closed = free().await;
+            for (caller, app, expected) in [
+                ("web", listening, None),
+                ("web", closed, Some("proxy.no_application")),
+                ("api", closed, Some("intention.default_deny")),
+            ] {
+                let inbound = Arc::new(fixtures::inbound(free().await, app, ALLOW_WEB));
+                let service = MeshService {
+                    inbound: Some(inbound.clone()),
+                    ..fixtures::service(&mesh, "db")
+                };
+                let probe = IncomingProbe {
+                    service: &service,
+                    inbound: &inbound,
+                    port: None,
+                    caller: &AuthenticatedCaller::here(mesh.spiffe(caller)),
+                };
+                let result = probe.try_application(&connections, &connector).await;
+                assert_eq!(result.err().map(|cause| cause.reason), expected);
+            }
+        });
     }
 }

@@ -50,7 +50,7 @@ impl ProxyShard {
             })?;
             let service = called.get_or_init(|| service);
             self.handshakes
-                .complete_handshake(service, stream, (received, knows_tunnel))
+                .complete_handshake(service, stream, received, knows_tunnel)
                 .await
         };
         let proven = self

@@ -1,6 +1,7 @@
 //! Tests for connections through the proxies of two nodes that share a CA, using loopback sockets.
 
 mod containers;
+pub(super) mod fixtures;
 mod mesh_gateway;
 mod node;
 mod peers;
@@ -27,7 +28,7 @@ use crate::config::{
 use crate::observe::telemetry::TrafficDirection;
 pub(super) use crate::testing::{CLUSTER, TestMesh};
 
-const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
+pub(super) const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
 const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
 /// Returns an address with no listener. The port stays reserved until the test process exits.

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::HttpTransport;
 use super::inbound::dropped;
+use super::inbound_admission::InboundCall;
 use super::login::{ForwardedLogin, RequestPins};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{ErrorReasons, ErrorResponse, ExchangeFailure, ParsedRequest, REASON};
@@ -26,18 +27,19 @@ use crate::http::http2::{Http2Connection, PeerDistance};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::route::hash_request;
 use crate::relay::RelayStream;
-use crate::shard::external::tls_key;
+use crate::shard::RefusalCause;
+use crate::shard::connector::EndpointConnector;
+use crate::shard::connector::external::tls_key;
 use crate::shard::inbound::dial_from;
 use crate::shard::pools::pinned::{PinKey, PinQuota, PinnedConnections};
 use crate::shard::pools::tunnels::TunnelKey;
-use crate::shard::pools::{PoolKey, PooledConnection};
-use crate::shard::{AuthenticatedCaller, ProxyShard, RefusalCause};
+use crate::shard::pools::{ConnectionPools, PoolKey, PooledConnection};
 
 /// The external instance selected for a request.
 pub(super) struct CalledInstance {
     pub(super) address: TcpOrUnixAddress,
     /// Rewritten host for the request, or `None` to keep the caller's host.
-    pub(super) host: Option<Arc<str>>,
+    host: Option<Arc<str>>,
     /// Pool key for TLS connections, or `None` if the instance is called without TLS.
     key: Option<TunnelKey>,
     _active: ActiveConnection,
@@ -53,6 +55,10 @@ impl CalledInstance {
         }
     }
 
+    pub(super) fn host(&self) -> Option<&str> {
+        self.host.as_deref()
+    }
+
     /// Returns the connection pool key. TLS connections are authenticated for one service, so only requests to that
     /// service share them.
     pub(super) fn pool_key(&self) -> PoolKey<'_> {
@@ -62,14 +68,14 @@ impl CalledInstance {
     }
 }
 
-impl ProxyShard {
+impl EndpointConnector {
     /// Returns a connection to the application at `address`, or to one of the instances if the service is external.
     pub(super) async fn connect_application(
         &self,
-        service: &MeshService,
+        call: &InboundCall<'_>,
         inbound: &InboundListener,
         address: &TcpOrUnixAddress,
-        (request, caller): (&ParsedRequest, &AuthenticatedCaller),
+        request: &ParsedRequest,
         pins: RequestPins<'_>,
         needs_new: bool,
     ) -> Result<(PooledConnection, Option<CalledInstance>), RefusalCause> {
@@ -80,7 +86,8 @@ impl ProxyShard {
                 return Ok((pinned, None));
             }
             let uses_http2 = match address {
-                TcpOrUnixAddress::Tcp(at) => service
+                TcpOrUnixAddress::Tcp(at) => call
+                    .service
                     .protocol_at(at.port())
                     .uses_http2(uses_http2)
                     .unwrap_or(uses_http2),
@@ -88,9 +95,9 @@ impl ProxyShard {
             };
             return Ok((
                 connect_local(
-                    self,
-                    Some(service),
-                    caller.source_in_pod(),
+                    &self.pools,
+                    Some(call.service),
+                    call.caller.source_in_pod(),
                     address,
                     limit,
                     uses_http2,
@@ -103,13 +110,13 @@ impl ProxyShard {
         if let Some((pinned, instance)) = pinned_instance(pins, external) {
             return Ok((pinned, Some(instance)));
         }
-        let called = (&service.name, external);
+        let name = &call.service.name;
         let hash = request.with_view(|seen| {
-            let source = caller.address.map(|address| address.ip());
+            let source = call.caller.address.map(|address| address.ip());
             let rng = &mut *self.context.rng.borrow_mut();
             hash_request(&external.hash, seen, source, &mut Vec::new(), rng)
         });
-        let first = self.picker.pick_instance(called, &[], hash);
+        let first = self.picker.pick_instance(name, external, &[], hash);
         if let Some(first) = &first {
             let instance = CalledInstance::new(external, first.address, first.state.begin());
             if let Some(open) = self
@@ -121,11 +128,11 @@ impl ProxyShard {
             }
         }
         // Handshakes are rare, so box the future to keep it out of every request's task.
-        let connected = Box::pin(self.dial_external(called, first, limit)).await?;
+        let connected = Box::pin(self.dial_external(name, external, first, limit)).await?;
         let instance = CalledInstance::new(external, connected.instance, connected.active);
         let open = if uses_http2 {
             start_http2(
-                self,
+                &self.pools,
                 connected.socket,
                 &instance.address,
                 instance.pool_key(),
@@ -157,21 +164,29 @@ fn pinned_instance(
     Some((pinned, instance))
 }
 
+/// A plaintext HTTP port on this machine.
+pub(super) struct LocalPort {
+    pub(super) address: SocketAddr,
+    pub(super) uses_http2: bool,
+    /// Timeout for connecting, and separately for the start of the response.
+    pub(super) timeout: Duration,
+}
+
 /// Forwards a request to a local port other than the application's main port, and writes the response to `downstream`.
 pub(super) async fn forward_to_port<A: RelayStream>(
-    shard: &ProxyShard,
-    (address, uses_http2): (SocketAddr, bool),
-    (request, is_repeatable): (&ParsedRequest, bool),
+    pools: &ConnectionPools,
+    port: LocalPort,
+    request: &ParsedRequest,
+    is_repeatable: bool,
     pins: &PinnedConnections,
     downstream: &mut HttpConnection<A>,
     flow: &mut MessageTransfer,
-    limit: Duration,
 ) -> Result<ExchangeOutcome, ExchangeFailure> {
-    let name = address.to_string();
-    let address = TcpOrUnixAddress::Tcp(address);
+    let name = port.address.to_string();
+    let address = TcpOrUnixAddress::Tcp(port.address);
     let summary = request.summary();
     let timeouts = ResponseTimeouts {
-        beginning: limit,
+        beginning: port.timeout,
         ..ResponseTimeouts::default()
     };
 
@@ -200,12 +215,12 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         let open = match pins.take(Some(&address)) {
             Some(pinned) => pinned,
             None => connect_local(
-                shard,
+                pools,
                 None,
                 None,
                 &address,
-                limit,
-                uses_http2,
+                port.timeout,
+                port.uses_http2,
                 attempts.needs_new,
             )
             .await
@@ -217,7 +232,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
             })?,
         };
         let mut open = pins
-            .pin(&shard.pools, pool, open, Some(&address), quota)
+            .pin(pools, pool, open, Some(&address), quota)
             .map_err(not_pinned)?;
         flow.prepare_for(&open, request);
         flow.restart(head());
@@ -247,7 +262,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         {
             Ok(done) => {
                 if done.upstream_reusable && !done.upgraded {
-                    shard.pools.keep_after_response(pool, open, &done, None);
+                    pools.keep_after_response(pool, open, &done, None);
                 }
                 return Ok(done);
             }
@@ -263,7 +278,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
 }
 
 async fn connect_local(
-    shard: &ProxyShard,
+    pools: &ConnectionPools,
     service: Option<&MeshService>,
     source: Option<IpAddr>,
     address: &TcpOrUnixAddress,
@@ -272,19 +287,19 @@ async fn connect_local(
     needs_new: bool,
 ) -> Result<PooledConnection, RefusalCause> {
     let key = PoolKey::of_application(address, source);
-    if let Some(open) = shard.pools.take(key, needs_new, uses_http2).await {
+    if let Some(open) = pools.take(key, needs_new, uses_http2).await {
         return Ok(open);
     }
     let socket = dial_from(source, service, address, limit).await?;
     if uses_http2 {
-        start_http2(shard, socket, address, key, limit).await
+        start_http2(pools, socket, address, key, limit).await
     } else {
         Ok(HttpTransport::local(socket).into())
     }
 }
 
 pub(super) async fn start_http2(
-    shard: &ProxyShard,
+    pools: &ConnectionPools,
     socket: AppSocket,
     address: &TcpOrUnixAddress,
     key: PoolKey<'_>,
@@ -305,5 +320,5 @@ pub(super) async fn start_http2(
     let open = handshake
         .map_err(|_| failed(&"no HTTP/2 handshake in time"))?
         .map_err(|cause| failed(&cause))?;
-    Ok(shard.pools.share_http2(key, open.with_scheme(scheme)))
+    Ok(pools.share_http2(key, open.with_scheme(scheme)))
 }

@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use weft_catalog::config_entry::authorization::{AuthorizedBody, ExtAuthz};
 
 use super::super::{AuthenticatedCaller, ProxyShard, RefusalCause};
-use super::application::forward_to_port;
+use super::application::{LocalPort, forward_to_port};
 use super::inbound::dropped;
 use super::outbound::DownstreamClient;
 use super::request_copy::ResponseBuffer;
 use super::request_retries::RequestOutcome;
-use super::request_routing::route;
+use super::request_routing::{CalledUpstream, route};
 use super::{ErrorResponse, ExchangeFailure, ParsedRequest};
 use crate::config::{HttpSettings, InboundListener, MeshService, TcpOrUnixAddress};
 use crate::filter::authorize::{
@@ -77,7 +77,8 @@ pub(super) struct RequestSender<'a> {
 /// Checks a request with each of `authorizers`, and adds their header changes to `verified`.
 pub(super) async fn authorize_request<A: RelayStream>(
     shard: &ProxyShard,
-    (service, authorizers): (&Arc<MeshService>, &[RequestAuthorizer]),
+    service: &Arc<MeshService>,
+    authorizers: &[RequestAuthorizer],
     request: &ParsedRequest,
     source: RequestSender<'_>,
     downstream: &mut HttpConnection<A>,
@@ -272,15 +273,17 @@ async fn decide(
 ) -> Result<AuthorizationDecision, String> {
     let deciding = async {
         let _permit = shard
-            .questions
+            .authorization_checks
             .try_acquire()
             .ok_or("too many requests are waiting for it")?;
         let shard = shard.itself.upgrade().ok_or("the proxy is stopping")?;
+        let (head, body) = authorizer.question(checked)?;
         let asking = send_check(
             shard,
             service.clone(),
             authorizer.plan.clone(),
-            authorizer.question(checked)?,
+            head,
+            body,
             trace,
         );
         let response = asking.await.map_err(|why| why.to_string())??;
@@ -297,7 +300,8 @@ fn send_check(
     shard: Rc<ProxyShard>,
     service: Arc<MeshService>,
     plan: ExtAuthz,
-    (head, body): (BytesMut, BytesMut),
+    head: BytesMut,
+    body: BytesMut,
     trace: Option<TraceContext>,
 ) -> JoinHandle<Result<Vec<u8>, String>> {
     spawn_local(async move {
@@ -323,16 +327,20 @@ fn send_check(
                 )
                 .await;
             };
-            let to = (address, plan.grpc.is_some());
+            let port = LocalPort {
+                address,
+                uses_http2: plan.grpc.is_some(),
+                timeout: limit,
+            };
             let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
             match forward_to_port(
-                &shard,
-                to,
-                (&request, true),
+                &shard.connector.pools,
+                port,
+                &request,
+                true,
                 &PinnedConnections::for_own_request(),
                 &mut downstream,
                 &mut flow,
-                limit,
             )
             .await
             {
@@ -378,15 +386,12 @@ async fn send_check_to_service(
     let client = DownstreamClient::local(service, outbound);
     let began = shard.context.clock.monotonic();
     let pins = PinnedConnections::for_own_request();
-    let mut call = route(
-        shard,
+    let upstream = CalledUpstream {
         service,
         outbound,
         http,
-        (&client, &pins),
-        request,
-        began,
-    );
+    };
+    let mut call = route(shard, upstream, &client, &pins, request, began);
     // The authorization request already has a span, so do not create more spans.
     call.spans = OpenSpans::default();
     let outcome = shard.try_endpoints(&call, downstream).await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::super::ProxyShard;
-use super::application::forward_to_port;
+use super::application::{LocalPort, forward_to_port};
 use super::{
     ConnectionReuse, ErrorResponse, ExchangeFailure, ParsedRequest, finish, is_http2, refuse,
     split_query,
@@ -41,8 +41,13 @@ thread_local! {
     static CONNECTIONS: ConcurrencyLimit = ConcurrencyLimit::new(1_024);
 }
 
-/// The id of a proxy, and the address of one of its ports for exposed paths.
-type ExposedPort = (Arc<str>, SocketAddr);
+/// A port on which a proxy serves exposed paths.
+#[derive(Clone)]
+pub(in super::super) struct ExposedPort {
+    /// Id of the proxy's registration.
+    pub(in super::super) proxy: Arc<str>,
+    pub(in super::super) bind: SocketAddr,
+}
 
 /// Serves one connection until it closes.
 pub(in super::super) async fn serve_exposed_paths(
@@ -64,7 +69,7 @@ pub(in super::super) async fn serve_exposed_paths(
             async move { serve_sequentially(&shard, &port, HttpConnection::new(stream)).await },
         );
     };
-    let is_needed = |config: &RunningConfig| config.service(&port.0).is_some();
+    let is_needed = |config: &RunningConfig| config.service(&port.proxy).is_some();
     let departure = async {
         let _ = tokio::time::timeout(HTTP2_LIFETIME, shard.connections.drain_requested(is_needed))
             .await;
@@ -114,12 +119,12 @@ async fn serve_sequentially<A: RelayStream>(
 
 async fn serve_request<A: RelayStream>(
     shard: &ProxyShard,
-    (id, bind): &ExposedPort,
+    port: &ExposedPort,
     downstream: &mut HttpConnection<A>,
     request: &ParsedRequest,
     pins: &PinnedConnections,
 ) -> ConnectionReuse {
-    let Some(service) = shard.context.config().service(id).cloned() else {
+    let Some(service) = shard.context.config().service(&port.proxy).cloned() else {
         return ConnectionReuse::Abort;
     };
     let _in_flight = shard.connections.count_request();
@@ -128,7 +133,7 @@ async fn serve_request<A: RelayStream>(
         direction: TrafficDirection::Inbound,
         source: SOURCE.into(),
         destination: service.name.clone(),
-        instance: id.clone(),
+        instance: port.proxy.clone(),
     };
     let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
     flow.counter = shard.recorder.byte_counter(&pair);
@@ -136,19 +141,22 @@ async fn serve_request<A: RelayStream>(
     let result = match service
         .exposed
         .iter()
-        .find(|one| one.bind == *bind && one.path == path)
+        .find(|one| one.bind == port.bind && one.path == path)
     {
         Some(exposed) => {
-            let to = (exposed.application, exposed.uses_http2);
-            let request = (request, request.is_idempotent());
+            let to = LocalPort {
+                address: exposed.application,
+                uses_http2: exposed.uses_http2,
+                timeout: RESPONSE_TIMEOUT,
+            };
             forward_to_port(
-                shard,
+                &shard.connector.pools,
                 to,
                 request,
+                request.is_idempotent(),
                 pins,
                 downstream,
                 &mut flow,
-                RESPONSE_TIMEOUT,
             )
             .await
         }

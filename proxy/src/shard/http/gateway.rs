@@ -15,6 +15,7 @@ use super::super::gateway::{OutsideClient, unknown_destination};
 use super::super::{ProxyShard, client_failure, seconds};
 use super::inbound::record_refusal;
 use super::outbound::DownstreamClient;
+use super::request_routing::CalledUpstream;
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
 use crate::config::{GatewayPort, HostMismatch, MeshService, OutboundListener, RunningConfig};
@@ -61,6 +62,26 @@ struct OutsideConnection {
     server_name: Box<str>,
     /// Time at which the last HTTP/2 stream ended, in seconds on the shard's clock.
     used: Cell<u32>,
+}
+
+impl OutsideConnection {
+    /// Records a client failure if the connection's `first` bytes indicate the wrong protocol, or if their absence
+    /// indicates a certificate name mismatch.
+    fn record_failed_client(&self, recorder: &ShardRecorder, first: &[u8]) {
+        let (service, port) = &self.first;
+        let name = &self.server_name;
+        let cause = match (port.listeners.use_tls, first) {
+            (false, _) => client_failure::wrong_protocol(port, self.peer, first),
+            (true, []) => port
+                .listeners
+                .of_connection(name)
+                .and_then(|listener| client_failure::wrong_name(&listener.certificates, name)),
+            (true, _) => None,
+        };
+        if let Some(cause) = cause {
+            recorder.client_failed(service, port.bind.port(), &cause);
+        }
+    }
 }
 
 impl ProxyShard {
@@ -111,7 +132,7 @@ impl ProxyShard {
         mut downstream: HttpConnection<&mut AppSocket>,
     ) {
         if !is_http2(&mut downstream, FIRST_REQUEST_TIMEOUT).await {
-            self.record_failed_client(&connection, &downstream.input);
+            connection.record_failed_client(&self.recorder, &downstream.input);
             if !downstream.input.is_empty() {
                 self.serve_sequentially(&connection, downstream).await;
             }
@@ -139,25 +160,6 @@ impl ProxyShard {
         tokio::select! {
             () = http2::serve(downstream, port.http.unwrap_or_default(), PeerDistance::Unknown, open, departure) => {}
             () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
-        }
-    }
-
-    /// Records a client failure if the connection's `first` bytes indicate the wrong protocol, or if their absence
-    /// indicates a certificate name mismatch.
-    fn record_failed_client(&self, connection: &OutsideConnection, first: &[u8]) {
-        let (service, port) = &connection.first;
-        let name = &connection.server_name;
-        let cause = match (port.listeners.use_tls, first) {
-            (false, _) => client_failure::wrong_protocol(port, connection.peer, first),
-            (true, []) => port
-                .listeners
-                .of_connection(name)
-                .and_then(|listener| client_failure::wrong_name(&listener.certificates, name)),
-            (true, _) => None,
-        };
-        if let Some(cause) = cause {
-            self.recorder
-                .client_failed(service, port.bind.port(), &cause);
         }
     }
 
@@ -253,7 +255,12 @@ impl ProxyShard {
         match choose_upstream(service, port, &connection.server_name, request) {
             Ok(upstream) => {
                 let http = upstream.http.or(port.http).unwrap_or_default();
-                self.call_request((service, upstream), http, client, pins, downstream, request)
+                let upstream = CalledUpstream {
+                    service,
+                    outbound: upstream,
+                    http,
+                };
+                self.call_request(upstream, client, pins, downstream, request)
                     .await
             }
             Err(refused) => {
@@ -397,7 +404,7 @@ fn record_unrouted(
         notes: &notes,
     };
     recorder.metrics().count_request(pair, outcome, took);
-    recorder.write_request(service, pair, Some(finished), (took, outcome), |record| {
+    recorder.write_request(service, pair, Some(finished), took, outcome, |record| {
         AccessRecord {
             protocol: client.protocol,
 

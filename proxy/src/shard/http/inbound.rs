@@ -42,7 +42,7 @@ use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::{B3_PARENT_SPAN_ID, SpanKind, TRACESTATE, TraceContext};
-use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::pools::pinned::{PinQuota, PinnedConnections};
 use crate::shard::pools::{PoolKey, PooledConnection};
 use crate::shard::recorder::ConnectionAddresses;
@@ -94,6 +94,12 @@ pub(super) struct InboundRequest<'a> {
     pub(super) authorized_headers: &'a [ResponseHeader],
     /// Callback that returns `true` to discard a response and retry on another endpoint.
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
+}
+
+/// Changes to apply to an admitted request before it is sent to the application.
+struct RequestChanges<'a> {
+    headers: HeaderOverrides<'a>,
+    tokens: &'a VerifiedTokens,
 }
 
 impl<'a> InboundCall<'a> {
@@ -208,6 +214,13 @@ impl ApplicationOutcome {
         )
     }
 
+    fn draining(service: &str) -> Self {
+        Self::Refused(
+            ErrorResponse::unprocessed(DRAINED, service),
+            AttemptFailure::Connect,
+        )
+    }
+
     fn not_admitted(refused: ErrorResponse) -> Self {
         let failure = match refused.status {
             429 => AttemptFailure::RateLimited,
@@ -264,7 +277,9 @@ impl ProxyShard {
                 return answering.await;
             }
             let open = |between| {
-                let (shard, caller, service) = (self.clone(), caller.clone(), service.clone());
+                let shard = self.clone();
+                let caller = caller.clone();
+                let service = service.clone();
                 let port = port.clone();
                 spawn_boxed(async move {
                     let downstream = HttpConnection::new(between);
@@ -444,9 +459,8 @@ impl ProxyShard {
             route: "",
             notes: &notes,
         };
-        let ended = (took, outcome);
         self.recorder
-            .write_request(service, pair, Some(finished), ended, |record| {
+            .write_request(service, pair, Some(finished), took, outcome, |record| {
                 AccessRecord {
                     protocol: protocol(service),
                     detail,
@@ -526,7 +540,7 @@ impl ProxyShard {
             address,
             downstream,
             passing,
-            (headers, tokens),
+            RequestChanges { headers, tokens },
         )
         .await
     }
@@ -540,21 +554,22 @@ impl ProxyShard {
         address: &TcpOrUnixAddress,
         downstream: &mut HttpConnection<A>,
         passing: &mut InboundRequest<'_>,
-        (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
+        changes: RequestChanges<'_>,
     ) -> ApplicationOutcome {
         let service = call.service;
         let request = passing.request;
         let pins = passing.pins;
-        let quota = PinQuota {
-            proxy: &service.id,
-            destination: &service.name,
-            max: inbound.gate.max,
-        };
+        let quota = PinQuota::of_inbound(service, inbound);
         let mut attempts = ConnectionAttempts::default();
         loop {
-            let from = (request, &**call.caller);
-            let connecting =
-                self.connect_application(service, inbound, address, from, pins, attempts.needs_new);
+            let connecting = self.connector.connect_application(
+                call,
+                inbound,
+                address,
+                request,
+                pins,
+                attempts.needs_new,
+            );
             let (application, instance) = match connecting.await {
                 Ok(found) => found,
                 Err(cause) => return ApplicationOutcome::not_connected(&service.name, &cause),
@@ -566,19 +581,25 @@ impl ProxyShard {
                 call.notes
                     .note(|| format!("instance outside the mesh {address}"));
             }
-            let host = instance
-                .as_ref()
-                .and_then(|instance| instance.host.as_deref());
-            let headers = HeaderOverrides { host, ..headers };
+            let host = instance.as_ref().and_then(CalledInstance::host);
+            let headers = HeaderOverrides {
+                host,
+                ..changes.headers
+            };
             let pool = instance.as_ref().map_or(
                 PoolKey::of_application(address, call.caller.source_in_pod()),
                 CalledInstance::pool_key,
             );
-            let mut application =
-                match pins.pin(&self.pools, pool, application, Some(address), quota) {
-                    Ok(application) => application,
-                    Err(refused) => return ApplicationOutcome::not_pinned(*refused),
-                };
+            let mut application = match pins.pin(
+                &self.connector.pools,
+                pool,
+                application,
+                Some(address),
+                quota,
+            ) {
+                Ok(application) => application,
+                Err(refused) => return ApplicationOutcome::not_pinned(*refused),
+            };
             let is_http2 = matches!(application.connection.io, HttpTransport::Http2(_));
             let sent_at =
                 (!application.was_idle && !is_http2).then(|| self.context.clock.monotonic());
@@ -587,7 +608,7 @@ impl ProxyShard {
                     downstream,
                     &mut application,
                     headers,
-                    tokens,
+                    changes.tokens,
                     &*self.context.clock,
                 )
                 .await;
@@ -595,76 +616,55 @@ impl ProxyShard {
             let error = match outcome {
                 Ok(done) => {
                     if sent_at.is_some() {
-                        self.pools.record_http_response(address);
+                        self.connector.pools.record_http_response(address);
                     }
                     if done.upgraded {
-                        self.relay_upgraded(call, downstream, application.connection)
+                        self.relays
+                            .relay_inbound_upgrade(
+                                service,
+                                call.caller,
+                                call.pair,
+                                downstream,
+                                application.connection,
+                            )
                             .await;
                     } else if done.upstream_reusable {
                         let configured = inbound.http.and_then(|http| http.keep_alive_timeout);
-                        self.pools
-                            .keep_after_response(pool, application, &done, configured);
+                        self.connector.pools.keep_after_response(
+                            pool,
+                            application,
+                            &done,
+                            configured,
+                        );
                     }
                     return ApplicationOutcome::Done(done, response_began);
                 }
                 Err(ExchangeError::Declined) => return ApplicationOutcome::Declined,
                 Err(error) => error,
             };
-            let spoken = match attempts.classify(FailedExchange::of(
-                &error,
-                &application,
-                passing.flow,
-                request.is_idempotent(),
-            )) {
+            let failed =
+                FailedExchange::of(&error, &application, passing.flow, request.is_idempotent());
+            let name = &service.name;
+            let spoken = match attempts.classify(failed) {
                 ExchangeVerdict::Resend => continue,
-                ExchangeVerdict::Draining => {
-                    return ApplicationOutcome::Refused(
-                        ErrorResponse::unprocessed(DRAINED, &service.name),
-                        AttemptFailure::Connect,
-                    );
-                }
+                ExchangeVerdict::Draining => return ApplicationOutcome::draining(name),
                 ExchangeVerdict::WrongProtocol(spoken) => spoken,
                 ExchangeVerdict::Silent
-                    if is_http2 || self.pools.may_be_protocol_mismatch(address, sent_at) =>
+                    if is_http2
+                        || self
+                            .connector
+                            .pools
+                            .may_be_protocol_mismatch(address, sent_at) =>
                 {
                     SpokenProtocol::Nothing
                 }
                 ExchangeVerdict::Silent | ExchangeVerdict::Failed => {
-                    return ErrorReasons::APPLICATION
-                        .evaluate(error, &service.name)
-                        .into();
+                    return ErrorReasons::APPLICATION.evaluate(error, name).into();
                 }
             };
-            return ApplicationOutcome::Refused(
-                ErrorResponse::wrong_protocol(&service.name, is_http2, spoken),
-                AttemptFailure::Reset,
-            );
+            let refused = ErrorResponse::wrong_protocol(name, is_http2, spoken);
+            return ApplicationOutcome::Refused(refused, AttemptFailure::Reset);
         }
-    }
-
-    async fn relay_upgraded<A: RelayStream>(
-        &self,
-        call: &InboundCall<'_>,
-        downstream: &mut HttpConnection<A>,
-        upstream: HttpConnection<HttpTransport>,
-    ) {
-        let InboundCall {
-            service,
-            caller,
-            pair,
-            ..
-        } = *call;
-        let began = self.context.clock.monotonic();
-        let counter = self.recorder.opened(pair);
-        let relay_handle = RelayHandle::new(self.context.tick.clone());
-        self.connections.watch(
-            service,
-            caller,
-            IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
-        );
-        let outcome = ConnectionRelay::new(upstream, downstream, relay_handle, counter).await;
-        let took = self.context.clock.monotonic().saturating_sub(began);
-        self.recorder.metrics().closed(pair, &outcome, took);
     }
 }
 
@@ -727,11 +727,9 @@ pub(super) fn record_refusal(
 ) {
     let took = Duration::ZERO;
     let outcome = ClientOutcome::new(refused.end(), ResponseSummary::default(), None);
-    recorder.write_request(service, pair, None, (took, outcome), |record| {
-        AccessRecord {
-            detail: &refused.detail,
-            ..record
-        }
+    recorder.write_request(service, pair, None, took, outcome, |record| AccessRecord {
+        detail: &refused.detail,
+        ..record
     });
     recorder.metrics().count_request(pair, outcome, took);
 }

@@ -21,7 +21,6 @@ use crate::jwt::VerifiedTokens;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::TraceContext;
 use crate::relay::RelayStream;
-use crate::shard::recorder::records;
 use crate::shard::recorder::records::RequestNotes;
 
 /// Context of an inbound request: the caller, the destination service and telemetry state.
@@ -46,6 +45,7 @@ impl ProxyShard {
         tokens: &mut VerifiedTokens,
     ) -> Result<ConcurrencyPermit, ErrorResponse> {
         let judged = self
+            .tokens
             .apply_intentions(call, inbound, request)
             .await
             .map(|verified| *tokens = verified);
@@ -69,51 +69,18 @@ impl ProxyShard {
                 headers: HeaderChanges::default(),
                 trace: call.trace,
             };
-            let services = (call.service, &inbound.authorizers[..]);
             Box::pin(authorize_request(
-                self, services, request, source, downstream, tokens,
+                self,
+                call.service,
+                &inbound.authorizers,
+                request,
+                source,
+                downstream,
+                tokens,
             ))
             .await?;
         }
         Ok(permit)
-    }
-
-    /// Checks the intentions, and returns the result of verifying any tokens that they require.
-    async fn apply_intentions(
-        &self,
-        call: &InboundCall<'_>,
-        inbound: &InboundListener,
-        request: &ParsedRequest,
-    ) -> Result<VerifiedTokens, ErrorResponse> {
-        let InboundCall {
-            service,
-            caller,
-            notes,
-            ..
-        } = *call;
-        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after {
-            let detail = "the caller's certificate has expired";
-            return Err(ErrorResponse::new(403, "proxy.identity", detail));
-        }
-        let name = caller.service();
-        let (decision, tokens) = self
-            .tokens
-            .evaluate_request(service, inbound, name, request)
-            .await;
-        let is_audited = inbound.intentions.is_audited(&decision);
-        let result = match (decision.allowed || is_audited, tokens) {
-            (true, tokens) => Ok(tokens.unwrap_or_default()),
-            (false, Err(refusal)) => Err(refusal.into()),
-            (false, Ok(_)) => {
-                let detail = records::denial(&decision);
-                Err(ErrorResponse::new(403, decision.reason, detail))
-            }
-        };
-        notes.is_audited.set(is_audited);
-        notes.note(|| records::verdict(&decision, is_audited));
-        notes.decision.replace(Some(decision));
-        result
     }
 }
 

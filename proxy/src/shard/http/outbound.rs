@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::super::AuthenticatedCaller;
 use super::super::ProxyShard;
 use super::inbound::note_refusal;
+use super::request_routing::CalledUpstream;
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
@@ -193,9 +194,12 @@ impl ProxyShard {
             // reconnects.
             request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
             let (service, outbound) = now.unwrap_or_else(|| (service.clone(), outbound.clone()));
-            let destination = (&service, &*outbound);
-            let calling =
-                self.call_request(destination, http, client, &pins, &mut downstream, &request);
+            let destination = CalledUpstream {
+                service: &service,
+                outbound: &outbound,
+                http,
+            };
+            let calling = self.call_request(destination, client, &pins, &mut downstream, &request);
             match calling.await {
                 ConnectionReuse::Next if request.head.keeps_alive => {}
                 ConnectionReuse::Next | ConnectionReuse::End => break,

@@ -44,6 +44,7 @@ use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::http::{client_cert, deadline};
 use crate::observe::telemetry::static_reason;
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::connector::EndpointConnector;
 use crate::shard::container_call::port_at;
 use crate::shard::pools::UpstreamConnection;
 use crate::shard::pools::pinned::PinQuota;
@@ -52,6 +53,22 @@ use crate::shard::pools::{PoolKey, PooledConnection};
 
 /// Header that carries the original path if a route rewrote the path.
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
+
+/// A service on this node that a request is sent to.
+struct LocalEndpoint<'a> {
+    service: &'a Arc<MeshService>,
+    /// Named port of the application, or `None` for the default port.
+    port: Option<&'a str>,
+}
+
+/// An endpoint on another node that a request is sent to.
+#[derive(Clone, Copy)]
+struct RemoteEndpoint<'a> {
+    target: &'a UpstreamTarget,
+    endpoint: &'a Endpoint,
+    /// Pool key for connections to the endpoint.
+    key: &'a TunnelKey,
+}
 
 impl ProxyShard {
     pub(super) async fn try_endpoint<A: RelayStream>(
@@ -96,7 +113,10 @@ impl ProxyShard {
         let result = match self.context.service_here(endpoint) {
             Some(here) => {
                 let port = port_at(call.container_call, target, endpoint);
-                let at = (&here, port.as_deref());
+                let at = LocalEndpoint {
+                    service: &here,
+                    port: port.as_deref(),
+                };
                 let asking = self.request_local_service(call, at, pins, downstream, flow, declines);
                 // Box the future to keep the inbound handler's state out of every request's task.
                 let result = Box::pin(asking).await;
@@ -104,8 +124,13 @@ impl ProxyShard {
                 result
             }
             None => {
-                let at = (target, endpoint, &key);
-                self.request_endpoint(call, at, pins, downstream, flow, declines)
+                let at = RemoteEndpoint {
+                    target,
+                    endpoint,
+                    key: &key,
+                };
+                self.connector
+                    .request_endpoint(call, at, pins, downstream, flow, declines)
                     .await
             }
         };
@@ -119,12 +144,13 @@ impl ProxyShard {
     async fn request_local_service<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
-        (to, port): (&Arc<MeshService>, Option<&str>),
+        at: LocalEndpoint<'_>,
         pins: RequestPins<'_>,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
     ) -> AttemptOutcome {
+        let to = at.service;
         let own = &call.service.identity.spiffe;
         let mut caller = AuthenticatedCaller::here(own.clone());
         caller.forwarded = Some(client_cert::element(&to.identity.spiffe, &[], own));
@@ -154,7 +180,7 @@ impl ProxyShard {
         let changes = call.response_changes();
         let passing = InboundRequest {
             request: &request,
-            port,
+            port: at.port,
             pins,
             timeouts: call.timeouts(self.context.clock.monotonic()),
             flow,
@@ -191,24 +217,25 @@ impl ProxyShard {
             InboundOutcome::Declined => AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         }
     }
+}
 
+impl EndpointConnector {
     /// Sends the request to another proxy, or to a service that implements mutual TLS itself.
     async fn request_endpoint<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
-        (target, endpoint, key): (&UpstreamTarget, &Endpoint, &TunnelKey),
+        at: RemoteEndpoint<'_>,
         pins: RequestPins<'_>,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
     ) -> AttemptOutcome {
-        let pool = PoolKey::Upstream(key);
+        let pool = PoolKey::Upstream(at.key);
         let name = &call.pair.destination;
         let is_idempotent = call.request.is_idempotent();
         let keeps_login = pins.is_logged_in() && call.request.has_no_more();
         let mut attempts = ConnectionAttempts::default();
         loop {
-            let at = (target, endpoint, key);
             let connecting = self.connection_for(call, at, pins, attempts.needs_new);
             let mut upstream = match connecting.await {
                 Ok(upstream) => upstream,
@@ -296,12 +323,8 @@ impl ProxyShard {
                 }
                 (Err(error), _) => error,
             };
-            return match attempts.classify(FailedExchange::of(
-                &error,
-                &upstream,
-                flow,
-                is_idempotent,
-            )) {
+            let failed = FailedExchange::of(&error, &upstream, flow, is_idempotent);
+            return match attempts.classify(failed) {
                 ExchangeVerdict::Resend => continue,
                 ExchangeVerdict::Draining => {
                     AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(DRAINED, name))
@@ -324,7 +347,7 @@ impl ProxyShard {
     async fn connection_for(
         &self,
         call: &RoutedRequest<'_>,
-        (target, endpoint, key): (&UpstreamTarget, &Endpoint, &TunnelKey),
+        at: RemoteEndpoint<'_>,
         pins: RequestPins<'_>,
         needs_new: bool,
     ) -> Result<PooledConnection, Box<AttemptOutcome>> {
@@ -332,15 +355,15 @@ impl ProxyShard {
             return Ok(pinned);
         }
         let open = self
-            .connect_upstream(call, target, endpoint, key, needs_new)
+            .connect_upstream(call, at, needs_new)
             .await
-            .map_err(|cause| call.unreachable(target, cause, self.context.clock.monotonic()))?;
+            .map_err(|cause| call.unreachable(at.target, cause, self.context.clock.monotonic()))?;
         let quota = PinQuota {
             proxy: &call.service.id,
             destination: &call.pair.destination,
             max: call.outbound.gate.max,
         };
-        let pinned = pins.pin(&self.pools, PoolKey::Upstream(key), open, None, quota);
+        let pinned = pins.pin(&self.pools, PoolKey::Upstream(at.key), open, None, quota);
         pinned.map_err(|refused| {
             Box::new(match refused.reason {
                 // Try another endpoint, because during a rolling upgrade its proxy may already support pinning.
@@ -354,14 +377,12 @@ impl ProxyShard {
     async fn connect_upstream(
         &self,
         call: &RoutedRequest<'_>,
-        target: &UpstreamTarget,
-        endpoint: &Endpoint,
-        key: &TunnelKey,
+        at: RemoteEndpoint<'_>,
         needs_new: bool,
     ) -> Result<PooledConnection, RefusalCause> {
         if let Some(open) = self
             .pools
-            .take(PoolKey::Upstream(key), needs_new, call.http.uses_http2)
+            .take(PoolKey::Upstream(at.key), needs_new, call.http.uses_http2)
             .await
         {
             return Ok(open);
@@ -380,7 +401,7 @@ impl ProxyShard {
         let connecting =
             Box::pin(
                 self.pools
-                    .connect_endpoint(call.service, target, endpoint, limit),
+                    .connect_endpoint(call.service, at.target, at.endpoint, limit),
             );
         let connection = connecting.await?;
         let upstream = match connection {
@@ -399,16 +420,16 @@ impl ProxyShard {
                 let open = open.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
                 // Keep the `http` scheme, because Envoy would forward `https` unchanged to its application over a
                 // plaintext connection.
-                return Ok(self.pools.share_http2(PoolKey::Upstream(key), open));
+                return Ok(self.pools.share_http2(PoolKey::Upstream(at.key), open));
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
             UpstreamConnection::Plaintext(stream) if call.http.uses_http2 => {
-                let address = TcpOrUnixAddress::Tcp(endpoint.address);
+                let address = TcpOrUnixAddress::Tcp(at.endpoint.address);
                 return Box::pin(start_http2(
-                    self,
+                    &self.pools,
                     stream.into(),
                     &address,
-                    PoolKey::Upstream(key),
+                    PoolKey::Upstream(at.key),
                     limit,
                 ))
                 .await;

@@ -29,18 +29,19 @@ use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
 use crate::config::ConcurrencyLimit;
 use crate::config::{ConcurrencyPermit, HttpSettings, MeshService};
 use crate::filter::fault::InjectedFault;
-use crate::filter::mirror::{MirrorPlan, shadow_head};
+use crate::filter::mirror::shadow_head;
 use crate::http::exchange::HttpConnection;
 use crate::jwt::VerifiedTokens;
 use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
+use crate::shard::context::ShardContext;
 use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{OpenSpans, RequestNotes};
 
 /// Maximum number of concurrently mirrored requests per shard, counted from the start of the original request. Further
 /// requests are not mirrored.
-pub(in super::super) const COPIES_MAX: u32 = 256;
+const COPIES_MAX: u32 = 256;
 /// Timeout for a mirrored request, including its response.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -63,7 +64,7 @@ pub(super) struct MirrorPermit {
 }
 
 /// A mirrored request that is ready to be sent.
-struct RequestCopy {
+pub(super) struct RequestCopy {
     service: Arc<MeshService>,
     /// Name of the upstream that `branch` belongs to.
     upstream: Arc<str>,
@@ -76,53 +77,61 @@ struct RequestCopy {
     status: u16,
     pair: ServicePair,
     peer_caller: Option<Rc<AuthenticatedCaller>>,
-    permit: ConcurrencyPermit,
+    _permit: ConcurrencyPermit,
 }
 
-impl MirrorPermit {
-    /// Acquires a permit to mirror a request. Returns `None` if too many requests are already being mirrored.
-    pub(super) fn acquire(
-        copies: &ConcurrencyLimit,
-        recorder: &ShardRecorder,
-        pair: &ServicePair,
-        plan: &MirrorPlan,
-    ) -> Option<Self> {
-        let permit = copies.try_acquire();
-        if permit.is_none() {
-            recorder.metrics().mirrors(pair).skipped += 1;
+/// Limits the number of mirrored requests, builds their copies, and counts the results.
+pub(in super::super) struct RequestMirrors {
+    context: Rc<ShardContext>,
+    recorder: Rc<ShardRecorder>,
+    in_flight: ConcurrencyLimit,
+}
+
+impl RequestMirrors {
+    pub(in super::super) fn new(context: Rc<ShardContext>, recorder: Rc<ShardRecorder>) -> Self {
+        Self {
+            context,
+            recorder,
+            in_flight: ConcurrencyLimit::new(COPIES_MAX),
         }
-        Some(Self {
-            branch: plan.branch,
+    }
+
+    /// Acquires a permit to mirror a request to `branch`. Returns `None` if too many requests are already being
+    /// mirrored.
+    pub(super) fn try_acquire(&self, pair: &ServicePair, branch: usize) -> Option<MirrorPermit> {
+        let Some(permit) = self.in_flight.try_acquire() else {
+            self.count_skipped(pair);
+            return None;
+        };
+        Some(MirrorPermit {
+            branch,
             body: RefCell::default(),
-            permit: permit?,
+            permit,
         })
     }
-}
 
-impl ProxyShard {
-    /// Spawns a task that mirrors a request. `status` is the original request's response status.
-    pub(super) fn send_copy(
+    /// Builds the copy of a finished request, or returns `None` if the request cannot be mirrored. `status` is the
+    /// original request's response status.
+    pub(super) fn copy_of(
         &self,
         call: &RoutedRequest<'_>,
         client: &DownstreamClient,
         mirror: MirrorPermit,
         status: u16,
-    ) {
+    ) -> Option<RequestCopy> {
         let body = match mirror.body.into_inner() {
-            MirroredBody::Unsent => return,
+            MirroredBody::Unsent => return None,
             MirroredBody::Missing => None,
             MirroredBody::Copied(body) => Some(body),
         };
         // The original request was valid, so parsing the copy only fails if the route's header changes made it too
         // large.
         let head = shadow_head(&call.forwarded_head(self.context.clock.monotonic(), false));
-        let request = ParsedRequest::of(head, call.http).ok();
-        let (Some(body), Some(request), Some(shard)) = (body, request, self.itself.upgrade())
-        else {
-            self.recorder.metrics().mirrors(call.pair).skipped += 1;
-            return;
+        let (Some(body), Ok(request)) = (body, ParsedRequest::of(head, call.http)) else {
+            self.count_skipped(call.pair);
+            return None;
         };
-        let copy = RequestCopy {
+        Some(RequestCopy {
             service: call.service.clone(),
             upstream: call.outbound.name.clone(),
             branch: mirror.branch,
@@ -133,64 +142,89 @@ impl ProxyShard {
             status,
             pair: call.pair.clone(),
             peer_caller: client.peer_caller.clone(),
-            permit: mirror.permit,
-        };
-        spawn_local(async move { shard.compare_copy(copy).await });
+            _permit: mirror.permit,
+        })
     }
 
-    /// Sends a mirrored request and compares its status class with the original request's status class.
-    async fn compare_copy(&self, copy: RequestCopy) {
-        let mut outbounds = copy.service.outbounds.iter();
-        let outbound = outbounds.find(|outbound| outbound.name == copy.upstream);
-        let Some((outbound, branch)) =
-            outbound.and_then(|outbound| Some((outbound, outbound.branches.get(copy.branch)?)))
-        else {
-            return;
-        };
+    fn count_skipped(&self, pair: &ServicePair) {
+        self.recorder.metrics().mirrors(pair).skipped += 1;
+    }
+
+    /// Counts whether the response statuses of the original request and of its copy are in the same class.
+    fn count_result(&self, pair: &ServicePair, original_status: u16, copy_status: u16) {
+        let mut telemetry = self.recorder.metrics();
+        let mirrors = telemetry.mirrors(pair);
+        if copy_status / 100 == original_status / 100 {
+            mirrors.equal += 1;
+        } else {
+            mirrors.different += 1;
+        }
+    }
+}
+
+impl RequestCopy {
+    /// Routes the copy to the mirror's branch. Returns `None` if the upstream or the branch does not exist.
+    fn route<'a>(
+        &'a self,
+        pins: &'a PinnedConnections,
+        began: Duration,
+    ) -> Option<RoutedRequest<'a>> {
+        let mut outbounds = self.service.outbounds.iter();
+        let outbound = outbounds.find(|outbound| outbound.name == self.upstream)?;
+        let branch = outbound.branches.get(self.branch)?;
         let (route, split, _) = &*DEFAULT_ROUTE;
-        let pins = PinnedConnections::for_own_request();
-        let call = RoutedRequest {
-            service: &copy.service,
-            pair: &copy.pair,
+        Some(RoutedRequest {
+            service: &self.service,
+            pair: &self.pair,
             outbound,
-            http: copy.http,
-            request: &copy.request,
+            http: self.http,
+            request: &self.request,
             client: None,
             protocol: "HTTP/1.1",
             route,
             split,
             branch,
-            hashed: copy.hashed,
+            hashed: self.hashed,
             new_cookies: Vec::new(),
             tokens: VerifiedTokens::default(),
             id: None,
-            target: Cow::Borrowed(copy.request.target()),
-            began: self.context.clock.monotonic(),
+            target: Cow::Borrowed(self.request.target()),
+            began,
             limit: COPY_TIMEOUT,
             fault: InjectedFault::default(),
             mirrors: Vec::new(),
             certificate: None,
-            peer_caller: copy.peer_caller.as_deref(),
+            peer_caller: self.peer_caller.as_deref(),
             container_call: None,
             is_from_outside: false,
-            pins: &pins,
+            pins,
             is_copy: true,
             spans: OpenSpans::default(),
             last_attempt: Cell::new((None, 0)),
             response_began: Cell::new(None),
             notes: RequestNotes::default(),
+        })
+    }
+}
+
+impl ProxyShard {
+    /// Spawns a task that sends a mirrored request and counts the result.
+    pub(super) fn send_copy(&self, mut copy: RequestCopy) {
+        let Some(shard) = self.itself.upgrade() else {
+            return self.mirrors.count_skipped(&copy.pair);
         };
-        let mut downstream = HttpConnection::with_input(ResponseBuffer(None), copy.body);
-        let outcome = timeout(COPY_TIMEOUT, self.try_endpoints(&call, &mut downstream)).await;
-        let status = outcome.map_or(0, |outcome| call.outcome(&outcome, Duration::ZERO).status());
-        let mut telemetry = self.recorder.metrics();
-        let mirrors = telemetry.mirrors(&copy.pair);
-        if status / 100 == copy.status / 100 {
-            mirrors.equal += 1;
-        } else {
-            mirrors.different += 1;
-        }
-        drop(copy.permit);
+        spawn_local(async move {
+            let body = std::mem::take(&mut copy.body);
+            let pins = PinnedConnections::for_own_request();
+            let Some(call) = copy.route(&pins, shard.context.clock.monotonic()) else {
+                return;
+            };
+            let mut downstream = HttpConnection::with_input(ResponseBuffer(None), body);
+            let outcome = timeout(COPY_TIMEOUT, shard.try_endpoints(&call, &mut downstream)).await;
+            let status =
+                outcome.map_or(0, |outcome| call.outcome(&outcome, Duration::ZERO).status());
+            shard.mirrors.count_result(&copy.pair, copy.status, status);
+        });
     }
 }
 
@@ -255,4 +289,47 @@ impl AsyncWrite for ResponseBuffer {
 
 impl RelayStream for ResponseBuffer {
     fn abort(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::telemetry::TrafficDirection;
+    use crate::shard::tests::fixtures;
+
+    fn mirrors() -> RequestMirrors {
+        let context = fixtures::context();
+        RequestMirrors::new(context.clone(), Rc::new(ShardRecorder::new(context, None)))
+    }
+
+    fn pair() -> ServicePair {
+        ServicePair {
+            direction: TrafficDirection::Outbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: "web-proxy".into(),
+        }
+    }
+
+    #[test]
+    fn request_is_not_mirrored_while_limit_is_reached() {
+        let mirrors = mirrors();
+        let acquire = || mirrors.try_acquire(&pair(), 0);
+        let mut permits: Vec<_> = (0..COPIES_MAX).map(|_| acquire().unwrap()).collect();
+        assert!(acquire().is_none());
+        permits.pop();
+        assert!(acquire().is_some());
+        assert_eq!(mirrors.recorder.metrics().mirrors(&pair()).skipped, 1);
+    }
+
+    #[test]
+    fn statuses_are_compared_by_class() {
+        let mirrors = mirrors();
+        for copy_status in [200, 204, 503] {
+            mirrors.count_result(&pair(), 200, copy_status);
+        }
+        let mut metrics = mirrors.recorder.metrics();
+        let counts = metrics.mirrors(&pair());
+        assert_eq!((counts.equal, counts.different), (2, 1));
+    }
 }

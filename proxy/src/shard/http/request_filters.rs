@@ -78,10 +78,10 @@ pub(super) async fn admit<A: RelayStream>(
                 headers: call.headers_about_client(),
                 trace: call.spans.innermost(),
             };
-            let services = (call.service, &filters.authorizers[..]);
             Box::pin(authorize_request(
                 shard,
-                services,
+                call.service,
+                &filters.authorizers,
                 request,
                 source,
                 downstream,

@@ -14,7 +14,6 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ use super::injected_fault::inject_fault;
 use super::outbound::DownstreamClient;
 use super::request_copy::{MirrorPermit, MirroredBody};
 use super::request_filters::admit;
-use super::request_routing::route;
+use super::request_routing::{CalledUpstream, route};
 use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse};
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{
@@ -51,10 +50,10 @@ use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
-use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::relay::RelayStream;
 use crate::shard::container_call::ContainerCall;
 use crate::shard::context::ShardContext;
-use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::picker::EndpointPicker;
 use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::recorder::ShardRecorder;
@@ -225,8 +224,7 @@ impl ProxyShard {
     /// Forwards one request, and records the result.
     pub(super) async fn call_request<A: RelayStream>(
         &self,
-        (service, outbound): (&Arc<MeshService>, &OutboundListener),
-        http: HttpSettings,
+        upstream: CalledUpstream<'_>,
         client: &DownstreamClient,
         pins: &PinnedConnections,
         downstream: &mut HttpConnection<A>,
@@ -234,22 +232,18 @@ impl ProxyShard {
     ) -> ConnectionReuse {
         let _in_flight = self.connections.count_request();
         let began = self.context.clock.monotonic();
-        let mut call = route(
-            self,
-            service,
-            outbound,
-            http,
-            (client, pins),
-            request,
-            began,
-        );
+        let mut call = route(self, upstream, client, pins, request, began);
         let pair = call.pair;
         let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
             if let Some(filters) = &call.route.filters {
                 distrust_claims(&filters.authorizers, request, &mut call.tokens);
             }
             RequestOutcome::Refused(response)
-        } else if let Some(_permits) = outbound.gate.try_acquire_with(call.branch.gate.as_ref()) {
+        } else if let Some(_permits) = call
+            .outbound
+            .gate
+            .try_acquire_with(call.branch.gate.as_ref())
+        {
             if let Some((server, _)) = call.spans.server {
                 call.spans.client = Some((
                     server.child(&mut *self.context.rng.borrow_mut()),
@@ -274,7 +268,13 @@ impl ProxyShard {
             match outcome {
                 // The permit is held as long as the upgraded connection is open.
                 RequestOutcome::Upgraded(upstream) => {
-                    let relaying = self.relay_out(service, outbound, pair, downstream, upstream);
+                    let relaying = self.relays.relay_outbound_upgrade(
+                        call.service,
+                        call.outbound,
+                        pair,
+                        downstream,
+                        upstream,
+                    );
                     let bytes = Box::pin(relaying).await;
                     call.notes
                         .response
@@ -309,7 +309,9 @@ impl ProxyShard {
             .into_iter()
             .filter(|_| status != 0)
         {
-            self.send_copy(&call, client, mirror, status);
+            if let Some(copy) = self.mirrors.copy_of(&call, client, mirror, status) {
+                self.send_copy(copy);
+            }
         }
         match answer {
             RequestOutcome::Forwarded(after) => after,
@@ -324,21 +326,7 @@ impl ProxyShard {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 }
-                let mut refused = match client.gateway {
-                    Some(_) => refused.for_outside_client(),
-                    None => refused,
-                };
-                // Apply the route's response headers to errors too. Without the CORS headers, for example, a browser
-                // hides the status from the page.
-                let changes = ResponseHeader::apply_all(
-                    &call.tokens.response,
-                    call.response_changes().into_owned(),
-                    |name| refused.headers.iter().any(|(other, _)| other == name),
-                );
-                refused.headers.retain(|(name, _)| !changes.replaces(name));
-                refused
-                    .headers
-                    .extend(changes.set.into_iter().chain(changes.add));
+                let refused = call.error_for_client(refused);
                 refuse(downstream, &refused, Some(request)).await
             }
             RequestOutcome::ResponseTruncated
@@ -380,8 +368,9 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
     ) -> RequestOutcome {
         let mut tried: Vec<EndpointKey> = Vec::new();
-        // `unprocessed_attempts` counts attempts that did not reach an application. `retry_count` counts retries allowed by the route.
+        // Number of attempts that did not reach an application.
         let mut unprocessed_attempts = 0;
+        // Number of retries that the route has allowed so far.
         let mut retry_count = 0;
         let mut last = None;
         let mut has_failed_over = call.is_copy;
@@ -390,21 +379,11 @@ impl ProxyShard {
         let mut cause: Option<String> = None;
         loop {
             let now = self.context.clock.monotonic();
-            // Retries allowed by the route may use any instance, not just the container that was called.
-            let called = call.container_call.filter(|_| retry_count == 0);
             let pinned = call.pinned_endpoint(&tried);
             let is_pinned = pinned.is_some();
-            let mut picked = pinned.or_else(|| {
-                self.picker
-                    .pick(call.branch, called, &tried, now, call.hashed)
-            });
-            if picked.is_none() && retry_count > 0 {
-                // All endpoints have been tried. Start over, because an endpoint may have recovered.
-                tried.clear();
-                picked =
-                    self.picker
-                        .pick(call.branch, call.container_call, &tried, now, call.hashed);
-            }
+            let picker = &self.connector.picker;
+            let picked =
+                pinned.or_else(|| call.pick_endpoint(picker, &mut tried, retry_count, now));
             let Some((target, endpoint)) = picked else {
                 // No endpoints remain and the request never reached an application, so retry only if the route allows
                 // it.
@@ -452,8 +431,7 @@ impl ProxyShard {
                 if let Some(began) = call.response_began.get().filter(|began| *began >= now) {
                     endpoint.state.record_latency(began - now, began);
                 }
-                self.picker
-                    .record_response(target, &endpoint, verdict.err());
+                picker.record_response(target, &endpoint, verdict.err());
             }
             drop(active);
             let (refused, failure) = match result {
@@ -495,25 +473,6 @@ impl ProxyShard {
             pause_before_retry(&self.context, retry_count).await;
         }
     }
-
-    async fn relay_out<A: RelayStream>(
-        &self,
-        service: &MeshService,
-        outbound: &OutboundListener,
-        pair: &ServicePair,
-        downstream: &mut HttpConnection<A>,
-        upstream: HttpConnection<HttpTransport>,
-    ) -> (u64, u64) {
-        let began = self.context.clock.monotonic();
-        let counter = self.recorder.opened(pair);
-        let relay_handle = RelayHandle::new(self.context.tick.clone());
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
-        self.connections.watch_call(service, Some(outbound), relay);
-        let outcome = ConnectionRelay::new(downstream, upstream, relay_handle, counter).await;
-        let took = self.context.clock.monotonic().saturating_sub(began);
-        self.recorder.metrics().closed(pair, &outcome, took);
-        pair.direction.bytes(&outcome)
-    }
 }
 
 impl<'a> RoutedRequest<'a> {
@@ -523,6 +482,45 @@ impl<'a> RoutedRequest<'a> {
             let (target, endpoint) = key.endpoint_in(self.branch)?;
             (!tried.contains(&endpoint.key())).then(|| (target, endpoint.clone()))
         })
+    }
+
+    /// Selects an endpoint that is not in `tried`. If a retry finds no such endpoint, clears `tried` and starts over.
+    fn pick_endpoint(
+        &self,
+        picker: &EndpointPicker,
+        tried: &mut Vec<EndpointKey>,
+        retry_count: u32,
+        now: Duration,
+    ) -> Option<(&'a UpstreamTarget, Endpoint)> {
+        // Retries allowed by the route may use any instance, not just the container that was called.
+        let called = self.container_call.filter(|_| retry_count == 0);
+        let picked = picker.pick(self.branch, called, tried, now, self.hashed);
+        if picked.is_some() || retry_count == 0 {
+            return picked;
+        }
+        // All endpoints have been tried. Start over, because an endpoint may have recovered.
+        tried.clear();
+        picker.pick(self.branch, self.container_call, tried, now, self.hashed)
+    }
+
+    /// Prepares an error response for the client: hides details from clients outside the mesh, and applies the route's
+    /// response headers.
+    fn error_for_client(&self, mut refused: ErrorResponse) -> ErrorResponse {
+        if self.is_from_outside {
+            refused = refused.for_outside_client();
+        }
+        // Errors need the route's headers too. Without the CORS headers, for example, a browser hides the status from
+        // the page.
+        let changes = ResponseHeader::apply_all(
+            &self.tokens.response,
+            self.response_changes().into_owned(),
+            |name| refused.headers.iter().any(|(other, _)| other == name),
+        );
+        refused.headers.retain(|(name, _)| !changes.replaces(name));
+        refused
+            .headers
+            .extend(changes.set.into_iter().chain(changes.add));
+        refused
     }
 
     /// Returns `true` if the client can avoid this error by retrying the request over HTTP/1.1.
@@ -709,8 +707,7 @@ fn write_call(
         route: &call.route.path_pattern,
         notes: &call.notes,
     };
-    let ended = (took, outcome);
-    recorder.write_request(service, pair, Some(finished), ended, |record| {
+    recorder.write_request(service, pair, Some(finished), took, outcome, |record| {
         AccessRecord {
             protocol: client.protocol,
             reason: outcome.reason.unwrap_or(mark),

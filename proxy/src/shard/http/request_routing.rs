@@ -16,7 +16,6 @@ use super::super::ProxyShard;
 use super::super::recorder::records::RequestNotes;
 use super::ParsedRequest;
 use super::outbound::DownstreamClient;
-use super::request_copy::MirrorPermit;
 use super::request_filters::preflight_method;
 use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
 use crate::config::{HttpSettings, MeshService, OutboundListener};
@@ -30,16 +29,29 @@ use crate::shard::recorder::records::OpenSpans;
 /// Weight of a split that receives all requests, in hundredths of a percent.
 const FULL_WEIGHT: u32 = 10_000;
 
+/// The upstream that a request is sent to.
+#[derive(Clone, Copy)]
+pub(super) struct CalledUpstream<'a> {
+    /// The local service or gateway that the upstream belongs to.
+    pub(super) service: &'a Arc<MeshService>,
+    pub(super) outbound: &'a OutboundListener,
+    pub(super) http: HttpSettings,
+}
+
 /// Selects the route, the split and the branch of a request.
 pub(super) fn route<'a>(
     shard: &ProxyShard,
-    service: &'a Arc<MeshService>,
-    outbound: &'a OutboundListener,
-    http: HttpSettings,
-    (client, pins): (&'a DownstreamClient, &'a PinnedConnections),
+    upstream: CalledUpstream<'a>,
+    client: &'a DownstreamClient,
+    pins: &'a PinnedConnections,
     request: &'a ParsedRequest,
     began: Duration,
 ) -> RoutedRequest<'a> {
+    let CalledUpstream {
+        service,
+        outbound,
+        http,
+    } = upstream;
     let source = client.address.map(|address| address.ip());
     let trace = shard.recorder.trace_context(service, request);
     let mut rng = shard.context.rng.borrow_mut();
@@ -90,7 +102,7 @@ pub(super) fn route<'a>(
         .iter()
         .filter(|plan| !request.head.upgrades && rng.random_range(0..FULL_WEIGHT) < plan.share);
     let mirrors = mirrors
-        .filter_map(|plan| MirrorPermit::acquire(&shard.copies, &shard.recorder, pair, plan))
+        .filter_map(|plan| shard.mirrors.try_acquire(pair, plan.branch))
         .collect();
     let target = request.target();
     let kind = if client.gateway.is_some() {

@@ -14,6 +14,7 @@ use weft_catalog::config_entry::intentions::JwtRequirement;
 use weft_catalog::intention::{CallingService, IntentionDecision};
 use weft_proto::ids::UnixMillis;
 
+use super::inbound_admission::InboundCall;
 use super::outbound::DownstreamClient;
 use super::request_retries::RoutedRequest;
 use super::{ErrorResponse, ParsedRequest};
@@ -24,6 +25,7 @@ use crate::jwt::{RequestTokenVerifier, TokenRefusal, VerifiedTokens};
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::writer::ObservationWriter;
 use crate::shard::context::ShardContext;
+use crate::shard::recorder::records;
 
 /// Longest time that a request waits for new keys.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,8 +59,43 @@ impl RequestTokens {
         }
     }
 
+    /// Checks the intentions, and returns the result of verifying any tokens that they require.
+    pub(super) async fn apply_intentions(
+        &self,
+        call: &InboundCall<'_>,
+        inbound: &InboundListener,
+        request: &ParsedRequest,
+    ) -> Result<VerifiedTokens, ErrorResponse> {
+        let InboundCall {
+            service,
+            caller,
+            notes,
+            ..
+        } = *call;
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        if now > caller.not_after {
+            let detail = "the caller's certificate has expired";
+            return Err(ErrorResponse::new(403, "proxy.identity", detail));
+        }
+        let name = caller.service();
+        let (decision, tokens) = self.evaluate_request(service, inbound, name, request).await;
+        let is_audited = inbound.intentions.is_audited(&decision);
+        let result = match (decision.allowed || is_audited, tokens) {
+            (true, tokens) => Ok(tokens.unwrap_or_default()),
+            (false, Err(refusal)) => Err(refusal.into()),
+            (false, Ok(_)) => {
+                let detail = records::denial(&decision);
+                Err(ErrorResponse::new(403, decision.reason, detail))
+            }
+        };
+        notes.is_audited.set(is_audited);
+        notes.note(|| records::verdict(&decision, is_audited));
+        notes.decision.replace(Some(decision));
+        result
+    }
+
     /// Evaluates the intentions for a request, and verifies any tokens that they require.
-    pub(super) async fn evaluate_request(
+    async fn evaluate_request(
         &self,
         service: &MeshService,
         inbound: &InboundListener,

@@ -10,7 +10,7 @@ use rustls::ClientConfig;
 
 use super::tunnels::TunnelKey;
 use crate::config::{OutboundListener, RunningConfig};
-use crate::shard::external;
+use crate::shard::connector::external;
 
 #[derive(Default)]
 pub(super) struct ConfiguredEndpoints {

@@ -17,7 +17,8 @@ use super::idle_period::IdlePeriod;
 use super::tunnels::TunnelKey;
 use crate::balance::Endpoint;
 use crate::config::{
-    ConcurrencyLimit, ConcurrencyPermit, TcpOrUnixAddress, UpstreamBranch, UpstreamTarget,
+    ConcurrencyLimit, ConcurrencyPermit, InboundListener, MeshService, TcpOrUnixAddress,
+    UpstreamBranch, UpstreamTarget,
 };
 use crate::http::exchange::HttpConnection;
 use crate::shard::http::HttpTransport;
@@ -97,6 +98,20 @@ pub(in crate::shard) struct PinQuota<'a> {
     pub(in crate::shard) destination: &'a str,
     /// The configured limit of connections to the destination.
     pub(in crate::shard) max: u32,
+}
+
+impl<'a> PinQuota<'a> {
+    /// Returns the quota for connections to the application of `service`.
+    pub(in crate::shard) fn of_inbound(
+        service: &'a MeshService,
+        inbound: &InboundListener,
+    ) -> Self {
+        Self {
+            proxy: &service.id,
+            destination: &service.name,
+            max: inbound.gate.max,
+        }
+    }
 }
 
 impl PinnedConnections {

@@ -6,6 +6,7 @@ pub(super) mod records;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,15 @@ pub(super) struct ConnectionAddresses<'a> {
 }
 
 impl<'a> ConnectionAddresses<'a> {
+    /// Returns the addresses of a captured connection from `caller` to `to`.
+    pub(super) fn captured(caller: Option<&'a SocketAddr>, to: &'a SocketAddr) -> Self {
+        Self {
+            remote: caller.map(|address| address as _),
+            local: None,
+            upstream: Some(to),
+        }
+    }
+
     /// Returns the addresses of an inbound connection to `service`.
     pub(super) fn inbound(service: &'a MeshService, caller: &'a AuthenticatedCaller) -> Self {
         let inbound = service.inbound.as_ref();
@@ -174,15 +184,16 @@ impl ShardRecorder {
             .reset
             .and_then(|reason| records::failure_detail(reason, pair));
         let detail = failure.as_deref();
-        let ended = (took, failure.is_some(), None);
-        self.write_connection(service, pair, ended, |record| AccessRecord {
-            reason,
-            detail: detail.unwrap_or_default(),
-            bytes,
-            remote: ends.remote,
-            local: ends.local,
-            upstream: ends.upstream,
-            ..record
+        self.write_connection(service, pair, took, failure.is_some(), None, |record| {
+            AccessRecord {
+                reason,
+                detail: detail.unwrap_or_default(),
+                bytes,
+                remote: ends.remote,
+                local: ends.local,
+                upstream: ends.upstream,
+                ..record
+            }
         });
     }
 
@@ -209,14 +220,21 @@ impl ShardRecorder {
         has_failed: bool,
         ends: ConnectionAddresses<'_>,
     ) {
-        let ended = (Duration::ZERO, has_failed, cause.decision.as_deref());
-        self.write_connection(service, pair, ended, |record| AccessRecord {
-            reason: cause.reason,
-            detail: &cause.detail,
-            remote: ends.remote,
-            local: ends.local,
-            ..record
-        });
+        let decision = cause.decision.as_deref();
+        self.write_connection(
+            service,
+            pair,
+            Duration::ZERO,
+            has_failed,
+            decision,
+            |record| AccessRecord {
+                reason: cause.reason,
+                detail: &cause.detail,
+                remote: ends.remote,
+                local: ends.local,
+                ..record
+            },
+        );
     }
 
     /// Writes a connection to the access log if enabled, and records it if it failed or is tapped. `decision` is set if
@@ -225,7 +243,9 @@ impl ShardRecorder {
         &self,
         service: &MeshService,
         pair: &'a ServicePair,
-        (took, has_failed, decision): (Duration, bool, Option<&IntentionDecision>),
+        took: Duration,
+        has_failed: bool,
+        decision: Option<&IntentionDecision>,
         with: impl FnOnce(AccessRecord<'a>) -> AccessRecord<'a>,
     ) {
         let taps = self.connection_taps(pair);
@@ -250,7 +270,8 @@ impl ShardRecorder {
         service: &MeshService,
         pair: &'a ServicePair,
         finished: Option<FinishedRequest<'_>>,
-        (took, outcome): (Duration, ClientOutcome),
+        took: Duration,
+        outcome: ClientOutcome,
         with: impl FnOnce(AccessRecord<'a>) -> AccessRecord<'a>,
     ) {
         let succeeded = outcome.is_success();

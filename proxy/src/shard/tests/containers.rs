@@ -3,8 +3,8 @@
 use super::*;
 use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
 use crate::plan::{ContainerPlan, FormerAddress};
-use crate::shard::captured::upstream_at;
 use crate::shard::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
+use crate::shard::destinations::upstream_at;
 
 const WHOLE_SERVICE: &str = "db.default.dc1.internal.test.consul";
 

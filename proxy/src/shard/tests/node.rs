@@ -8,19 +8,17 @@ use std::time::Duration;
 use rustls_pki_types::ServerName;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::DefaultPolicy;
-use weft_catalog::intention::requests::RequestRules;
 use weft_identity::ca::SpiffeId;
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::v1::{ObservedRequest, RequestTap};
 
-use super::free;
+use super::{fixtures, free};
 use crate::balance::{
     BalancingPolicy, Endpoint, EndpointBalancer, EndpointState, OutlierDetection,
 };
 use crate::config::{
     ConcurrencyLimit, DestinationIntentions, HttpSettings, InboundListener, MeshService,
-    OutboundListener, PlaintextPolicy, RunningConfig, TcpOrUnixAddress, UpstreamBranch,
-    UpstreamTarget,
+    OutboundListener, RunningConfig, TcpOrUnixAddress, UpstreamBranch, UpstreamTarget,
 };
 use crate::filter::rate::{RateLimitPlan, RequestRateLimit};
 use crate::http::route::RequestRoute;
@@ -29,7 +27,7 @@ use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::writer::parse_line;
 use crate::plan::RoutePlan;
-use crate::shard::ShardHandle;
+use crate::shard::{ShardHandle, SharedPorts};
 use crate::testing::TestMesh;
 use crate::tls::{PreparedLeaf, ProxyTls};
 
@@ -87,10 +85,18 @@ impl Node {
     pub(in crate::shard) fn with_clock(mesh: &TestMesh, clock: Arc<dyn Clock>) -> Self {
         let tls = ProxyTls::new(mesh.bundle());
         let lines = Arc::<LineQueue>::default();
-        let sockets = Default::default();
+        let ports = SharedPorts::default();
         Self {
-            running: ShardHandle::start_with(0, &tls, clock, 1, sockets, Some(lines.clone()))
-                .unwrap(),
+            running: ShardHandle::start_with(
+                0,
+                &tls,
+                clock,
+                1,
+                ports,
+                Vec::new(),
+                Some(lines.clone()),
+            )
+            .unwrap(),
             tls,
             config: Mutex::default(),
             lines,
@@ -152,21 +158,7 @@ impl Node {
             let server = Arc::make_mut(&mut identity.tunnel_server);
             server.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         }
-        let service = MeshService {
-            exposed: Default::default(),
-            outage_timeout: Duration::ZERO,
-            gateway_rates: Default::default(),
-            id: format!("{name}-proxy").into(),
-            name: name.into(),
-            identity: Arc::new(identity),
-            inbound: None,
-            outbounds: Vec::new(),
-            gateway_ports: Vec::new(),
-            captured: None,
-            log: None,
-            tracer: None,
-        };
-        (service, leaf)
+        (fixtures::service_with_identity(name, identity), leaf)
     }
 
     /// Adds a service. Returns the proxy's public address.
@@ -192,15 +184,8 @@ impl Node {
     ) {
         let (mut service, _) = self.service(mesh, name);
         service.inbound = Some(Arc::new(InboundListener {
-            authorizers: Default::default(),
-            bind,
-            application: TcpOrUnixAddress::Tcp(app),
             ports: self.ports.clone(),
-            connect_timeout: Duration::from_secs(1),
-            handshake_timeout: Duration::from_secs(2),
             idle_timeout: self.idle_timeout,
-            gate: ConcurrencyLimit::new(100),
-            rules: RequestRules::new(intentions(sources).entries()),
             intentions: DestinationIntentions {
                 audits_all: self.audits_all,
                 index: intentions(sources).index.filter(|_| self.has_intentions),
@@ -208,10 +193,9 @@ impl Node {
             },
             http: self.http,
             rates: self.rates.iter().map(RequestRateLimit::new).collect(),
-            plaintext: PlaintextPolicy::NotCaptured,
             tokens: RequestTokenVerifier::new(&self.jwt_providers),
-            external: None,
             peers: self.exported_to.clone(),
+            ..fixtures::inbound(bind, app, sources)
         }));
         self.with(service).await;
     }

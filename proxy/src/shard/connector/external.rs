@@ -12,11 +12,12 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::pools::tunnels::TunnelKey;
-use super::{ProxyShard, RefusalCause};
+use super::EndpointConnector;
 use crate::app_socket::AppSocket;
 use crate::balance::{ActiveConnection, Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{ExternalService, TcpOrUnixAddress};
+use crate::shard::RefusalCause;
+use crate::shard::pools::tunnels::TunnelKey;
 use crate::tls::OutsideTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
 
@@ -28,22 +29,23 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Reason id: no instance of the service is reachable. The caller then tries another gateway.
 const UNREACHABLE: &str = "proxy.no_application";
 /// Reason id: the TLS handshake with an instance failed, or its certificate has the wrong name.
-pub(super) const TLS_FAILED: &str = "egress.tls";
+pub(in crate::shard) const TLS_FAILED: &str = "egress.tls";
 
 /// A new connection to an instance.
-pub(super) struct ExternalConnection {
-    pub(super) socket: AppSocket,
-    pub(super) instance: SocketAddr,
+pub(in crate::shard) struct ExternalConnection {
+    pub(in crate::shard) socket: AppSocket,
+    pub(in crate::shard) instance: SocketAddr,
     /// Guard that counts this connection towards the instance's load until dropped.
-    pub(super) active: ActiveConnection,
+    pub(in crate::shard) active: ActiveConnection,
 }
 
-impl ProxyShard {
+impl EndpointConnector {
     /// Connects to `first`, falling back to other instances of the service. `limit` is the timeout per attempt,
     /// including the TLS handshake.
-    pub(super) async fn dial_external(
+    pub(in crate::shard) async fn dial_external(
         &self,
-        (name, external): (&Arc<str>, &ExternalService),
+        name: &Arc<str>,
+        external: &ExternalService,
         first: Option<Endpoint>,
         limit: Duration,
     ) -> Result<ExternalConnection, RefusalCause> {
@@ -52,8 +54,7 @@ impl ProxyShard {
         let mut last = None;
         for _ in 0..TRIES {
             let picked = next.take();
-            let picked =
-                picked.or_else(|| self.picker.pick_instance((name, external), &tried, None));
+            let picked = picked.or_else(|| self.picker.pick_instance(name, external, &tried, None));
             let Some(instance) = picked else { break };
             let address = instance.address;
             tried.push(instance.key());
@@ -104,7 +105,10 @@ impl ProxyShard {
 
 /// Returns the pool key for TLS connections to an instance. Only requests to the same service may share these
 /// connections.
-pub(super) fn tls_key(external: &ExternalService, instance: SocketAddr) -> Option<TunnelKey> {
+pub(in crate::shard) fn tls_key(
+    external: &ExternalService,
+    instance: SocketAddr,
+) -> Option<TunnelKey> {
     let tls = external.tls.as_ref()?;
     Some(TunnelKey {
         is_plaintext: false,
