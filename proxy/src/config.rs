@@ -9,44 +9,39 @@ mod passthrough;
 mod ports;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
-use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use weft_capture::NetworkNamespace;
-use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::intention::CallingService;
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::token::RequestVerdict;
-use weft_catalog::intention::{
-    self, CallingService, DefaultPolicy, IntentionDecision, IntentionEntries,
-};
 use weft_catalog::mesh::server_name::MeshServerName;
 use weft_catalog::request_conditions::RequestAttributes;
 
+pub use crate::address::TcpOrUnixAddress;
 use crate::balance::{Endpoint, EndpointBalancer};
 pub use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
-use crate::control::{self, nanos, socket};
 use crate::early_connections::EarlyConnections;
 use crate::egress::{EgressPolicy, OpenOutsideCalls, is_virtual};
 use crate::filter::authorize::RequestAuthorizer;
 use crate::filter::rate::RequestRateLimit;
-use crate::http::path::EscapedSlashes;
-use crate::http::path::PathNormalization;
 use crate::http::route::{RequestHashPolicy, RequestRoute};
+pub use crate::http::settings::{HttpSettings, UnderscoreHeaders};
+pub use crate::intentions::{AUDITED, DestinationIntentions, NO_INTENTIONS};
 use crate::jwt::RequestTokenVerifier;
 use crate::numbered_port::CALLED_PORT;
 use crate::observe::access_log::AccessLog;
 use crate::observe::access_log::line_queue::LineQueue;
-use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::RequestTracer;
+pub use crate::plan::PlaintextPolicy;
 use crate::plan::{ContainerPlan, ExposedPathPlan, FormerAddress, PodPlan};
 use crate::tls::ServiceIdentity;
 
@@ -235,18 +230,6 @@ pub struct CapturedContainer {
     pub early_connections: Arc<EarlyConnections>,
 }
 
-/// Policy for connections without a client certificate that the OS redirects to the proxy from the application's port.
-/// Corresponds to Consul's `MutualTLSMode`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PlaintextPolicy {
-    /// Transparent capture is disabled.
-    #[default]
-    NotCaptured,
-    Reject,
-    /// Plaintext connections are accepted and counted (permissive mode).
-    Accept,
-}
-
 /// A service's inbound listener and the rules that apply to inbound traffic.
 #[derive(Debug)]
 pub struct InboundListener {
@@ -339,135 +322,6 @@ impl InboundListener {
                 tokens: Vec::new(),
             },
         }
-    }
-}
-
-/// HTTP settings of a listener or an upstream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HttpSettings {
-    /// Path normalization.
-    pub paths: PathNormalization,
-    /// Policy for header names that contain `_`, which many applications treat like `-`.
-    pub underscores: UnderscoreHeaders,
-    /// Whether the client's certificate is withheld from the application (no `x-forwarded-client-cert`).
-    pub hides_caller: bool,
-    /// Timeout for the start of a response. Zero disables the timeout.
-    pub timeout: Duration,
-    /// True if `timeout` was not configured explicitly. A default timeout is overridden by a route's timeout and does
-    /// not apply to gRPC.
-    pub is_timeout_default: bool,
-    /// True if the destination application expects HTTP/2 (protocol `http2` or `grpc`). Callers may use HTTP/1 or
-    /// HTTP/2.
-    pub uses_http2: bool,
-    /// Maximum size of a request head in bytes, excluding headers added by proxies. Zero selects the default of 60 KiB.
-    pub head_bytes_max: u32,
-    /// Maximum number of concurrent streams on a client's HTTP/2 connection. Zero selects the default of 1,024.
-    pub streams_max: u32,
-    /// Maximum idle time after which an HTTP/1 connection to the application is still reused. Zero disables reuse. For
-    /// the default (`None`), see [`keep_alive`](crate::http::keep_alive).
-    pub keep_alive_timeout: Option<Duration>,
-}
-
-/// Consul's `HeadersWithUnderscoresAction`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UnderscoreHeaders {
-    #[default]
-    Allow,
-    /// Rejects the request.
-    Reject,
-    /// Removes the header.
-    Drop,
-}
-
-/// An address to connect to or to listen on.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum TcpOrUnixAddress {
-    Tcp(SocketAddr),
-    /// Path of a Unix socket, and the file mode to use when creating the socket.
-    Unix(PathBuf, Option<u32>),
-}
-
-impl fmt::Display for TcpOrUnixAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => address.fmt(f),
-            Self::Unix(path, _) => write!(f, "unix://{}", path.display()),
-        }
-    }
-}
-
-impl LoggedAddress for TcpOrUnixAddress {
-    fn write_to(&self, line: &mut Vec<u8>) {
-        match self {
-            Self::Tcp(address) => address.write_to(line),
-            // Writing to a `Vec` cannot fail.
-            Self::Unix(..) => drop(write!(line, "{self}")),
-        }
-    }
-
-    fn is_ip(&self) -> bool {
-        matches!(self, Self::Tcp(_))
-    }
-}
-
-/// Reason ID used when the proxy denies all callers because it has not received the intentions yet.
-pub const NO_INTENTIONS: &str = "intention.unknown";
-/// Reason ID used when an intention denies a connection or request, but audit mode allows it through.
-pub const AUDITED: &str = "intention.audited";
-
-/// Intentions for one destination service.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DestinationIntentions {
-    /// Intention entries for the service, for its namespace, and for all namespaces, in that order.
-    pub entries: [Option<Arc<ParsedConfigEntry>>; 3],
-    /// Policy that applies if no intention matches.
-    pub default: DefaultPolicy,
-    /// Catalog index of the intentions. `None` until the intentions are loaded, during which time every caller is
-    /// denied.
-    pub index: Option<u64>,
-    /// If true, denials are recorded but not enforced (mesh-wide audit mode). A single entry can enable audit mode for
-    /// its own denials by setting `weft-mode` to `audit` in its `Meta`.
-    pub audits_all: bool,
-}
-
-impl DestinationIntentions {
-    /// Decision that denies every caller until the intentions have been loaded.
-    const UNKNOWN: IntentionDecision = IntentionDecision {
-        allowed: false,
-        reason: NO_INTENTIONS,
-        matched: None,
-        index: 0,
-    };
-
-    /// Returns references to the entries.
-    #[must_use]
-    pub fn entries(&self) -> IntentionEntries<'_> {
-        self.entries.each_ref().map(Option::as_deref)
-    }
-
-    /// Decides whether `caller` may connect.
-    #[must_use]
-    pub fn decide(&self, caller: CallingService<'_>) -> IntentionDecision {
-        let Some(floor) = self.index else {
-            return Self::UNKNOWN;
-        };
-        intention::decide(self.entries(), caller, self.default, floor)
-    }
-
-    /// Returns `true` if `decision` is a denial that audit mode records without enforcing. Denials are always enforced
-    /// if the caller has no verified identity or the intentions are not loaded yet.
-    #[must_use]
-    pub fn is_audited(&self, decision: &IntentionDecision) -> bool {
-        let is_of_intentions = !matches!(decision.reason, NO_INTENTIONS | "intention.caller");
-        if decision.allowed || self.index.is_none() || !is_of_intentions {
-            return false;
-        }
-        let entry = decision.matched.as_ref();
-        let entry = entry.and_then(|matched| {
-            let mut entries = self.entries().into_iter().flatten();
-            entries.find(|entry| entry.name == matched.destination)
-        });
-        self.audits_all || entry.is_some_and(intention::is_in_audit_mode)
     }
 }
 
@@ -652,133 +506,5 @@ impl UpstreamTarget {
             (None, Some(peer)) => format!("{} of peer {peer}", self.service),
             (None, None) => self.service.to_string(),
         }
-    }
-}
-
-impl From<HttpSettings> for control::HttpMessage {
-    fn from(http: HttpSettings) -> Self {
-        Self {
-            timeout_nanos: nanos(http.timeout),
-            is_timeout_default: http.is_timeout_default,
-            escaped_slashes: match http.paths.escaped_slashes {
-                EscapedSlashes::Keep => 0,
-                EscapedSlashes::Reject => 1,
-                EscapedSlashes::Unescape => 2,
-            },
-            merge_slashes: http.paths.merge_slashes,
-            paths_as_sent: http.paths.as_sent,
-            underscores: match http.underscores {
-                UnderscoreHeaders::Allow => 0,
-                UnderscoreHeaders::Reject => 1,
-                UnderscoreHeaders::Drop => 2,
-            },
-            hides_caller: http.hides_caller,
-            uses_http2: http.uses_http2,
-            head_bytes_max: http.head_bytes_max,
-            streams_max: http.streams_max,
-            keep_alive_timeout_nanos: http.keep_alive_timeout.map(nanos),
-        }
-    }
-}
-
-impl From<control::HttpMessage> for HttpSettings {
-    fn from(message: control::HttpMessage) -> Self {
-        Self {
-            timeout: Duration::from_nanos(message.timeout_nanos),
-            is_timeout_default: message.is_timeout_default,
-            paths: PathNormalization {
-                escaped_slashes: match message.escaped_slashes {
-                    0 => EscapedSlashes::Keep,
-                    2 => EscapedSlashes::Unescape,
-                    // Map unknown values from newer versions to the strictest option.
-                    _ => EscapedSlashes::Reject,
-                },
-                merge_slashes: message.merge_slashes,
-                as_sent: message.paths_as_sent,
-            },
-            underscores: match message.underscores {
-                0 => UnderscoreHeaders::Allow,
-                2 => UnderscoreHeaders::Drop,
-                _ => UnderscoreHeaders::Reject,
-            },
-            hides_caller: message.hides_caller,
-            uses_http2: message.uses_http2,
-            head_bytes_max: message.head_bytes_max,
-            streams_max: message.streams_max,
-            keep_alive_timeout: message.keep_alive_timeout_nanos.map(Duration::from_nanos),
-        }
-    }
-}
-
-impl From<&TcpOrUnixAddress> for control::AddressMessage {
-    fn from(address: &TcpOrUnixAddress) -> Self {
-        match address {
-            TcpOrUnixAddress::Tcp(address) => Self {
-                tcp: address.to_string(),
-                ..Self::default()
-            },
-            TcpOrUnixAddress::Unix(path, mode) => Self {
-                path: path.to_string_lossy().into_owned(),
-                mode: *mode,
-                ..Self::default()
-            },
-        }
-    }
-}
-
-pub(crate) fn address(message: Option<control::AddressMessage>) -> io::Result<TcpOrUnixAddress> {
-    let message = message.unwrap_or_default();
-    if message.path.is_empty() {
-        return socket(&message.tcp).map(TcpOrUnixAddress::Tcp);
-    }
-    Ok(TcpOrUnixAddress::Unix(message.path.into(), message.mode))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn entry(name: &str, sources: &str, mode: &str) -> Option<Arc<ParsedConfigEntry>> {
-        let json = format!(
-            r#"{{"Kind":"service-intentions","Name":"{name}","Sources":{sources},"Meta":{{"weft-mode":"{mode}"}}}}"#
-        );
-        let entry = ParsedConfigEntry::parse(&serde_json::from_str(&json).unwrap());
-        Some(Arc::new(entry.unwrap()))
-    }
-
-    const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
-    const DENY_ALL: &str = r#"[{"Name":"*","Action":"deny"}]"#;
-
-    #[test]
-    fn audit_mode_applies_only_to_denials_from_audited_intentions() {
-        let intentions = |own: &str, any: &str, audits_all, index| DestinationIntentions {
-            entries: [entry("db", DENY_WEB, own), entry("*", DENY_ALL, any), None],
-            default: DefaultPolicy::Deny,
-            index,
-            audits_all,
-        };
-        let known = Some(7);
-        for (intentions, web, api) in [
-            (intentions("audit", "", false, known), true, false),
-            (intentions("", "audit", false, known), false, true),
-            (intentions("enforce", "Audit", false, known), false, false),
-            (intentions("", "", true, known), true, true),
-            (intentions("audit", "audit", true, None), false, false),
-        ] {
-            let is_audited =
-                |name: &str| intentions.is_audited(&intentions.decide(CallingService::local(name)));
-            assert_eq!((is_audited("web"), is_audited("api")), (web, api));
-            assert_eq!(is_audited("shop/web"), api);
-        }
-        let all = intentions("audit", "audit", true, known);
-        let decision = |allowed, reason| IntentionDecision {
-            allowed,
-            reason,
-            matched: None,
-            index: 7,
-        };
-        assert!(all.is_audited(&decision(false, "intention.default_deny")));
-        assert!(!all.is_audited(&decision(false, "intention.caller")));
-        assert!(!all.is_audited(&decision(true, "intention.default_allow")));
     }
 }

@@ -5,6 +5,7 @@
 //! * [`relay`]: copying data between two connections.
 //! * [`balance`]: load balancing.
 //! * [`tls`]: TLS configuration.
+//! * [`http`]: parsing, routing and forwarding of HTTP messages.
 //! * [`filter`]: route filters.
 //! * [`observe`]: metrics, access logs and traces.
 //! * [`jwt`]: verification of request tokens.
@@ -18,6 +19,7 @@
 //! This crate never queries a server or reads the catalog. All of its input comes from the snapshot.
 #![forbid(unsafe_code)]
 
+mod address;
 pub mod app_socket;
 pub mod balance;
 pub mod byte_counter;
@@ -31,6 +33,7 @@ pub mod egress;
 pub mod filter;
 pub mod gateway;
 pub mod http;
+mod intentions;
 pub mod jwt;
 pub mod numbered_port;
 pub mod observe;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use rustls_pki_types::ServerName;
 
-use super::{AppliedService, DataPlane, SnapshotFault};
+use super::service::AppliedService;
+use super::{DataPlane, SnapshotFault};
 use crate::balance::{Endpoint, EndpointBalancer, OutlierDetection};
 use crate::config::{ExternalService, ExternalTls};
 use crate::plan::external::{ExternalServicePlan, ExternalTlsPlan};

@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 use weft_proto::v1;
 
-use super::{ready, trust};
+use super::service::ready;
+use super::trust;
 use crate::config::TcpOrUnixAddress;
 use crate::numbered_port::CALLED_PORT;
 use crate::plan::{BranchPlan, PodPlan, ProxySnapshot, ServicePlan, TargetPlan, UpstreamPlan};

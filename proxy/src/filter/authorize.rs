@@ -31,8 +31,8 @@ pub use self::response_headers::{AppendAction, ResponseHeader};
 use super::headers::may_change;
 use crate::http::body::{BodyParser, BodyPiece};
 use crate::http::deadline;
-use crate::http::forward::is_same_name;
 use crate::http::head::{RequestSummary, ResponseHead};
+use crate::http::header_names::is_same_name;
 
 /// Request headers that are always sent to an HTTP authorization service.
 const ALWAYS_SENT: [&str; 2] = ["authorization", REQUEST_ID];

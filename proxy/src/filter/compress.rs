@@ -11,8 +11,7 @@ use flate2::write::GzEncoder;
 use weft_catalog::config_entry::filters::CompressionFilter;
 
 use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
-use crate::http::forward::value;
-use crate::http::head::{BodyLength, ResponseHead};
+use crate::http::head::{BodyLength, ResponseHead, header_value};
 
 /// Default minimum body length for compression. Shorter responses barely shrink.
 const MIN_LENGTH: u32 = 256;
@@ -72,7 +71,7 @@ impl CompressionPolicy {
             BodyLength::Bytes(length) => length >= u64::from(self.min_length),
             BodyLength::Chunked | BodyLength::UntilClose => true,
         };
-        let header = |name| value(&head.fields, bytes, name);
+        let header = |name| header_value(&head.fields, bytes, name);
         let kind = header("content-type")?
             .split(|byte| *byte == b';')
             .next()?

@@ -4,10 +4,14 @@
 //! message that two implementations could interpret differently is rejected rather than repaired. See RFC 9112 §2–§7
 //! and RFC 9110 §5, §7.
 
+mod framing_headers;
+mod syntax;
+
 use std::ops::Range;
 
-use memchr::{memchr_iter, memchr2};
-
+use self::framing_headers::{FramingHeaders, TransferCoding};
+use self::syntax::{end_of_head, fields, is_authority, line, version};
+pub(super) use self::syntax::{is_token, is_value};
 use super::header_names::HeaderNames;
 use crate::observe::request_tap::EXPLAIN;
 
@@ -28,28 +32,6 @@ const RESPONSE_TOO_LARGE: &str = "the response headers are larger than 64 KiB";
 const INVALID_NAME: &str = "a header's name has invalid characters";
 /// Maximum length of a method.
 const METHOD_BYTES_MAX: usize = 32;
-/// Number of headers to preallocate space for.
-const FIELDS_USUAL: usize = 16;
-/// Lookup table of the bytes allowed in a token, such as a header name (RFC 9110 §5.6.2).
-static TOKEN: [bool; 256] = allowed(b"!#$%&'*+-.^_`|~");
-/// Lookup table of the bytes allowed in an authority (host and port).
-static AUTHORITY: [bool; 256] = allowed(b"-._~%!$&'()*+;=:[]");
-
-/// Builds a lookup table that allows ASCII letters, digits and the bytes in `others`.
-const fn allowed(others: &[u8]) -> [bool; 256] {
-    let mut table = [false; 256];
-    let mut byte = 0_u8;
-    while byte < 128 {
-        table[byte as usize] = byte.is_ascii_alphanumeric();
-        byte += 1;
-    }
-    let mut at = 0;
-    while at < others.len() {
-        table[others[at] as usize] = true;
-        at += 1;
-    }
-    table
-}
 
 /// Error describing why an HTTP message was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -467,258 +449,6 @@ impl ResponseHead {
     }
 }
 
-/// Parsed values of the headers that affect framing and connection handling.
-#[derive(Default)]
-struct FramingHeaders {
-    host: Option<Range<usize>>,
-    length: Option<u64>,
-    encoding: Option<TransferCoding>,
-    expect: Option<Range<usize>>,
-    upgrade: bool,
-    names_upgrade: bool,
-    other_upgrade: bool,
-    closes: bool,
-    has_keep_alive: bool,
-}
-
-#[derive(Clone, Copy)]
-enum TransferCoding {
-    Chunked,
-    Other,
-}
-
-impl FramingHeaders {
-    /// Parses the framing headers in `fields`, and marks the headers listed in `Connection` as hop-by-hop.
-    fn of(bytes: &[u8], fields: &mut [HeaderLine]) -> Result<Self, MessageRefusal> {
-        let mut seen = Self::default();
-        let mut named: Vec<Range<usize>> = Vec::new();
-        for field in fields.iter() {
-            let value = &bytes[field.value.clone()];
-            match field.known {
-                KnownHeader::Host if seen.host.is_some() => {
-                    return Err(bad("the Host header occurs twice"));
-                }
-                KnownHeader::Host => seen.host = Some(field.value.clone()),
-                KnownHeader::ContentLength if seen.length.is_some() => {
-                    return Err(framing("Content-Length occurs twice"));
-                }
-                KnownHeader::ContentLength => seen.length = Some(number(value)?),
-                KnownHeader::TransferEncoding if seen.encoding.is_some() => {
-                    return Err(framing("Transfer-Encoding occurs twice"));
-                }
-                KnownHeader::TransferEncoding => seen.encoding = Some(TransferCoding::of(value)?),
-                KnownHeader::Expect => seen.expect = Some(field.value.clone()),
-                // Only WebSocket upgrades are forwarded. Other protocols could bypass intentions, which are checked
-                // only for HTTP.
-                KnownHeader::Upgrade => {
-                    seen.upgrade = true;
-                    seen.other_upgrade |= !value.eq_ignore_ascii_case(b"websocket");
-                }
-                KnownHeader::Connection => seen.options(bytes, field.value.clone(), &mut named)?,
-                KnownHeader::Te
-                | KnownHeader::Explain
-                | KnownHeader::HopByHop
-                | KnownHeader::Other => {}
-            }
-        }
-        if named.is_empty() {
-            return Ok(seen);
-        }
-        for field in fields
-            .iter_mut()
-            .filter(|field| field.known == KnownHeader::Other)
-        {
-            let name = &bytes[field.name.clone()];
-            let is_named = |option: &Range<usize>| bytes[option.clone()].eq_ignore_ascii_case(name);
-            if named.iter().any(is_named) {
-                field.known = KnownHeader::HopByHop;
-            }
-        }
-        Ok(seen)
-    }
-
-    fn options(
-        &mut self,
-        bytes: &[u8],
-        value: Range<usize>,
-        named: &mut Vec<Range<usize>>,
-    ) -> Result<(), MessageRefusal> {
-        let mut from = value.start;
-        for option in bytes[value].split(|byte| *byte == b',') {
-            let word = option.trim_ascii();
-            let at = from + option.len() - option.trim_ascii_start().len();
-            from += option.len() + 1;
-            match word {
-                b"" => {}
-                word if word.eq_ignore_ascii_case(b"close") => self.closes = true,
-                word if word.eq_ignore_ascii_case(b"keep-alive") => self.has_keep_alive = true,
-                word if word.eq_ignore_ascii_case(b"upgrade") => self.names_upgrade = true,
-                word if !word.iter().all(is_token) => {
-                    return Err(bad("the Connection header has an invalid name"));
-                }
-                // Reject end-to-end headers here, so that a client cannot strip headers that determine the destination
-                // or the caller's identity.
-                word if is_end_to_end(word) => {
-                    return Err(bad("the Connection header names an end-to-end header"));
-                }
-                word => named.push(at..at + word.len()),
-            }
-        }
-        Ok(())
-    }
-
-    fn keeps_alive(&self, is_1_1: bool) -> bool {
-        !self.closes && (is_1_1 || self.has_keep_alive)
-    }
-}
-
-impl TransferCoding {
-    fn of(value: &[u8]) -> Result<Self, MessageRefusal> {
-        let last = value.rsplit(|byte| *byte == b',').next();
-        let last = last.unwrap_or_default().trim_ascii();
-        if !last.eq_ignore_ascii_case(b"chunked") {
-            return Err(framing("Transfer-Encoding does not end in chunked"));
-        }
-        Ok(if last.len() == value.len() {
-            Self::Chunked
-        } else {
-            Self::Other
-        })
-    }
-}
-
-/// Returns the offset of the empty line that terminates the head. Only CRLF is accepted as a line ending.
-fn end_of_head(
-    bytes: &[u8],
-    start: usize,
-    max: usize,
-    too_large_detail: &'static str,
-) -> Result<Option<usize>, MessageRefusal> {
-    let window = &bytes[..bytes.len().min(max + start)];
-    let end = memchr_iter(b'\n', &window[start..])
-        .map(|at| start + at + 1)
-        .find(|end| window[start..*end].ends_with(b"\r\n\r\n"));
-    match end {
-        Some(end) => Ok(Some(end - 2)),
-        None if window.len() < bytes.len() => Err(MessageRefusal {
-            status: 431,
-            reason: "http.head_too_large",
-            detail: too_large_detail,
-        }),
-        // Reject bare LF immediately, because a client that never sends CRLF would otherwise wait forever for a
-        // response.
-        None if has_bare_newline(&window[start..]) => Err(bad("a line ends without CR")),
-        None => Ok(None),
-    }
-}
-
-fn has_bare_newline(bytes: &[u8]) -> bool {
-    let mut before = 0;
-    bytes.iter().any(|byte| {
-        let bare = *byte == b'\n' && before != b'\r';
-        before = *byte;
-        bare
-    })
-}
-
-/// Returns the range of the line starting at `from`, excluding the CRLF.
-fn line(bytes: &[u8], from: usize, end: usize) -> Result<Range<usize>, MessageRefusal> {
-    let rest = &bytes[from..end];
-    match memchr2(b'\r', b'\n', rest) {
-        Some(at) if rest[at..].starts_with(b"\r\n") => Ok(from..from + at),
-        _ => Err(bad("a CR or LF is not part of a CRLF")),
-    }
-}
-
-fn fields(
-    bytes: &[u8],
-    mut from: usize,
-    end: usize,
-    into: &mut Vec<HeaderLine>,
-) -> Result<(), MessageRefusal> {
-    into.reserve(FIELDS_USUAL);
-    while from < end {
-        let Some((field, length)) = field(bytes, from, end).filter(|_| into.len() < FIELDS_MAX)
-        else {
-            return Err(field_refusal(bytes, from, end, into.len()));
-        };
-        into.push(field);
-        from += length;
-    }
-    Ok(())
-}
-
-/// Parses the header line at `from` in a single pass. Returns the header and the line length, or `None` if the line is
-/// malformed.
-fn field(bytes: &[u8], from: usize, end: usize) -> Option<(HeaderLine, usize)> {
-    let rest = &bytes[from..end];
-    let colon = rest.iter().position(|byte| !is_token(byte))?;
-    let (name, value) = rest.split_at(colon);
-    let value = value.strip_prefix(b":").filter(|_| colon > 0)?;
-    let (value, line_end) = value.split_at(value_end(value));
-    if !line_end.starts_with(b"\r\n") {
-        return None;
-    }
-    let before = value.len() - value.trim_ascii_start().len();
-    let start = from + colon + 1 + before;
-    let field = HeaderLine {
-        name: from..from + colon,
-        value: start..start + value.trim_ascii().len(),
-        known: KnownHeader::of(name),
-    };
-    Some((field, colon + 1 + value.len() + 2))
-}
-
-/// Returns the error for the invalid header line at `from`. `count` is the number of preceding headers.
-#[cold]
-fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> MessageRefusal {
-    let text = match line(bytes, from, end) {
-        Ok(line) => &bytes[line],
-        Err(refusal) => return refusal,
-    };
-    if count == FIELDS_MAX {
-        return MessageRefusal {
-            status: 431,
-            reason: "http.too_many_fields",
-            detail: "too many headers: the limit is 100 for a request, and 116 for a response",
-        };
-    }
-    if matches!(text.first(), Some(b' ' | b'\t')) {
-        return bad("a header continues on the next line");
-    }
-    let Some(colon) = text.iter().position(|byte| *byte == b':') else {
-        return bad("a header has no colon");
-    };
-    if colon == 0 || !text[..colon].iter().all(is_token) {
-        return bad(INVALID_NAME);
-    }
-    bad("a header's value has control characters")
-}
-
-/// Returns the offset of the first byte that is not allowed in a header value, or `text.len()` if all bytes are
-/// allowed.
-fn value_end(text: &[u8]) -> usize {
-    /// A word with every byte set to 0x01.
-    const LOW_BITS: u64 = u64::MAX / 255;
-    let mut at = 0;
-    while let Some(eight) = text[at..].first_chunk::<8>() {
-        // Check 8 bytes at once by setting the high bit of each control byte. Bytes after a control byte can be false
-        // positives.
-        let word = u64::from_le_bytes(*eight);
-        let without_delete = word ^ (LOW_BITS * 0x7f);
-        let controls = word.wrapping_sub(LOW_BITS * 0x20) & !word
-            | without_delete.wrapping_sub(LOW_BITS) & !without_delete;
-        if controls & (LOW_BITS * 0x80) != 0
-            && let Some(end) = eight.iter().position(|byte| !is_value(byte))
-        {
-            return at + end;
-        }
-        at += 8;
-    }
-    let end = text[at..].iter().position(|byte| !is_value(byte));
-    end.map_or(text.len(), |end| at + end)
-}
-
 impl KnownHeader {
     pub(super) fn of(name: &[u8]) -> Self {
         let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
@@ -739,74 +469,19 @@ impl KnownHeader {
     }
 }
 
-/// Returns `true` if `name` is an end-to-end header that must not be listed in `Connection`.
-fn is_end_to_end(name: &[u8]) -> bool {
-    let known = KnownHeader::of(name);
-    let framing = matches!(
-        known,
-        KnownHeader::Host
-            | KnownHeader::ContentLength
-            | KnownHeader::TransferEncoding
-            | KnownHeader::Expect
-    );
-    let identifying = [
-        "authorization",
-        "cookie",
-        "x-forwarded-for",
-        "x-forwarded-proto",
-        "x-forwarded-client-cert",
-    ];
-    framing
-        || identifying
-            .iter()
-            .any(|identity| name.eq_ignore_ascii_case(identity.as_bytes()))
-}
-
-fn version(text: &[u8]) -> Result<bool, MessageRefusal> {
-    match text {
-        b"HTTP/1.1" => Ok(true),
-        b"HTTP/1.0" => Ok(false),
-        _ if text.len() == 8 && text.starts_with(b"HTTP/") => Err(MessageRefusal {
-            status: 505,
-            reason: "http.version",
-            detail: "only HTTP/1.0 and HTTP/1.1 are supported here",
-        }),
-        _ => Err(bad("the HTTP version is malformed")),
-    }
-}
-
-/// Parses `Content-Length`: digits only, without sign, list or whitespace.
-fn number(value: &[u8]) -> Result<u64, MessageRefusal> {
-    let wrong = framing("Content-Length is not a number");
-    if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
-        return Err(wrong);
-    }
-    value
-        .iter()
-        .try_fold(0_u64, |sum, digit| {
-            let sum = sum.checked_mul(10)?;
-            sum.checked_add(u64::from(digit - b'0'))
-        })
-        .ok_or(wrong)
-}
-
-fn is_authority(host: &[u8]) -> bool {
-    !host.is_empty() && host.iter().all(|byte| AUTHORITY[usize::from(*byte)])
-}
-
 fn starts_with_ignoring_case(text: &[u8], with: &[u8]) -> bool {
     text.get(..with.len())
         .is_some_and(|start| start.eq_ignore_ascii_case(with))
 }
 
-/// Returns `true` if `byte` is a token character (RFC 9110 §5.6.2).
-pub(super) fn is_token(byte: &u8) -> bool {
-    TOKEN[usize::from(*byte)]
-}
-
-/// Returns `true` if `byte` is allowed in a header value, including `obs-text` (RFC 9110 §5.5).
-pub(super) fn is_value(byte: &u8) -> bool {
-    matches!(byte, b'\t' | 0x20..=0x7e | 0x80..)
+/// Returns the value of the first header named `name`, ignoring case.
+#[must_use]
+pub fn header_value<'a>(fields: &[HeaderLine], bytes: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let is = |field: &&HeaderLine| bytes[field.name.clone()].eq_ignore_ascii_case(name.as_bytes());
+    fields
+        .iter()
+        .find(is)
+        .map(|field| &bytes[field.value.clone()])
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! A small Bloom-style filter over a request's header names, used to check quickly that a header is absent.
+//! Comparison of header names, and a small Bloom-style filter to check quickly that a header is absent.
 //!
-//! Each name hashes to one of 64 bits. Different names can share a bit, so the filter cannot prove that a header is
-//! present.
+//! In the filter, each name hashes to one of 64 bits. Different names can share a bit, so the filter cannot prove
+//! that a header is present.
 
 use std::ops::BitOrAssign;
 
@@ -33,6 +33,26 @@ impl BitOrAssign for HeaderNames {
     fn bitor_assign(&mut self, other: Self) {
         self.0 |= other.0;
     }
+}
+
+/// Compares header names case-insensitively. `_` and `-` are considered equal, because many applications do not
+/// distinguish them.
+#[must_use]
+pub fn is_same_name(name: impl AsRef<[u8]>, other: &str) -> bool {
+    let letter = |byte: u8| {
+        if byte == b'_' {
+            b'-'
+        } else {
+            byte.to_ascii_lowercase()
+        }
+    };
+    let name = name.as_ref();
+    name.len() == other.len()
+        && name
+            .iter()
+            .copied()
+            .map(letter)
+            .eq(other.bytes().map(letter))
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! HTTP support for traffic between services.
 //!
 //! * Strict HTTP/1 parsing: [`head`], [`header_names`], [`body`] and [`path`].
-//! * Writing forwarded heads: [`forward`] and [`header_variables`].
+//! * Writing heads: [`forward`], [`header_variables`] and [`proxy_response`].
 //! * Forwarding a request and its response between two connections: [`exchange`].
 //! * Routing and timeouts: [`route`] and [`connection_timer`].
+//! * Settings of a listener or an upstream: [`settings`].
 //!
 //! Requests between proxies always use HTTP/1. [`http2`] converts to and from HTTP/2 for applications, and
 //! [`parsed_heads`] lets that conversion skip serializing heads. [`spoken_protocol`] detects applications that use some
@@ -27,6 +28,8 @@ pub mod keep_alive;
 mod line_ends;
 pub mod parsed_heads;
 pub mod path;
+pub mod proxy_response;
 pub mod request_counter;
 pub mod route;
+pub mod settings;
 pub mod spoken_protocol;

@@ -6,7 +6,7 @@ pub mod outcome;
 pub mod request_tap;
 pub mod resource_usage;
 pub mod sidecar_report;
-mod span;
+pub mod span;
 pub mod telemetry;
 pub mod trace;
 pub mod writer;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_catalog::request_conditions::RequestAttributes;
 
 use super::access_log::AccessRecord;
-use super::trace::TraceContext;
+use super::trace::{RequestTracer, SpanKind, TraceContext};
 use crate::http::grpc::{self, GrpcStatus};
 
 /// HTTP methods that may appear in span names. Other methods are reported as `_OTHER`, because clients can send
@@ -17,13 +17,6 @@ use crate::http::grpc::{self, GrpcStatus};
 const METHODS: [&str; 10] = [
     "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE", "QUERY",
 ];
-
-/// Kind of a span. The discriminants match the OTLP enum values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpanKind {
-    Server = 2,
-    Client = 3,
-}
 
 /// A finished span.
 pub struct RequestSpan<'a, 'r> {
@@ -40,8 +33,15 @@ pub struct RequestSpan<'a, 'r> {
 }
 
 impl RequestSpan<'_, '_> {
+    /// Queues the span for export by `tracer`, if it is sampled.
+    pub fn export(&self, tracer: &RequestTracer) {
+        if self.context.is_sampled() {
+            tracer.export(|line| self.write(line));
+        }
+    }
+
     // Write errors are ignored below, because writing to a `Vec` cannot fail.
-    pub(super) fn write(&self, line: &mut Vec<u8>) {
+    fn write(&self, line: &mut Vec<u8>) {
         let context = self.context;
         let record = self.record;
         let _ = write!(

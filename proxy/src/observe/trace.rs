@@ -19,7 +19,7 @@ use crate::observe::access_log::ALL;
 use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
 
 pub use self::headers::{B3_PARENT_SPAN_ID, TRACESTATE};
-pub use super::span::{RequestSpan, SpanKind};
+
 pub use crate::control::generated::{SpanEncoding, SpanExport};
 
 /// Tracing settings of a service.
@@ -30,6 +30,13 @@ pub struct TracePlan {
     /// Fraction of requests to sample if their headers contain no sampling decision, where [`ALL`] is 100 %.
     pub share: u32,
     pub export: Arc<SpanExport>,
+}
+
+/// Kind of a span. The discriminants match the OTLP enum values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpanKind {
+    Server = 2,
+    Client = 3,
 }
 
 /// Creates the spans of a service.
@@ -86,6 +93,11 @@ impl RequestTracer {
         }
     }
 
+    /// Queues a span for export. `write` serializes the span.
+    pub(super) fn export(&self, write: impl FnOnce(&mut Vec<u8>)) {
+        self.outbox.push(&self.sink, write);
+    }
+
     /// Starts a span for a request, either as a child of the received span or as the root of a new trace.
     pub fn begin(&self, request: &RequestAttributes<'_>, rng: &mut impl Rng) -> TraceContext {
         let headers = ReceivedHeaders::parse(request);
@@ -112,13 +124,6 @@ impl RequestTracer {
                 b3_single: headers.b3_single.is_some(),
                 b3_multi: headers.b3_multi.is_some() || self.always_sends_b3,
             },
-        }
-    }
-
-    /// Queues the span of a finished request, if it is sampled.
-    pub fn end(&self, span: &RequestSpan<'_, '_>) {
-        if span.context.is_sampled() {
-            self.outbox.push(&self.sink, |line| span.write(line));
         }
     }
 }
@@ -250,6 +255,7 @@ mod tests {
 
     use super::*;
     use crate::observe::access_log::AccessRecord;
+    use crate::observe::span::RequestSpan;
     use crate::observe::telemetry::{ServicePair, TrafficDirection};
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -572,7 +578,7 @@ mod tests {
         };
         let began = Duration::from_secs(1);
         let ended = Duration::from_millis(1_005);
-        tracer.end(&RequestSpan {
+        let span = RequestSpan {
             context,
             kind: SpanKind::Client,
             began,
@@ -581,7 +587,8 @@ mod tests {
             scheme: "http",
             record: &record,
             request: &request,
-        });
+        };
+        span.export(&tracer);
         let batch = tracer.outbox.take();
         assert_eq!(batch.parts[0].0, tracer.sink);
         let text = String::from_utf8(batch.parts[0].1.clone()).unwrap();

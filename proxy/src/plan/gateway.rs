@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use weft_identity::Secret;
 
-use crate::config::HttpSettings;
 use crate::control::{self, socket};
+use crate::http::settings::HttpSettings;
 use crate::jwt::JwtProviderPlan;
 
 /// A port at which a gateway accepts connections from outside the mesh.

@@ -29,12 +29,13 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
 use self::external::{list_authorities, listed_authorities, set_authorities};
-use crate::config::address;
-use crate::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
+use crate::address::{TcpOrUnixAddress, address_from_message};
 use crate::control::{self, invalid_value, nanos, socket, spiffe};
 use crate::control::{filters, filters_json};
 use crate::egress::EgressPlan;
 use crate::filter::rate::RateLimitPlan;
+use crate::http::settings::HttpSettings;
+use crate::intentions::DestinationIntentions;
 use crate::jwt::JwtProviderPlan;
 use crate::observe::access_log::AccessLogPlan;
 use crate::observe::trace::TracePlan;
@@ -180,6 +181,18 @@ pub struct LeafPlan {
     pub chain: String,
     /// Private key, as PEM.
     pub key: Secret<String>,
+}
+
+/// Policy for connections without a client certificate that the OS redirects to the proxy from the application's port.
+/// Corresponds to Consul's `MutualTLSMode`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PlaintextPolicy {
+    /// Transparent capture is disabled.
+    #[default]
+    NotCaptured,
+    Reject,
+    /// Plaintext connections are accepted and counted (permissive mode).
+    Accept,
 }
 
 /// A service's inbound listener and the policies applied to inbound traffic.
@@ -439,7 +452,7 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
             .unwrap_or_default();
         Ok(Self {
             bind: socket(&message.bind)?,
-            application: address(message.application)?,
+            application: address_from_message(message.application)?,
             connect_timeout: Duration::from_nanos(message.connect_timeout_nanos),
             handshake_timeout: Duration::from_nanos(message.handshake_timeout_nanos),
             idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),
@@ -472,7 +485,7 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
             ports: message
                 .ports
                 .into_iter()
-                .map(|(name, at)| Ok((name, address(Some(at))?)))
+                .map(|(name, at)| Ok((name, address_from_message(Some(at))?)))
                 .collect::<io::Result<_>>()?,
             jwt_providers: message
                 .jwt_providers

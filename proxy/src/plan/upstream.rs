@@ -8,11 +8,11 @@ use rustls_pki_types::ServerName;
 use weft_identity::ca::SpiffeId;
 
 use super::endpoint::{EndpointPlan, EndpointSet};
+use crate::address::{TcpOrUnixAddress, address_from_message};
 use crate::balance::{BalancingPolicy, OutlierDetection};
-use crate::config::address;
-use crate::config::{HttpSettings, TcpOrUnixAddress};
 use crate::control::{self, nanos, spiffe};
 use crate::http::route::{RequestHashPolicy, RoutePlan};
+use crate::http::settings::HttpSettings;
 
 /// Separator between the service name and a sequence number, used when a registration has several upstreams to the same
 /// service.
@@ -164,7 +164,7 @@ impl TryFrom<control::UpstreamMessage> for UpstreamPlan {
         let routes = message.routes.into_iter().map(RoutePlan::try_from);
         Ok(Self {
             name: message.name.into(),
-            bind: address(message.bind)?,
+            bind: address_from_message(message.bind)?,
             branches: branches.collect::<io::Result<_>>()?,
             routes: routes.collect::<io::Result<_>>()?,
             idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),

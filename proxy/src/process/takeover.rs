@@ -121,7 +121,7 @@ fn by_shard(
             shards.push(Vec::new());
         }
         shards[shard].push(PassedListener {
-            address: crate::config::address(listener.address)?,
+            address: crate::address::address_from_message(listener.address)?,
             namespace: (!listener.namespace.is_empty()).then(|| listener.namespace.into()),
             socket,
         });

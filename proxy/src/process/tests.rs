@@ -494,7 +494,8 @@ fn passed_listening_sockets_keep_pending_connections() {
     drop(sockets);
     let (arrived, _control, mut sockets) = fd_passing::receive_sockets(&to).unwrap();
     assert_eq!(arrived, what);
-    let last = crate::config::address(arrived.passed_sockets[98].address.clone()).unwrap();
+    let last =
+        crate::address::address_from_message(arrived.passed_sockets[98].address.clone()).unwrap();
     assert_eq!(last, TcpOrUnixAddress::Tcp(addresses[99]));
     let last = TcpListener::from(sockets.remove(98));
     last.accept().unwrap().0.write_all(b"here").unwrap();

@@ -4,8 +4,9 @@
 //! reuse. Messages are parsed by [`crate::http`].
 //!
 //! [`inbound`] handles requests to local services, and [`outbound`] handles requests from local applications.
-//! [`request_retries`] routes and retries a request, [`request_attempt`] sends it to one endpoint, and [`request_copy`]
-//! mirrors it. [`gateway`] handles requests from outside the mesh, and [`application`] connects to applications.
+//! [`request_routing`] routes a request, [`request_retries`] retries it, [`request_attempt`] sends it to one endpoint,
+//! and [`request_copy`] mirrors it. [`gateway`] handles requests from outside the mesh, and [`application`] connects to
+//! applications.
 
 mod application;
 mod authorization;
@@ -65,6 +66,7 @@ use self::forwarded_headers::{FORWARDED_PROTO, ForwardedHeaders};
 use super::NO_PORT;
 use crate::config::{HttpSettings, NO_INTENTIONS, UnderscoreHeaders};
 use crate::filter::retry::AttemptFailure;
+use crate::http::connection_timer;
 use crate::http::deadline::{self, RequestDeadlines};
 use crate::http::exchange::{ExchangeError, ExchangeOutcome, HttpConnection};
 use crate::http::grpc;
@@ -73,8 +75,8 @@ use crate::http::head::{
 };
 use crate::http::http2::PREFACE;
 use crate::http::path::{self, PathNormalization};
+use crate::http::proxy_response::ProxyResponse;
 use crate::http::spoken_protocol::SpokenProtocol;
-use crate::http::{connection_timer, forward};
 use crate::observe::outcome::{ClientOutcome, GrpcCall, RequestEnd, ResponseSummary};
 use crate::relay::RelayStream;
 
@@ -632,7 +634,7 @@ where
     A: AsyncRead + AsyncWrite + Unpin,
 {
     let stays = request.is_some_and(|request| request.has_no_more() && request.head.keeps_alive);
-    let own = forward::ProxyResponse {
+    let own = ProxyResponse {
         status: refused.status,
         reason: refused.reason,
         detail: &refused.detail,

@@ -1,3 +1,4 @@
+use super::syntax::value_end;
 use super::*;
 
 /// Parses a request written with `|` as the line separator.

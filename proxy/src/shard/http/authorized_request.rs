@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use weft_catalog::request_conditions::RequestAttributes;
 
 use super::{ParsedRequest, split_query};
-use crate::http::forward::is_same_name;
+use crate::http::header_names::is_same_name;
 use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::LoggedRequest;
 

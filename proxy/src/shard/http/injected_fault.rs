@@ -7,7 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::ErrorResponse;
-use super::request_retries::{RequestOutcome, RoutedRequest};
+use super::request_retries::RequestOutcome;
+use super::request_routing::RoutedRequest;
 use crate::filter::fault::{FAULT_ABORT, FAULT_DELAY};
 use crate::http::exchange::HttpConnection;
 use crate::relay::RelayStream;

@@ -1,30 +1,42 @@
 //! Handles HTTP connections from local applications to their upstreams.
 //!
-//! Reads requests and decides after each response whether the connection can be reused. Routing and retries are done by
-//! [`super::request_retries`].
+//! Reads and records requests, and decides after each response whether the connection can be reused. Requests are routed
+//! by [`super::request_routing`] and sent by [`super::request_retries`].
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::super::AuthenticatedCaller;
-use super::super::ProxyShard;
+use super::authorization::{DENIED, distrust_claims};
 use super::inbound::note_refusal;
-use super::request_routing::CalledUpstream;
+use super::injected_fault::inject_fault;
+use super::request_filters::admit;
+use super::request_retries::RequestOutcome;
+use super::request_routing::{CalledUpstream, RoutedRequest, route};
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
+use crate::filter::CLIENT_NETWORK;
+use crate::filter::authorize::ResponseHeader;
+use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::http::client_cert::ClientCertificate;
+use crate::http::connection_login::LOGIN_NEEDS_TCP;
 use crate::http::exchange::HttpConnection;
 use crate::http::http2;
 use crate::http::http2::PeerDistance;
+use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::{ClientOutcome, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
 use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::container_call::ContainerCall;
 use crate::shard::open_connections::OutgoingHandle;
 use crate::shard::outbound::outbound_pair;
 use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
+use crate::shard::recorder::ShardRecorder;
+use crate::shard::recorder::records::FinishedRequest;
+use crate::shard::{AuthenticatedCaller, ProxyShard, RefusalCause};
 use crate::task::spawn_boxed;
 
 /// Information about the client of a downstream connection.
@@ -208,6 +220,161 @@ impl ProxyShard {
         }
         finish(&mut downstream).await;
     }
+
+    /// Forwards one request, and records the result.
+    pub(super) async fn call_request<A: RelayStream>(
+        &self,
+        upstream: CalledUpstream<'_>,
+        client: &DownstreamClient,
+        pins: &PinnedConnections,
+        downstream: &mut HttpConnection<A>,
+        request: &ParsedRequest,
+    ) -> ConnectionReuse {
+        let _in_flight = self.connections.count_request();
+        let began = self.context.clock.monotonic();
+        let mut call = route(self, upstream, client, pins, request, began);
+        let pair = call.pair;
+        let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
+            if let Some(filters) = &call.route.filters {
+                distrust_claims(&filters.authorizers, request, &mut call.tokens);
+            }
+            RequestOutcome::Refused(response)
+        } else if let Some(_permits) = call
+            .outbound
+            .gate
+            .try_acquire_with(call.branch.gate.as_ref())
+        {
+            if let Some((server, _)) = call.spans.server {
+                call.spans.client = Some((
+                    server.child(&mut *self.context.rng.borrow_mut()),
+                    self.context.clock.monotonic(),
+                ));
+            }
+            let injected = if call.fault == InjectedFault::default() {
+                None
+            } else {
+                Box::pin(inject_fault(
+                    &self.context,
+                    &self.recorder,
+                    &call,
+                    downstream,
+                ))
+                .await
+            };
+            let outcome = match injected {
+                Some(outcome) => outcome,
+                None => self.try_endpoints(&call, downstream).await,
+            };
+            match outcome {
+                // The permit is held as long as the upgraded connection is open.
+                RequestOutcome::Upgraded(upstream) => {
+                    let relaying = self.relays.relay_outbound_upgrade(
+                        call.service,
+                        call.outbound,
+                        pair,
+                        downstream,
+                        upstream,
+                    );
+                    let bytes = Box::pin(relaying).await;
+                    call.notes
+                        .response
+                        .update(|response| ResponseSummary { bytes, ..response });
+                    RequestOutcome::Forwarded(ConnectionReuse::End)
+                }
+                answer => answer,
+            }
+        } else {
+            let service = &pair.destination;
+            let detail = format!("the limit of concurrent requests to {service} is reached");
+            RequestOutcome::Refused(ErrorResponse::new(503, "proxy.limit", detail))
+        };
+        let now = self.context.clock.monotonic();
+        // An upgraded request ends when the response starts. Later traffic is counted as a connection.
+        let over = match call.notes.response.get().status {
+            101 => call.response_began.get().unwrap_or(now),
+            _ => now,
+        };
+        let took = over.saturating_sub(began);
+        let outcome = call.outcome(&answer, took);
+        let status = outcome.status();
+        {
+            let mut metrics = self.recorder.metrics();
+            let counts = metrics.count_request(pair, outcome, took);
+            if outcome.is_success() && status < 400 {
+                counts.last_success_millis = self.context.clock.wall().get();
+            }
+        }
+        write_call(&self.recorder, &call, client, &answer, outcome, took);
+        for mirror in std::mem::take(&mut call.mirrors)
+            .into_iter()
+            .filter(|_| status != 0)
+        {
+            if let Some(copy) = self.mirrors.copy_of(&call, client, mirror, status) {
+                self.send_copy(copy);
+            }
+        }
+        match answer {
+            RequestOutcome::Forwarded(after) => after,
+            RequestOutcome::Refused(refused) if call.can_fall_back(&refused) => {
+                if let Some(stream) = downstream.io.parsed_heads() {
+                    stream.require_http1();
+                }
+                ConnectionReuse::Abort
+            }
+            RequestOutcome::Refused(refused) => {
+                if refused.is_failure && !call.is_routine_rejection(&refused) {
+                    self.recorder
+                        .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
+                }
+                let refused = call.error_for_client(refused);
+                refuse(downstream, &refused, Some(request)).await
+            }
+            RequestOutcome::ResponseTruncated
+            | RequestOutcome::Upgraded(_)
+            | RequestOutcome::ClientClosed => ConnectionReuse::Abort,
+        }
+    }
+}
+
+impl RoutedRequest<'_> {
+    /// Prepares an error response for the client: hides details from clients outside the mesh, and applies the route's
+    /// response headers.
+    fn error_for_client(&self, mut refused: ErrorResponse) -> ErrorResponse {
+        if self.is_from_outside {
+            refused = refused.for_outside_client();
+        }
+        // Errors need the route's headers too. Without the CORS headers, for example, a browser hides the status from
+        // the page.
+        let changes = ResponseHeader::apply_all(
+            &self.tokens.response,
+            self.response_changes().into_owned(),
+            |name| refused.headers.iter().any(|(other, _)| other == name),
+        );
+        refused.headers.retain(|(name, _)| !changes.replaces(name));
+        refused
+            .headers
+            .extend(changes.set.into_iter().chain(changes.add));
+        refused
+    }
+
+    /// Returns `true` if the client can avoid this error by retrying the request over HTTP/1.1.
+    fn can_fall_back(&self, refused: &ErrorResponse) -> bool {
+        self.pins.downstream
+            == DownstreamKind::Http2 {
+                can_fall_back: true,
+            }
+            && refused.reason == LOGIN_NEEDS_TCP
+            && !self.http.uses_http2
+            && !self.request.is_grpc()
+    }
+
+    /// Returns `true` for routine gateway rejections that should not be logged, such as a missing route or an invalid
+    /// token.
+    fn is_routine_rejection(&self, refused: &ErrorResponse) -> bool {
+        refused.status == 404 && self.route.response.is_some()
+            || self.is_from_outside
+                && (refused.status == 401 || matches!(refused.reason, DENIED | CLIENT_NETWORK))
+    }
 }
 
 /// Looks up the upstream `name` of service `id` in the current configuration.
@@ -219,4 +386,53 @@ fn upstream(
     let service = config.service(id)?;
     let outbound = service.outbounds.iter().find(|now| *now.name == *name)?;
     Some((service.clone(), outbound.clone()))
+}
+
+fn write_call(
+    recorder: &ShardRecorder,
+    call: &RoutedRequest<'_>,
+    client: &DownstreamClient,
+    answer: &RequestOutcome,
+    outcome: ClientOutcome,
+    took: Duration,
+) {
+    let detail = match answer {
+        RequestOutcome::Refused(refused) => refused.detail.as_str(),
+        _ => "",
+    };
+    let (upstream, tries) = call.last_attempt.get();
+    let received = call.response_began.get();
+    // Mark a request with an injected delay in the log, even if it succeeded.
+    let mark = if call.fault.delay.is_zero() {
+        ""
+    } else {
+        FAULT_DELAY
+    };
+    let service = call.service;
+    let pair = call.pair;
+    let finished = FinishedRequest {
+        request: call.request,
+        changes: &call.tokens,
+        spans: call.spans,
+        route: &call.route.path_pattern,
+        notes: &call.notes,
+    };
+    recorder.write_request(service, pair, Some(finished), took, outcome, |record| {
+        AccessRecord {
+            protocol: client.protocol,
+            reason: outcome.reason.unwrap_or(mark),
+            detail,
+            bytes: call.notes.response.get().bytes,
+            waited: received.map(|at| at.saturating_sub(call.began)),
+            upstream: upstream.as_ref().map(|address| address as _),
+            local: match &client.gateway {
+                Some(port) => Some(port),
+                None => Some(&call.outbound.bind),
+            },
+            remote: client.address.as_ref().map(|address| address as _),
+            tries,
+            request_id: call.id.as_deref().unwrap_or_default(),
+            ..record
+        }
+    });
 }

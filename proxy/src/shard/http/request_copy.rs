@@ -25,7 +25,7 @@ use super::super::ProxyShard;
 use super::ParsedRequest;
 use super::REASON;
 use super::outbound::DownstreamClient;
-use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
+use super::request_routing::{DEFAULT_ROUTE, RoutedRequest};
 use crate::config::ConcurrencyLimit;
 use crate::config::{ConcurrencyPermit, HttpSettings, MeshService};
 use crate::filter::fault::InjectedFault;

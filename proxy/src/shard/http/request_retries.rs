@@ -1,4 +1,4 @@
-//! Forwards one request from a local application, retrying if necessary.
+//! Sends a routed request to the endpoints of its upstream, retrying if necessary.
 //!
 //! A request is sent to another endpoint in two cases:
 //!
@@ -9,112 +9,32 @@
 //! In both cases the body is resent from the start. [`MessageTransfer`] buffers up to 64 KiB for this, and a request
 //! that has sent more is not retried.
 //!
-//! This module selects endpoints and records request metrics. [`super::request_attempt`] performs each attempt.
+//! This module selects the endpoints. [`super::request_attempt`] performs each attempt.
 
-use std::borrow::Cow;
-use std::cell::Cell;
-use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::super::AuthenticatedCaller;
+use super::super::ProxyShard;
 use super::super::outbound::NO_GATEWAY;
-use super::super::{ProxyShard, RefusalCause};
-use super::authorization::{DENIED, distrust_claims};
-use super::injected_fault::inject_fault;
-use super::outbound::DownstreamClient;
-use super::request_copy::{MirrorPermit, MirroredBody};
-use super::request_filters::admit;
-use super::request_routing::{CalledUpstream, route};
-use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse};
+use super::request_copy::MirroredBody;
+use super::request_routing::RoutedRequest;
+use super::{ConnectionReuse, ErrorResponse, HttpTransport};
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey};
-use crate::config::{
-    ConcurrencyPermit, HttpSettings, MeshService, NO_INTENTIONS, OutboundListener, UpstreamBranch,
-    UpstreamTarget,
-};
-use crate::filter::CLIENT_NETWORK;
-use crate::filter::authorize::ResponseHeader;
-use crate::filter::fault::{FAULT_DELAY, InjectedFault};
-use crate::filter::headers::HeaderChanges;
+use crate::config::{ConcurrencyPermit, NO_INTENTIONS, UpstreamTarget};
 use crate::filter::retry::{AttemptFailure, RetryCondition, RouteRetryPolicy};
-use crate::http::client_cert::ClientCertificate;
 use crate::http::connection_login::LOGIN_NEEDS_TCP;
-use crate::http::deadline;
-use crate::http::exchange::{HttpConnection, MessageTransfer, ResponseTimeouts};
+use crate::http::exchange::{HttpConnection, MessageTransfer};
 use crate::http::grpc::refusal_code;
-use crate::http::header_variables::HeaderVariables;
-use crate::http::route::{NewCookie, RequestRoute, TrafficSplit};
-use crate::jwt::VerifiedTokens;
-use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
-use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
-use crate::shard::container_call::ContainerCall;
 use crate::shard::context::ShardContext;
 use crate::shard::picker::EndpointPicker;
-use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::recorder::ShardRecorder;
-use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
 /// Maximum number of endpoints to try when the request does not reach an application.
 const TRIES: usize = 3;
-
-/// Defaults for upstreams without routes.
-pub(super) static DEFAULT_ROUTE: LazyLock<(RequestRoute, TrafficSplit, UpstreamBranch)> =
-    LazyLock::new(Default::default);
-
-/// A request with its route and settings.
-pub(super) struct RoutedRequest<'a> {
-    pub(super) service: &'a Arc<MeshService>,
-    /// Labels for metrics.
-    pub(super) pair: &'a ServicePair,
-    /// Whether the client is outside the mesh.
-    pub(super) is_from_outside: bool,
-    pub(super) outbound: &'a OutboundListener,
-    pub(super) http: HttpSettings,
-    pub(super) request: &'a ParsedRequest,
-    /// Address of the client, or `None` for Unix sockets.
-    pub(super) client: Option<SocketAddr>,
-    /// HTTP version of the client.
-    pub(super) protocol: &'static str,
-    pub(super) route: &'a RequestRoute,
-    pub(super) split: &'a TrafficSplit,
-    pub(super) branch: &'a UpstreamBranch,
-    /// Request hash used to select an endpoint.
-    pub(super) hashed: Option<u64>,
-    /// Affinity cookies generated because the client did not send the cookies used for hashing.
-    pub(super) new_cookies: Vec<NewCookie>,
-    /// Header changes that result from verifying the request's tokens.
-    pub(super) tokens: VerifiedTokens,
-    /// Generated request id, or `None` if the request already has an id. It is shared by all attempts and the access
-    /// log.
-    pub(super) id: Option<String>,
-    /// Path and query of the forwarded request.
-    pub(super) target: Cow<'a, str>,
-    pub(super) began: Duration,
-    /// Overall timeout across all attempts. Zero means no timeout.
-    pub(super) limit: Duration,
-    /// Faults that the route injects.
-    pub(super) fault: InjectedFault,
-    pub(super) mirrors: Vec<MirrorPermit>,
-    /// The client's certificate at a gateway.
-    pub(super) certificate: Option<&'a ClientCertificate>,
-    /// The calling service in a peered cluster, if a mesh gateway is routing the request.
-    pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
-    pub(super) container_call: Option<&'a ContainerCall>,
-    /// Upstream connections pinned to this client by a login.
-    pub(super) pins: &'a PinnedConnections,
-    /// Whether this is the copy of a mirrored request.
-    pub(super) is_copy: bool,
-    pub(super) spans: OpenSpans,
-    /// The last endpoint tried, and the number of attempts.
-    pub(super) last_attempt: Cell<(Option<SocketAddr>, u32)>,
-    pub(super) response_began: Cell<Option<Duration>>,
-    pub(super) notes: RequestNotes,
-}
 
 /// Result of a request.
 pub(super) enum RequestOutcome {
@@ -221,120 +141,6 @@ fn note_attempt(
 }
 
 impl ProxyShard {
-    /// Forwards one request, and records the result.
-    pub(super) async fn call_request<A: RelayStream>(
-        &self,
-        upstream: CalledUpstream<'_>,
-        client: &DownstreamClient,
-        pins: &PinnedConnections,
-        downstream: &mut HttpConnection<A>,
-        request: &ParsedRequest,
-    ) -> ConnectionReuse {
-        let _in_flight = self.connections.count_request();
-        let began = self.context.clock.monotonic();
-        let mut call = route(self, upstream, client, pins, request, began);
-        let pair = call.pair;
-        let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
-            if let Some(filters) = &call.route.filters {
-                distrust_claims(&filters.authorizers, request, &mut call.tokens);
-            }
-            RequestOutcome::Refused(response)
-        } else if let Some(_permits) = call
-            .outbound
-            .gate
-            .try_acquire_with(call.branch.gate.as_ref())
-        {
-            if let Some((server, _)) = call.spans.server {
-                call.spans.client = Some((
-                    server.child(&mut *self.context.rng.borrow_mut()),
-                    self.context.clock.monotonic(),
-                ));
-            }
-            let injected = if call.fault == InjectedFault::default() {
-                None
-            } else {
-                Box::pin(inject_fault(
-                    &self.context,
-                    &self.recorder,
-                    &call,
-                    downstream,
-                ))
-                .await
-            };
-            let outcome = match injected {
-                Some(outcome) => outcome,
-                None => self.try_endpoints(&call, downstream).await,
-            };
-            match outcome {
-                // The permit is held as long as the upgraded connection is open.
-                RequestOutcome::Upgraded(upstream) => {
-                    let relaying = self.relays.relay_outbound_upgrade(
-                        call.service,
-                        call.outbound,
-                        pair,
-                        downstream,
-                        upstream,
-                    );
-                    let bytes = Box::pin(relaying).await;
-                    call.notes
-                        .response
-                        .update(|response| ResponseSummary { bytes, ..response });
-                    RequestOutcome::Forwarded(ConnectionReuse::End)
-                }
-                answer => answer,
-            }
-        } else {
-            let service = &pair.destination;
-            let detail = format!("the limit of concurrent requests to {service} is reached");
-            RequestOutcome::Refused(ErrorResponse::new(503, "proxy.limit", detail))
-        };
-        let now = self.context.clock.monotonic();
-        // An upgraded request ends when the response starts. Later traffic is counted as a connection.
-        let over = match call.notes.response.get().status {
-            101 => call.response_began.get().unwrap_or(now),
-            _ => now,
-        };
-        let took = over.saturating_sub(began);
-        let outcome = call.outcome(&answer, took);
-        let status = outcome.status();
-        {
-            let mut metrics = self.recorder.metrics();
-            let counts = metrics.count_request(pair, outcome, took);
-            if outcome.is_success() && status < 400 {
-                counts.last_success_millis = self.context.clock.wall().get();
-            }
-        }
-        write_call(&self.recorder, &call, client, &answer, outcome, took);
-        for mirror in std::mem::take(&mut call.mirrors)
-            .into_iter()
-            .filter(|_| status != 0)
-        {
-            if let Some(copy) = self.mirrors.copy_of(&call, client, mirror, status) {
-                self.send_copy(copy);
-            }
-        }
-        match answer {
-            RequestOutcome::Forwarded(after) => after,
-            RequestOutcome::Refused(refused) if call.can_fall_back(&refused) => {
-                if let Some(stream) = downstream.io.parsed_heads() {
-                    stream.require_http1();
-                }
-                ConnectionReuse::Abort
-            }
-            RequestOutcome::Refused(refused) => {
-                if refused.is_failure && !call.is_routine_rejection(&refused) {
-                    self.recorder
-                        .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
-                }
-                let refused = call.error_for_client(refused);
-                refuse(downstream, &refused, Some(request)).await
-            }
-            RequestOutcome::ResponseTruncated
-            | RequestOutcome::Upgraded(_)
-            | RequestOutcome::ClientClosed => ConnectionReuse::Abort,
-        }
-    }
-
     /// Sends the request, and keeps a copy of its body if it is mirrored.
     pub(super) async fn try_endpoints<A: RelayStream>(
         &self,
@@ -503,45 +309,6 @@ impl<'a> RoutedRequest<'a> {
         picker.pick(self.branch, self.container_call, tried, now, self.hashed)
     }
 
-    /// Prepares an error response for the client: hides details from clients outside the mesh, and applies the route's
-    /// response headers.
-    fn error_for_client(&self, mut refused: ErrorResponse) -> ErrorResponse {
-        if self.is_from_outside {
-            refused = refused.for_outside_client();
-        }
-        // Errors need the route's headers too. Without the CORS headers, for example, a browser hides the status from
-        // the page.
-        let changes = ResponseHeader::apply_all(
-            &self.tokens.response,
-            self.response_changes().into_owned(),
-            |name| refused.headers.iter().any(|(other, _)| other == name),
-        );
-        refused.headers.retain(|(name, _)| !changes.replaces(name));
-        refused
-            .headers
-            .extend(changes.set.into_iter().chain(changes.add));
-        refused
-    }
-
-    /// Returns `true` if the client can avoid this error by retrying the request over HTTP/1.1.
-    fn can_fall_back(&self, refused: &ErrorResponse) -> bool {
-        self.pins.downstream
-            == DownstreamKind::Http2 {
-                can_fall_back: true,
-            }
-            && refused.reason == LOGIN_NEEDS_TCP
-            && !self.http.uses_http2
-            && !self.request.is_grpc()
-    }
-
-    /// Returns `true` for routine gateway rejections that should not be logged, such as a missing route or an invalid
-    /// token.
-    fn is_routine_rejection(&self, refused: &ErrorResponse) -> bool {
-        refused.status == 404 && self.route.response.is_some()
-            || self.is_from_outside
-                && (refused.status == 401 || matches!(refused.reason, DENIED | CLIENT_NETWORK))
-    }
-
     fn no_endpoint(&self) -> ErrorResponse {
         let detail = self.branch.no_endpoint_detail(&self.outbound.destination);
         let reason = if self.branch.is_outside_mesh() {
@@ -614,117 +381,6 @@ impl<'a> RoutedRequest<'a> {
         ) && retries.permits(AttemptFailure::Status(200, Some(code)))
             && self.request.is_grpc()
     }
-
-    /// Returns `changes` with all variables substituted.
-    pub(super) fn fill<'c>(&self, changes: &'c HeaderChanges) -> Cow<'c, HeaderChanges> {
-        if changes.is_empty() {
-            return Cow::Borrowed(changes);
-        }
-        let (upstream, attempt) = self.last_attempt.get();
-        self.request.authorized(&self.tokens).with_view(|request| {
-            let variables = HeaderVariables {
-                request,
-                protocol: self.protocol,
-                client: self.client,
-                upstream,
-                service: &self.outbound.destination,
-                attempt,
-                certificate: self.certificate,
-            };
-            variables.fill(changes)
-        })
-    }
-
-    /// Returns the `Set-Cookie` headers for the response.
-    pub(super) fn cookies(&self) -> Vec<(&str, &str)> {
-        let cookies = self.new_cookies.iter();
-        cookies
-            .map(|cookie| ("set-cookie", cookie.line.as_str()))
-            .collect()
-    }
-
-    /// Classifies an attempt that timed out waiting for the response. It is retryable only if a per-try timeout expired
-    /// and the overall timeout has not.
-    pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
-        if self.route.try_timeout.is_zero() || self.is_late(now) {
-            AttemptFailure::Late
-        } else {
-            AttemptFailure::NoResponse
-        }
-    }
-
-    pub(super) fn is_late(&self, now: Duration) -> bool {
-        !self.limit.is_zero() && now.saturating_sub(self.began) >= self.limit
-    }
-
-    pub(super) fn timeouts(&self, now: Duration) -> ResponseTimeouts {
-        let took = now.saturating_sub(self.began);
-        let left = if self.limit.is_zero() {
-            Duration::ZERO
-        } else {
-            // Use at least 1 ms, because zero would disable the timeout.
-            self.limit
-                .saturating_sub(took)
-                .max(Duration::from_millis(1))
-        };
-        ResponseTimeouts {
-            beginning: deadline::sooner(
-                deadline::sooner(self.http.timeout, left),
-                self.route.try_timeout,
-            ),
-            whole: left,
-            idle: self.route.idle_timeout,
-        }
-    }
-}
-
-fn write_call(
-    recorder: &ShardRecorder,
-    call: &RoutedRequest<'_>,
-    client: &DownstreamClient,
-    answer: &RequestOutcome,
-    outcome: ClientOutcome,
-    took: Duration,
-) {
-    let detail = match answer {
-        RequestOutcome::Refused(refused) => refused.detail.as_str(),
-        _ => "",
-    };
-    let (upstream, tries) = call.last_attempt.get();
-    let received = call.response_began.get();
-    // Mark a request with an injected delay in the log, even if it succeeded.
-    let mark = if call.fault.delay.is_zero() {
-        ""
-    } else {
-        FAULT_DELAY
-    };
-    let service = call.service;
-    let pair = call.pair;
-    let finished = FinishedRequest {
-        request: call.request,
-        changes: &call.tokens,
-        spans: call.spans,
-        route: &call.route.path_pattern,
-        notes: &call.notes,
-    };
-    recorder.write_request(service, pair, Some(finished), took, outcome, |record| {
-        AccessRecord {
-            protocol: client.protocol,
-            reason: outcome.reason.unwrap_or(mark),
-            detail,
-            bytes: call.notes.response.get().bytes,
-            waited: received.map(|at| at.saturating_sub(call.began)),
-            upstream: upstream.as_ref().map(|address| address as _),
-            local: match &client.gateway {
-                Some(port) => Some(port),
-                None => Some(&call.outbound.bind),
-            },
-            remote: client.address.as_ref().map(|address| address as _),
-            tries,
-            request_id: call.id.as_deref().unwrap_or_default(),
-            ..record
-        }
-    });
 }
 
 async fn pause_before_retry(context: &ShardContext, retry: u32) {

@@ -4,7 +4,8 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -12,19 +13,26 @@ use rand::rngs::SmallRng;
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::ids;
 
-use super::super::ProxyShard;
-use super::super::recorder::records::RequestNotes;
 use super::ParsedRequest;
 use super::outbound::DownstreamClient;
+use super::request_copy::MirrorPermit;
 use super::request_filters::preflight_method;
-use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
-use crate::config::{HttpSettings, MeshService, OutboundListener};
+use crate::config::{HttpSettings, MeshService, OutboundListener, UpstreamBranch};
+use crate::filter::fault::InjectedFault;
+use crate::filter::headers::HeaderChanges;
+use crate::filter::retry::AttemptFailure;
+use crate::http::client_cert::ClientCertificate;
 use crate::http::deadline;
-use crate::http::route::{self, RequestHashPolicy, RequestRoute, TrafficSplit};
+use crate::http::exchange::ResponseTimeouts;
+use crate::http::header_variables::HeaderVariables;
+use crate::http::route::{self, NewCookie, RequestHashPolicy, RequestRoute, TrafficSplit};
 use crate::jwt::VerifiedTokens;
+use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::SpanKind;
+use crate::shard::container_call::ContainerCall;
 use crate::shard::pools::pinned::PinnedConnections;
-use crate::shard::recorder::records::OpenSpans;
+use crate::shard::recorder::records::{OpenSpans, RequestNotes};
+use crate::shard::{AuthenticatedCaller, ProxyShard};
 
 /// Weight of a split that receives all requests, in hundredths of a percent.
 const FULL_WEIGHT: u32 = 10_000;
@@ -36,6 +44,124 @@ pub(super) struct CalledUpstream<'a> {
     pub(super) service: &'a Arc<MeshService>,
     pub(super) outbound: &'a OutboundListener,
     pub(super) http: HttpSettings,
+}
+
+/// Defaults for upstreams without routes.
+pub(super) static DEFAULT_ROUTE: LazyLock<(RequestRoute, TrafficSplit, UpstreamBranch)> =
+    LazyLock::new(Default::default);
+
+/// A request with its route and settings.
+pub(super) struct RoutedRequest<'a> {
+    pub(super) service: &'a Arc<MeshService>,
+    /// Labels for metrics.
+    pub(super) pair: &'a ServicePair,
+    /// Whether the client is outside the mesh.
+    pub(super) is_from_outside: bool,
+    pub(super) outbound: &'a OutboundListener,
+    pub(super) http: HttpSettings,
+    pub(super) request: &'a ParsedRequest,
+    /// Address of the client, or `None` for Unix sockets.
+    pub(super) client: Option<SocketAddr>,
+    /// HTTP version of the client.
+    pub(super) protocol: &'static str,
+    pub(super) route: &'a RequestRoute,
+    pub(super) split: &'a TrafficSplit,
+    pub(super) branch: &'a UpstreamBranch,
+    /// Request hash used to select an endpoint.
+    pub(super) hashed: Option<u64>,
+    /// Affinity cookies generated because the client did not send the cookies used for hashing.
+    pub(super) new_cookies: Vec<NewCookie>,
+    /// Header changes that result from verifying the request's tokens.
+    pub(super) tokens: VerifiedTokens,
+    /// Generated request id, or `None` if the request already has an id. It is shared by all attempts and the access
+    /// log.
+    pub(super) id: Option<String>,
+    /// Path and query of the forwarded request.
+    pub(super) target: Cow<'a, str>,
+    pub(super) began: Duration,
+    /// Overall timeout across all attempts. Zero means no timeout.
+    pub(super) limit: Duration,
+    /// Faults that the route injects.
+    pub(super) fault: InjectedFault,
+    pub(super) mirrors: Vec<MirrorPermit>,
+    /// The client's certificate at a gateway.
+    pub(super) certificate: Option<&'a ClientCertificate>,
+    /// The calling service in a peered cluster, if a mesh gateway is routing the request.
+    pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
+    pub(super) container_call: Option<&'a ContainerCall>,
+    /// Upstream connections pinned to this client by a login.
+    pub(super) pins: &'a PinnedConnections,
+    /// Whether this is the copy of a mirrored request.
+    pub(super) is_copy: bool,
+    pub(super) spans: OpenSpans,
+    /// The last endpoint tried, and the number of attempts.
+    pub(super) last_attempt: Cell<(Option<SocketAddr>, u32)>,
+    pub(super) response_began: Cell<Option<Duration>>,
+    pub(super) notes: RequestNotes,
+}
+
+impl RoutedRequest<'_> {
+    /// Returns `changes` with all variables substituted.
+    pub(super) fn fill<'c>(&self, changes: &'c HeaderChanges) -> Cow<'c, HeaderChanges> {
+        if changes.is_empty() {
+            return Cow::Borrowed(changes);
+        }
+        let (upstream, attempt) = self.last_attempt.get();
+        self.request.authorized(&self.tokens).with_view(|request| {
+            let variables = HeaderVariables {
+                request,
+                protocol: self.protocol,
+                client: self.client,
+                upstream,
+                service: &self.outbound.destination,
+                attempt,
+                certificate: self.certificate,
+            };
+            variables.fill(changes)
+        })
+    }
+
+    /// Returns the `Set-Cookie` headers for the response.
+    pub(super) fn cookies(&self) -> Vec<(&str, &str)> {
+        let cookies = self.new_cookies.iter();
+        cookies
+            .map(|cookie| ("set-cookie", cookie.line.as_str()))
+            .collect()
+    }
+
+    /// Classifies an attempt that timed out waiting for the response. It is retryable only if a per-try timeout expired
+    /// and the overall timeout has not.
+    pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
+        if self.route.try_timeout.is_zero() || self.is_late(now) {
+            AttemptFailure::Late
+        } else {
+            AttemptFailure::NoResponse
+        }
+    }
+
+    pub(super) fn is_late(&self, now: Duration) -> bool {
+        !self.limit.is_zero() && now.saturating_sub(self.began) >= self.limit
+    }
+
+    pub(super) fn timeouts(&self, now: Duration) -> ResponseTimeouts {
+        let took = now.saturating_sub(self.began);
+        let left = if self.limit.is_zero() {
+            Duration::ZERO
+        } else {
+            // Use at least 1 ms, because zero would disable the timeout.
+            self.limit
+                .saturating_sub(took)
+                .max(Duration::from_millis(1))
+        };
+        ResponseTimeouts {
+            beginning: deadline::sooner(
+                deadline::sooner(self.http.timeout, left),
+                self.route.try_timeout,
+            ),
+            whole: left,
+            idle: self.route.idle_timeout,
+        }
+    }
 }
 
 /// Selects the route, the split and the branch of a request.

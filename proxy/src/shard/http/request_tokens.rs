@@ -16,7 +16,7 @@ use weft_proto::ids::UnixMillis;
 
 use super::inbound_admission::InboundCall;
 use super::outbound::DownstreamClient;
-use super::request_retries::RoutedRequest;
+use super::request_routing::RoutedRequest;
 use super::{ErrorResponse, ParsedRequest};
 use crate::config::ConcurrencyLimit;
 use crate::config::{InboundListener, MeshService};

@@ -141,7 +141,7 @@ impl Client {
                 String::from_utf8_lossy(&self.buffer)
             );
         };
-        let reason = crate::http::forward::value(&head.fields, &self.buffer, "x-weft-reason");
+        let reason = crate::http::head::header_value(&head.fields, &self.buffer, "x-weft-reason");
         let reason = String::from_utf8(reason.unwrap_or_default().to_vec()).unwrap();
         self.buffer.drain(..length);
         let BodyLength::Bytes(bytes) = head.length else {

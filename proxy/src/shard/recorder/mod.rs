@@ -26,9 +26,10 @@ use crate::observe::access_log::AccessRecord;
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::outcome::ClientOutcome;
+use crate::observe::span::RequestSpan;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::telemetry::{ProxyMetrics, TrafficDirection};
-use crate::observe::trace::{RequestSpan, SpanKind, TraceContext};
+use crate::observe::trace::{SpanKind, TraceContext};
 use crate::observe::writer::ObservationWriter;
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
@@ -337,7 +338,7 @@ impl ShardRecorder {
         for (kind, span) in spans {
             if let Some((context, began)) = span.filter(|(context, _)| context.is_sampled()) {
                 finished.request.with_view(|request| {
-                    tracer.end(&RequestSpan {
+                    let span = RequestSpan {
                         context,
                         kind,
                         began: origin + began,
@@ -346,7 +347,8 @@ impl ShardRecorder {
                         scheme: finished.request.scheme(),
                         record,
                         request,
-                    })
+                    };
+                    span.export(tracer)
                 });
             }
         }
