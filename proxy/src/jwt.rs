@@ -123,7 +123,7 @@ impl RequestTokenVerifier {
                 )),
             };
             let result = match provider {
-                Some(provider) => provider.verify(request, accepts, (&mut *cache, now), verified),
+                Some(provider) => provider.verify(request, accepts, cache, now, verified),
                 None => Err(unavailable(format!(
                     "the settings of {} are not known to this proxy yet",
                     wanted.name

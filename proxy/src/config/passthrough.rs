@@ -65,7 +65,8 @@ impl PassthroughGateway {
     /// Builds a gateway from `plan`. Unchanged routes are shared with the previous gateway, `before`.
     #[must_use]
     pub fn new(
-        (id, name): (&str, &Arc<str>),
+        id: &str,
+        name: &Arc<str>,
         plan: &PassthroughPlan,
         name_requests: Arc<LineQueue>,
         before: Option<&Self>,
@@ -201,8 +202,8 @@ mod tests {
     #[test]
     fn server_name_and_instance_label_select_endpoint() {
         let gateway = |plan: PassthroughPlan, before: Option<&PassthroughGateway>| {
-            let name = ("gateway", &Arc::from("mesh-gateway"));
-            PassthroughGateway::new(name, &plan, Arc::default(), before)
+            let name = Arc::from("mesh-gateway");
+            PassthroughGateway::new("gateway", &name, &plan, Arc::default(), before)
         };
         let first = gateway(plan(&[1, 2]), None);
         let route = first.route(DB).unwrap();

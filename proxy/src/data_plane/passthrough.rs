@@ -22,11 +22,14 @@ impl DataPlane {
             if let Some(same) = before.filter(is_same) {
                 return Some(same.clone());
             }
-            let name = (service.id.as_str(), &service.name);
             let outbox = self.outbox.clone();
             let before = before.map(|before| &**before);
             Some(Arc::new(PassthroughGateway::new(
-                name, plan, outbox, before,
+                &service.id,
+                &service.name,
+                plan,
+                outbox,
+                before,
             )))
         });
         gateways.collect()

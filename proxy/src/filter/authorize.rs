@@ -376,7 +376,7 @@ impl RequestAuthorizer {
                 set.extend(
                     appended
                         .into_iter()
-                        .map(|header| append_to_existing_values(request, header)),
+                        .map(|(name, value)| append_to_existing_values(request, name, &value)),
                 );
                 let names = request.headers.iter().map(|(name, _)| name);
                 Ok(AuthorizationDecision::Allow {
@@ -446,7 +446,8 @@ fn grpc_decision(
     // client.
     let set = ok.headers.iter().map(|option| {
         if option.append.as_ref().is_some_and(|append| append.value) {
-            append_to_existing_values(request, header_of(option))
+            let (name, value) = header_of(option);
+            append_to_existing_values(request, name, &value)
         } else {
             header_of(option)
         }
@@ -581,12 +582,13 @@ fn header_of(option: &HeaderOption) -> (String, String) {
 /// Returns the header with the request's existing values prepended to `value`, separated by commas.
 fn append_to_existing_values(
     request: &CheckedRequest<'_>,
-    (name, value): (String, String),
+    name: String,
+    value: &str,
 ) -> (String, String) {
     let own = request.headers.iter().filter(|(other, _)| *other == name);
     let values: Vec<&str> = own
         .map(|(_, value)| value.as_str())
-        .chain([value.as_str()])
+        .chain([value])
         .collect();
     let joined = values.join(",");
     (name, joined)

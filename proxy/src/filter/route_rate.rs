@@ -69,7 +69,9 @@ impl RouteRateLimit {
     pub fn take(
         &self,
         now: Duration,
-        (address, header, claims): (Option<IpAddr>, &[u8], Option<&Value>),
+        address: Option<IpAddr>,
+        header: &[u8],
+        claims: Option<&Value>,
     ) -> Result<ClientKey, Duration> {
         let mut hasher = Sha256::new();
         match address.filter(|_| self.plan.by_client_address) {
@@ -139,7 +141,7 @@ mod tests {
             },
             0,
         );
-        let take = |address: &str| limit.take(Duration::ZERO, (address.parse().ok(), b"", None));
+        let take = |address: &str| limit.take(Duration::ZERO, address.parse().ok(), b"", None);
 
         assert_eq!(take("2001:db8::1").err(), None);
         assert_eq!(take("2001:db8::2"), Err(Duration::from_mins(1)));
@@ -159,7 +161,7 @@ mod tests {
             (0..600)
                 .filter(|tenths| {
                     limit
-                        .take(Duration::from_millis(tenths * 100), (None, b"", None))
+                        .take(Duration::from_millis(tenths * 100), None, b"", None)
                         .is_ok()
                 })
                 .count()
@@ -176,7 +178,9 @@ mod tests {
             limit
                 .take(
                     Duration::from_secs(seconds),
-                    (None, &client.to_be_bytes(), None),
+                    None,
+                    &client.to_be_bytes(),
+                    None,
                 )
                 .is_ok()
         };

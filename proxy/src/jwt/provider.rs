@@ -52,7 +52,8 @@ impl ProviderVerifier {
         &self,
         request: &RequestAttributes<'_>,
         accepts: impl Fn(&Value) -> Result<(), TokenRefusal>,
-        (cache, now): (&mut VerifiedTokenCache, UnixMillis),
+        cache: &mut VerifiedTokenCache,
+        now: UnixMillis,
         verified: &mut VerifiedTokens,
     ) -> Result<(), TokenRefusal> {
         let mut found = Vec::new();

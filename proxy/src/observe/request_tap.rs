@@ -114,7 +114,8 @@ impl CandidateTaps {
     /// the tap skipped since its last record. `now` is in seconds on the clock shared by all shards.
     pub(crate) fn select(
         &self,
-        (status, is_success): (u16, bool),
+        status: u16,
+        is_success: bool,
         now: u64,
     ) -> impl Iterator<Item = (&str, u64)> {
         let taps = self.chosen.iter().map(|at| &self.all[*at]);
@@ -164,8 +165,8 @@ mod tests {
             field: &marks,
         };
         let candidates = || CandidateTaps::of(&taps, &pair(), Some(&request));
-        let outcome = (status, (1..500).contains(&status));
-        let count = |taps: CandidateTaps| taps.select(outcome, 7).count();
+        let is_success = (1..500).contains(&status);
+        let count = |taps: CandidateTaps| taps.select(status, is_success, 7).count();
         (0..requests).filter_map(|_| candidates()).map(count).sum()
     }
 

@@ -135,7 +135,11 @@ impl ProxyProcessClient {
             });
             read.unwrap_or_else(|error: io::Error| {
                 // Decoding can fail after a downgrade.
-                tracing::warn!(reason = "proxy.snapshot", %error, "cannot decode the proxy process's snapshot; sending a full one");
+                tracing::warn!(
+                    reason = "proxy.snapshot",
+                    %error,
+                    "cannot decode the proxy process's snapshot; sending a full one"
+                );
                 InheritedState::default()
             })
         });

@@ -323,7 +323,7 @@ impl ProxyServer {
                 ControlMessageKind::Status(self.status())
             }
             ControlRequestKind::Apply(apply) => match self.apply(apply).await {
-                Ok(applied) => applied_message(applied),
+                Ok((index, faults)) => applied_message(index, &faults),
                 Err(why) => {
                     tracing::error!(reason = "proxy.snapshot", error = %why, "cannot decode the agent's snapshot");
                     let fault = crate::control::FaultMessage {
@@ -338,7 +338,7 @@ impl ProxyServer {
                 }
             },
             ControlRequestKind::ApplyChanges(changes) => match self.apply_changes(changes).await {
-                Some(applied) => applied_message(applied),
+                Some((index, faults)) => applied_message(index, &faults),
                 None => ControlMessageKind::Unknown(crate::control::UnknownRequest {}),
             },
             ControlRequestKind::Metrics(_) => ControlMessageKind::Metrics(self.count().await),
@@ -620,7 +620,7 @@ pub(super) async fn next_request(
     }
 }
 
-fn applied_message((index, faults): (u64, Vec<SnapshotFault>)) -> ControlMessageKind {
+fn applied_message(index: u64, faults: &[SnapshotFault]) -> ControlMessageKind {
     ControlMessageKind::Applied(ApplyResult {
         index,
         faults: faults.iter().map(Into::into).collect(),

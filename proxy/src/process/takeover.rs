@@ -146,7 +146,11 @@ impl ProxyServer {
         let greeting =
             ProxyProcessClient::connect(link, "", Arc::new(Notify::new()), self.outbox.clone());
         let (client, running, _) = greeting.await?;
-        tracing::info!(proxy.version = %running.version, proxy.pid = running.pid, "took over the listeners of the previous proxy process");
+        tracing::info!(
+            proxy.version = %running.version,
+            proxy.pid = running.pid,
+            "took over the listeners of the previous proxy process"
+        );
         self.previous = Some(client);
         Ok(())
     }

@@ -107,7 +107,12 @@ impl CallHolder {
             match self.namespace.hold_calls() {
                 Ok(calls) => return calls,
                 Err(error) if failures == FAILURES_BEFORE_WARNING => {
-                    tracing::warn!(reason = "container.helper", proxy.id = %self.id, %error, "calls to closed ports are reset, not refused: upgrade weft capture, and give it the capability NET_RAW");
+                    tracing::warn!(
+                        reason = "container.helper",
+                        proxy.id = %self.id,
+                        %error,
+                        "calls to closed ports are reset, not refused: upgrade weft capture, and give it the capability NET_RAW"
+                    );
                 }
                 Err(_) => {}
             }

@@ -214,7 +214,12 @@ impl ShardListeners {
                 ListeningSocket::Unix(listener) => listener.as_fd().try_clone_to_owned(),
             };
             let socket = socket
-                .inspect_err(|error| tracing::warn!(%error, "cannot duplicate a listening socket for the next process"))
+                .inspect_err(|error| {
+                    tracing::warn!(
+                        %error,
+                        "cannot duplicate a listening socket for the next process"
+                    );
+                })
                 .ok()?;
             Some(PassedListener {
                 address: address.clone(),

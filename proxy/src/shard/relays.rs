@@ -194,7 +194,13 @@ impl TrackedRelays {
             Err(cause) => {
                 caller.abort_on_close();
                 self.recorder.metrics().refused(&pair, cause.reason);
-                tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
+                tracing::debug!(
+                    service.source = %pair.source,
+                    service.destination = %pair.destination,
+                    reason = cause.reason,
+                    detail = %cause.detail,
+                    "connection refused"
+                );
                 return;
             }
         };
@@ -207,7 +213,14 @@ impl TrackedRelays {
         let mut telemetry = self.recorder.metrics();
         telemetry.closed(&pair, &outcome, took);
         let reason = outcome.reset.map_or("", ResetReason::id);
-        tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, peer.addr = %instance, duration_seconds = took.as_secs_f64(), reason, "connection closed");
+        tracing::debug!(
+            service.source = %pair.source,
+            service.destination = %pair.destination,
+            peer.addr = %instance,
+            duration_seconds = took.as_secs_f64(),
+            reason,
+            "connection closed"
+        );
     }
 
     /// Relays a caller's connection to the application of `service` after a protocol upgrade.

@@ -573,8 +573,16 @@ async fn streaming_application(io: tokio::io::DuplexStream) {
     }
 }
 
+/// Size and number of the data frames in a response body.
+#[derive(Clone, Copy)]
+struct BodyFrames {
+    size: usize,
+    count: usize,
+}
+
 /// Sends a request to [`streaming_application`], and reads the head of its response.
-async fn begin_download(called: &Http2Connection, (size, count): (usize, usize)) -> Http1OverHttp2 {
+async fn begin_download(called: &Http2Connection, frames: BodyFrames) -> Http1OverHttp2 {
+    let BodyFrames { size, count } = frames;
     let mut stream = called.connection();
     stream
         .write_all(format!("GET /{size}/{count} HTTP/1.1\r\nhost: db\r\n\r\n").as_bytes())
@@ -587,7 +595,8 @@ async fn begin_download(called: &Http2Connection, (size, count): (usize, usize))
     stream
 }
 
-async fn finish_download(mut stream: Http1OverHttp2, (size, count): (usize, usize)) {
+async fn finish_download(mut stream: Http1OverHttp2, frames: BodyFrames) {
+    let BodyFrames { size, count } = frames;
     let mut body = vec![0; size * count];
     stream.read_exact(&mut body).await.unwrap();
     assert!(
@@ -599,7 +608,8 @@ async fn finish_download(mut stream: Http1OverHttp2, (size, count): (usize, usiz
 
 #[test]
 fn stalled_readers_do_not_block_other_streams_or_lose_data() {
-    for (readers, frames) in [(24, (16_384, 32)), (1, (8, 40_000))] {
+    for (readers, size, count) in [(24, 16_384, 32), (1, 8, 40_000)] {
+        let frames = BodyFrames { size, count };
         let test = async move {
             tokio::time::pause();
             let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
@@ -613,11 +623,11 @@ fn stalled_readers_do_not_block_other_streams_or_lose_data() {
             }
             // With the clock paused, this sleep returns once the application has filled all flow control windows.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            finish_download(
-                begin_download(&called, (1_000, 1_000)).await,
-                (1_000, 1_000),
-            )
-            .await;
+            let other = BodyFrames {
+                size: 1_000,
+                count: 1_000,
+            };
+            finish_download(begin_download(&called, other).await, other).await;
             for stream in stalled {
                 finish_download(stream, frames).await;
             }
@@ -665,14 +675,20 @@ fn windows_grow_on_high_latency_link_and_shrink_for_stalled_readers() {
             .await
             .unwrap();
         let began = tokio::time::Instant::now();
-        let frames = (1 << 20, 40);
+        let frames = BodyFrames {
+            size: 1 << 20,
+            count: 40,
+        };
         finish_download(begin_download(&called, frames).await, frames).await;
         // Count round trips in simulated time. With the initial window size, the download would take 160 round trips.
         let round_trips = began.elapsed().as_millis() / 80;
         assert!(round_trips <= 12, "{round_trips}");
 
         let mut stalled = Vec::new();
-        let frames = (1 << 16, 64);
+        let frames = BodyFrames {
+            size: 1 << 16,
+            count: 64,
+        };
         for _ in 0..40 {
             stalled.push(begin_download(&called, frames).await);
         }

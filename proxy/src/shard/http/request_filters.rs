@@ -207,13 +207,10 @@ impl<'a> TakenAllowances<'a> {
                         .first()
                         .copied()
                 });
-                let client = (
-                    call.client.map(|at| at.ip()),
-                    header.unwrap_or_default(),
-                    call.tokens.claims.as_deref(),
-                );
+                let address = call.client.map(|at| at.ip());
+                let claims = call.tokens.claims.as_deref();
                 let key = limit
-                    .take(call.began, client)
+                    .take(call.began, address, header.unwrap_or_default(), claims)
                     .map_err(|early| self.refuse("this route", early))?;
                 self.of_route.push((limit, key));
             }

@@ -85,8 +85,8 @@ pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpS
             }
         }
         if request.contains("upgrade: websocket") {
-            let changed =
-                b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+            let changed = b"HTTP/1.1 101 Switching Protocols\r\n\
+                Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
             stream.write_all(changed).await.unwrap();
             let (mut reading, mut writing) = stream.split();
             let _ = tokio::io::copy(&mut reading, &mut writing).await;

@@ -75,14 +75,14 @@ impl Change {
         Self::UpstreamChanged,
     ];
 
-    async fn happens(
+    async fn apply(
         self,
         mesh: &TestMesh,
         near: &Node,
         far: &mut Node,
-        db: (SocketAddr, SocketAddr),
+        bind: SocketAddr,
+        app: SocketAddr,
     ) {
-        let (bind, app) = db;
         match self {
             Self::ServiceRemoved => far.without("db-proxy").await,
             Self::PortMoved => {
@@ -118,9 +118,7 @@ fn in_flight_response_completes_despite_configuration_changes() {
                 let request = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
                 client.write_all(request).await.unwrap();
                 let mut query = app.summary().await;
-                change
-                    .happens(&mesh, &near, &mut far, (db, app.address))
-                    .await;
+                change.apply(&mesh, &near, &mut far, db, app.address).await;
                 let answering = tokio::spawn(async move {
                     let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {BYTES}\r\n\r\n");
                     query.write_all(head.as_bytes()).await.unwrap();

@@ -355,7 +355,12 @@ impl ConnectionPools {
                 tunnel.call_port(port.clone());
             }
             tokio::task::spawn_local(driver.with_socket(|records| records.io()));
-            tracing::debug!(service.name = %service.name, service.target = %target.service, peer.addr = %endpoint.address, "tunnel opened");
+            tracing::debug!(
+                service.name = %service.name,
+                service.target = %target.service,
+                peer.addr = %endpoint.address,
+                "tunnel opened"
+            );
             self.tunnels
                 .borrow_mut()
                 .store_result(&key, Some(tunnel.clone()), permit);

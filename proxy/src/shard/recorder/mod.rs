@@ -130,13 +130,24 @@ impl ShardRecorder {
 
     pub(super) fn log_refusal(&self, pair: &ServicePair, cause: &RefusalCause) {
         if self.may_log_refusal() {
-            tracing::warn!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
+            tracing::warn!(
+                service.source = %pair.source,
+                service.destination = %pair.destination,
+                reason = cause.reason,
+                detail = %cause.detail,
+                "connection refused"
+            );
         }
     }
 
     pub(super) fn log_failed_handshake(&self, service: &str, cause: &RefusalCause) {
         if self.may_log_refusal() {
-            tracing::warn!(service.destination = %service, reason = cause.reason, detail = %cause.detail, "caller turned away");
+            tracing::warn!(
+                service.destination = %service,
+                reason = cause.reason,
+                detail = %cause.detail,
+                "caller turned away"
+            );
         }
     }
 
@@ -155,7 +166,12 @@ impl ShardRecorder {
         }
         let mut telemetry = self.telemetry.borrow_mut();
         telemetry.handshake_failed(gateway, cause.reason);
-        tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "gateway rejected a client");
+        tracing::debug!(
+            service.name = %gateway,
+            reason = cause.reason,
+            detail = %cause.detail,
+            "gateway rejected a client"
+        );
     }
     /// Counts and logs a closed connection. `began` is its start time on the shard's clock.
     pub(super) fn closed(

@@ -157,7 +157,7 @@ impl ShardRecorder {
             self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = finished.and_then(|finished| finished.notes.taps.as_ref()) {
-            self.observe_tapped(taps, (record.counted_status, succeeded), observed);
+            self.observe_tapped(taps, record.counted_status, succeeded, observed);
         }
     }
 
@@ -185,7 +185,7 @@ impl ShardRecorder {
             self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = taps {
-            self.observe_tapped(taps, (record.status, succeeded), observed);
+            self.observe_tapped(taps, record.status, succeeded, observed);
         }
     }
 
@@ -269,10 +269,12 @@ impl ShardRecorder {
     fn observe_tapped(
         &self,
         taps: &CandidateTaps,
-        outcome: (u16, bool),
+        status: u16,
+        is_success: bool,
         record: impl Fn() -> v1::ObservedRequest,
     ) {
-        for (tap, skipped) in taps.select(outcome, self.context.clock.monotonic().as_secs()) {
+        let now = self.context.clock.monotonic().as_secs();
+        for (tap, skipped) in taps.select(status, is_success, now) {
             self.observed.write(&v1::ObservedRequest {
                 tap: tap.to_owned(),
                 skipped,
