@@ -16,7 +16,7 @@ use weft_proxy::http::forward::{self, HeaderOverrides};
 use weft_proxy::http::head::{BodyLength, MessageRefusal, RequestHead, ResponseHead};
 use weft_proxy::http::header_variables::{HeaderVariables, unknown_variables};
 use weft_proxy::http::path::{EscapedSlashes, PathNormalization, canonical};
-use weft_proxy::http::spoken_protocol::SpokenProtocol;
+use weft_proxy::http::protocol_detection::DetectedProtocol;
 use weft_proxy::observe::access_log::format::AccessLogFormat;
 use weft_proxy::observe::access_log::{AccessRecord, LogFormatPlan, LoggedRequest};
 use weft_proxy::observe::telemetry::{ServicePair, TrafficDirection};
@@ -262,11 +262,11 @@ fn decoded(bytes: &[u8], piece: usize) -> (DecodedFrames, Option<WireError>) {
 /// round-trips through its printed form.
 pub fn first_bytes(bytes: &[u8]) {
     let header = proxy_protocol::parse(bytes);
-    let protocol = SpokenProtocol::of_client(bytes);
+    let protocol = DetectedProtocol::of_client(bytes);
     for length in 0..bytes.len().min(256) {
         let earlier = proxy_protocol::parse(&bytes[..length]);
         assert!(earlier == Ok(None) || earlier == header, "{length}");
-        let earlier = SpokenProtocol::of_client(&bytes[..length]);
+        let earlier = DetectedProtocol::of_client(&bytes[..length]);
         assert!(earlier.is_none() || earlier == protocol, "{length}");
     }
     let Ok(Some(ProxyHeader { length, client })) = header else {

@@ -66,7 +66,7 @@ pub struct DataPlane {
     rates: RateStates,
     generation: u64,
     /// Last configuration sent to the shards, and the [`ActiveTrust::round`] it was made with.
-    given_last: Option<(u64, Arc<RunningConfig>)>,
+    last_config: Option<(u64, Arc<RunningConfig>)>,
     /// Listening sockets taken over from the previous process, by shard.
     inherited_listeners: Vec<Vec<PassedListener>>,
     ports: SharedPorts,
@@ -92,7 +92,7 @@ impl DataPlane {
             endpoints: EndpointStates::default(),
             rates: RateStates::default(),
             generation: 0,
-            given_last: None,
+            last_config: None,
             inherited_listeners: Vec::new(),
             ports: SharedPorts::default(),
             outbox: Arc::default(),
@@ -132,7 +132,7 @@ impl DataPlane {
         {
             faults.push(fault);
         }
-        if let Some((_, running)) = &self.given_last {
+        if let Some((_, running)) = &self.last_config {
             let now = self.clock.monotonic();
             self.endpoints.readmit_absent(running, now);
         }
@@ -187,11 +187,11 @@ impl DataPlane {
         let index = snapshot.index;
         let taps = &*snapshot.taps;
         let round = self.trusted.as_ref().map_or(0, |trusted| trusted.round);
-        let last = self.given_last.as_ref().map(|(_, last)| &last.taps);
+        let last = self.last_config.as_ref().map(|(_, last)| &last.taps);
         let same = last.filter(|last| ActiveTap::are_of(last, taps)).cloned();
         let egress = self.egress_policy(snapshot.egress.as_ref());
         let passthroughs = self.passthroughs(snapshot);
-        if let Some((under, last)) = &self.given_last
+        if let Some((under, last)) = &self.last_config
             && same.is_some()
             && *under == round
             && last.index == index
@@ -208,24 +208,24 @@ impl DataPlane {
             taps: same.unwrap_or_else(|| ActiveTap::new(taps)),
             egress,
         });
-        self.given_last = Some((round, config.clone()));
+        self.last_config = Some((round, config.clone()));
         config
     }
 
     /// Builds the egress policy for `plan`, reusing the previous policy if the plan is unchanged.
     fn egress_policy(&self, plan: Option<&Arc<EgressPlan>>) -> Option<Arc<EgressPolicy>> {
         let plan = plan?;
-        let last = self.given_last.as_ref();
+        let last = self.last_config.as_ref();
         let last = last.and_then(|(_, last)| last.egress.as_ref());
         let same = last.filter(|last| last.plan == *plan).cloned();
         Some(same.unwrap_or_else(|| Arc::new(EgressPolicy::new(plan.clone()))))
     }
 
     /// Returns the combined metrics of all shards.
-    pub async fn counted(&self) -> ProxyMetrics {
+    pub async fn metrics(&self) -> ProxyMetrics {
         let mut sum = ProxyMetrics::default();
         for shard in &self.shards {
-            sum.add(&shard.counted().await);
+            sum.add(&shard.metrics().await);
         }
         let open = self
             .kept
@@ -261,8 +261,8 @@ impl DataPlane {
 
     /// Returns `true` if all shards have exited.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.shards.iter().all(ShardHandle::is_over)
+    pub fn has_exited(&self) -> bool {
+        self.shards.iter().all(ShardHandle::has_exited)
     }
 
     /// Like [`DataPlane::close`], but also waits for all shards to exit.

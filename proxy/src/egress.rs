@@ -52,7 +52,7 @@ pub struct EgressPlan {
 impl EgressPlan {
     /// Returns `true` if a pod's connection to `to` targets a Kubernetes Service or pod in the mesh.
     #[must_use]
-    pub fn leads_to_pods(&self, to: SocketAddr) -> bool {
+    pub fn routes_to_pods(&self, to: SocketAddr) -> bool {
         let is_listed = self.mesh_addresses.binary_search(&to.ip()).is_ok();
         (is_listed && !self.mesh_ports.excluded.contains(&to)) || self.mesh_ports.includes(to)
     }

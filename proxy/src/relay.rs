@@ -107,7 +107,7 @@ impl RelayHandle {
 
     /// Returns `true` if the relay was stopped for a reason other than idleness, in which case the client must see an
     /// error.
-    pub fn is_cut_off(&self) -> bool {
+    pub fn was_aborted(&self) -> bool {
         let reason = self.stopped.get();
         reason.is_some_and(|reason| reason != ResetReason::Idle)
     }
@@ -322,9 +322,9 @@ mod tests {
             let writing = spawn_local(async move {
                 one.write_all(&sent).await.unwrap();
                 one.shutdown().await.unwrap();
-                let mut answer = Vec::new();
-                one.read_to_end(&mut answer).await.unwrap();
-                assert_eq!(answer, b"thanks");
+                let mut response = Vec::new();
+                one.read_to_end(&mut response).await.unwrap();
+                assert_eq!(response, b"thanks");
             });
             let mut received = Vec::new();
             other.read_to_end(&mut received).await.unwrap();

@@ -139,7 +139,7 @@ impl RunningSidecar {
         if !self.faults.is_empty() {
             self.apply().await;
         }
-        let counted = self.plane.counted().await;
+        let counted = self.plane.metrics().await;
         let before = std::mem::replace(&mut *self.status.metrics.lock(), counted.clone());
         self.has_changes |= counted != before;
         if self.has_changes {

@@ -229,7 +229,7 @@ impl Material {
             log: reported().map(|outbox| {
                 let plan = AccessLogPlan {
                     sink: LineDestination::Stdout,
-                    form: LogFormatPlan::Usual,
+                    form: LogFormatPlan::Default,
                     share: if logs_all() { ALL } else { 0 },
                 };
                 Arc::new(AccessLog::new(&plan, outbox))

@@ -11,7 +11,7 @@ use crate::plan::ProxySnapshot;
 impl DataPlane {
     /// Builds the mesh gateways of `snapshot`, in snapshot order.
     pub(super) fn passthroughs(&self, snapshot: &ProxySnapshot) -> Vec<Arc<PassthroughGateway>> {
-        let last = self.given_last.as_ref();
+        let last = self.last_config.as_ref();
         let last = last.map_or(&[][..], |(_, last)| &last.passthroughs[..]);
         let gateways = snapshot.services.iter().filter_map(|service| {
             let plan = service.passthrough.as_ref()?;

@@ -164,7 +164,10 @@ impl RequestAuthorizer {
     ///
     /// # Errors
     /// Returns an error if the settings are invalid or do not support this kind of request.
-    pub fn question(&self, request: &CheckedRequest<'_>) -> Result<(BytesMut, BytesMut), String> {
+    pub fn encode_request(
+        &self,
+        request: &CheckedRequest<'_>,
+    ) -> Result<(BytesMut, BytesMut), String> {
         match (&self.plan.http, &self.plan.grpc) {
             (Some(_), _) if request.method.is_empty() => {
                 Err("an HttpService cannot decide about TCP connections".to_owned())
@@ -187,11 +190,11 @@ impl RequestAuthorizer {
         response: &[u8],
     ) -> Result<AuthorizationDecision, String> {
         let is_head = self.plan.http.is_some() && request.method == "HEAD";
-        let answer = AuthorizerResponse::parse(response, is_head)
+        let parsed = AuthorizerResponse::parse(response, is_head)
             .ok_or("its response is incomplete or malformed")?;
         let mut decision = match &self.plan.http {
-            Some(http) => self.http_decision(http, request, answer)?,
-            None => grpc_decision(request, &answer)?,
+            Some(http) => self.http_decision(http, request, parsed)?,
+            None => grpc_decision(request, &parsed)?,
         };
         let (list, response) = match &mut decision {
             AuthorizationDecision::Allow { set, response, .. } => {
@@ -359,17 +362,17 @@ impl RequestAuthorizer {
         &self,
         http: &HttpAuthorizer,
         request: &CheckedRequest<'_>,
-        answer: AuthorizerResponse,
+        parsed: AuthorizerResponse,
     ) -> Result<AuthorizationDecision, String> {
         let select = |is_wanted: &dyn Fn(&str) -> bool| -> HeaderList {
-            answer
+            parsed
                 .headers
                 .iter()
                 .filter(|(name, _)| is_wanted(name))
                 .cloned()
                 .collect()
         };
-        match answer.status {
+        match parsed.status {
             200 => {
                 let mut set = select(&|name| self.to_application.matches(name));
                 let appended = select(&|name| self.appended.matches(name));
@@ -401,7 +404,7 @@ impl RequestAuthorizer {
                 Ok(AuthorizationDecision::Deny {
                     status,
                     headers: select(&is_returned),
-                    body: answer.body,
+                    body: parsed.body,
                 })
             }
         }
@@ -410,18 +413,18 @@ impl RequestAuthorizer {
 
 fn grpc_decision(
     request: &CheckedRequest<'_>,
-    answer: &AuthorizerResponse,
+    parsed: &AuthorizerResponse,
 ) -> Result<AuthorizationDecision, String> {
-    let code = answer.header("grpc-status");
-    if (answer.status, code) != (200, Some("0")) {
+    let code = parsed.header("grpc-status");
+    if (parsed.status, code) != (200, Some("0")) {
         let code = code.unwrap_or("none");
-        let why = answer.header("grpc-message").unwrap_or_default();
+        let why = parsed.header("grpc-message").unwrap_or_default();
         return Err(format!(
             "it returned status {} and the gRPC status {code} {why}",
-            answer.status
+            parsed.status
         ));
     }
-    let frame = answer.body.split_at_checked(FRAME_BYTES);
+    let frame = parsed.body.split_at_checked(FRAME_BYTES);
     let whole = frame.filter(|(frame, rest)| {
         frame[0] == 0
             && u32::try_from(rest.len()).is_ok_and(|size| frame[1..] == size.to_be_bytes())
@@ -524,7 +527,7 @@ impl AuthorizerResponse {
         let fields = head.fields.iter();
         let headers = fields
             .map(|field| header_from(&bytes[field.name.clone()], &bytes[field.value.clone()]));
-        let mut answer = Self {
+        let mut response = Self {
             status: head.status,
             headers: headers.collect(),
             body: Vec::new(),
@@ -534,18 +537,18 @@ impl AuthorizerResponse {
         loop {
             match parser.next(rest).ok()? {
                 BodyPiece::Data(data) => {
-                    answer.body.extend_from_slice(&rest[data.clone()]);
+                    response.body.extend_from_slice(&rest[data.clone()]);
                     rest = &rest[data.end..];
                 }
                 BodyPiece::End { trailers, .. } => {
                     let trailers = String::from_utf8_lossy(&rest[trailers]);
                     let lines = trailers.lines().filter_map(|line| line.split_once(':'));
-                    answer.headers.extend(lines.map(|(name, value)| {
+                    response.headers.extend(lines.map(|(name, value)| {
                         header_from(name.as_bytes(), value.trim().as_bytes())
                     }));
-                    return Some(answer);
+                    return Some(response);
                 }
-                BodyPiece::More(_) => return parser.ends_with_connection().then_some(answer),
+                BodyPiece::More(_) => return parser.ends_with_connection().then_some(response),
             }
         }
     }

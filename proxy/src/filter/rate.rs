@@ -70,7 +70,7 @@ impl RequestRateLimit {
     }
 
     /// Refunds a request that was counted here but then rejected by another limit.
-    pub fn give_back(&self) {
+    pub fn refund(&self) {
         let _ = self
             .due
             .fetch_update(Relaxed, Relaxed, |due| Some(self.pace().previous_due(due)));

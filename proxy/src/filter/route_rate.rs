@@ -100,7 +100,7 @@ impl RouteRateLimit {
     }
 
     /// Refunds a request from the client `key` that was counted here but then rejected by another limit.
-    pub fn give_back(&self, key: ClientKey) {
+    pub fn refund(&self, key: ClientKey) {
         if let Some(due) = self.clients.lock().due.get_mut(&key) {
             *due = self.pace.previous_due(*due);
         }

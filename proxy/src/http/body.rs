@@ -85,7 +85,7 @@ impl BodyParser {
 
     /// Returns `true` if the body is complete or empty.
     #[must_use]
-    pub const fn is_over(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         matches!(self.0, BodyState::Ended | BodyState::Left(0))
     }
 

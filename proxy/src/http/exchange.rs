@@ -29,7 +29,7 @@ use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead, head
 use super::keep_alive;
 use super::line_ends::add_missing_returns;
 use super::parsed_heads::ForwardedResponse;
-use super::spoken_protocol::SpokenProtocol;
+use super::protocol_detection::DetectedProtocol;
 use crate::filter::authorize::ResponseHeader;
 use crate::filter::headers::HeaderChanges;
 use crate::observe::outcome::ResponseSummary;
@@ -69,16 +69,16 @@ pub enum ExchangeError {
     },
     /// The response did not arrive in time.
     #[error("no response within the timeout")]
-    Late {
+    TimedOut {
         /// True if the timeout that expired was [`ResponseTimeouts::beginning`].
         in_beginning: bool,
     },
-    /// The `answer` callback rejected the response's head. Nothing was forwarded.
+    /// The `on_response` callback rejected the response's head. Nothing was forwarded.
     #[error("the response was rejected")]
     Declined,
     /// The response is malformed.
     #[error("malformed response: {refusal}")]
-    Answer {
+    MalformedResponse {
         /// True if part of the response has already been forwarded. See [`ExchangeError::Request`].
         begun: bool,
         refusal: MessageRefusal,
@@ -113,7 +113,7 @@ pub struct ReceivedResponse<'a> {
     /// Whether the downstream connection must be closed after the response.
     pub closes: bool,
     /// Whether the request can still be retried on another upstream connection.
-    pub can_go_again: bool,
+    pub can_resend: bool,
     /// True if the proxy compresses the body. In that case, `head.length` describes the compressed body.
     pub is_compressed: bool,
 }
@@ -172,7 +172,7 @@ pub struct ResponseTimeouts {
 
 /// Forwards `request` upstream and its response downstream.
 ///
-/// `request` contains the head to send. The `answer` callback is invoked for each response head, including interim
+/// `request` contains the head to send. The `on_response` callback is invoked for each response head, including interim
 /// responses. It writes the head to forward into its second argument, or returns `false` to reject the response.
 ///
 /// # Errors
@@ -185,7 +185,7 @@ pub async fn exchange<A, B>(
     request: &mut MessageTransfer,
     summary: RequestSummary,
     timeouts: ResponseTimeouts,
-    answer: impl FnMut(ReceivedResponse<'_>, &mut ForwardedResponse) -> bool,
+    on_response: impl FnMut(ReceivedResponse<'_>, &mut ForwardedResponse) -> bool,
 ) -> Result<ExchangeOutcome, ExchangeError>
 where
     A: RelayStream,
@@ -197,7 +197,7 @@ where
         upstream,
         request,
         request_summary: summary,
-        answer,
+        on_response,
         head: ResponseHead::default(),
         response: None,
         response_began: None,
@@ -268,11 +268,11 @@ where
     result
 }
 
-/// Returns `true` if `answer` is empty or could be the start of an HTTP/1 response.
-fn may_be_http(answer: &[u8]) -> bool {
+/// Returns `true` if `on_response` is empty or could be the start of an HTTP/1 response.
+fn may_be_http(response: &[u8]) -> bool {
     matches!(
-        SpokenProtocol::of_server(answer),
-        SpokenProtocol::Nothing | SpokenProtocol::Http1
+        DetectedProtocol::of_server(response),
+        DetectedProtocol::Nothing | DetectedProtocol::Http1
     )
 }
 
@@ -281,7 +281,7 @@ struct HttpExchange<'a, A, B, F> {
     upstream: &'a mut HttpConnection<B>,
     request: &'a mut MessageTransfer,
     request_summary: RequestSummary,
-    answer: F,
+    on_response: F,
     head: ResponseHead,
     response: Option<MessageTransfer>,
     response_began: Option<Instant>,
@@ -361,11 +361,11 @@ where
         if self.response.is_some() {
             self.request.response.is_late = true;
             if let Some(heads) = self.downstream.io.parsed_heads() {
-                heads.break_off(GrpcStatus::DEADLINE_EXCEEDED);
+                heads.abort_with_status(GrpcStatus::DEADLINE_EXCEEDED);
             }
         }
         match self.response {
-            None => ExchangeError::Late { in_beginning },
+            None => ExchangeError::TimedOut { in_beginning },
             Some(_) => ExchangeError::Upstream {
                 begun: true,
                 cause: io::ErrorKind::TimedOut.into(),
@@ -383,7 +383,7 @@ where
         if self.request_sent || self.write_error.is_some() {
             return Ok(());
         }
-        let has_begun = self.request.body_bytes > 0 || self.request.body.is_over();
+        let has_begun = self.request.body_bytes > 0 || self.request.body.is_complete();
         if !has_begun
             && self.downstream.input.is_empty()
             && self.downstream.io.parsed_heads().is_some()
@@ -433,7 +433,7 @@ where
             if parsed.is_err() && add_missing_returns(&mut self.upstream.input) {
                 continue;
             }
-            match parsed.map_err(|refusal| ExchangeError::Answer { begun, refusal })? {
+            match parsed.map_err(|refusal| ExchangeError::MalformedResponse { begun, refusal })? {
                 // HTTP/1.0 has no interim responses (RFC 9110 §15.2).
                 Some(length) if !self.request_summary.chunks && self.head.status < 200 => {
                     self.upstream.used(length);
@@ -443,7 +443,7 @@ where
                 // Fail early, because a non-HTTP upstream may never send the empty line that ends a head.
                 None if !may_be_http(&self.upstream.input) => {
                     let refusal = NO_HTTP;
-                    return Poll::Ready(Err(ExchangeError::Answer { begun, refusal }));
+                    return Poll::Ready(Err(ExchangeError::MalformedResponse { begun, refusal }));
                 }
                 None => {
                     let lost = |cause| ExchangeError::Upstream { begun, cause };
@@ -478,19 +478,19 @@ where
             None => ForwardedResponse::Http1(BytesMut::new()),
             Some(_) => ForwardedResponse::Http2(Ok(Response::default())),
         };
-        let answered = ReceivedResponse {
+        let received = ReceivedResponse {
             head,
             bytes: &self.upstream.input[..length],
             // The rest of the request will not be read, so the connection cannot be reused.
             closes: has_body && (is_request_cut || head.length == BodyLength::UntilClose),
-            can_go_again: self.request.can_restart(),
+            can_resend: self.request.can_restart(),
             is_compressed: encoder.is_some(),
         };
         if is_final {
             self.request.response.status = head.status;
-            self.request.response.grpc_status = answered.grpc_status();
+            self.request.response.grpc_status = received.grpc_status();
         }
-        if !(self.answer)(answered, &mut out) {
+        if !(self.on_response)(received, &mut out) {
             return Poll::Ready(Err(ExchangeError::Declined));
         }
         if is_final {
@@ -547,7 +547,7 @@ where
                 return Poll::Pending;
             }
             Err(TransferError::Body(refusal)) => {
-                return Poll::Ready(Err(ExchangeError::Answer { begun, refusal }));
+                return Poll::Ready(Err(ExchangeError::MalformedResponse { begun, refusal }));
             }
             Err(TransferError::Write(cause)) => {
                 return Poll::Ready(Err(ExchangeError::Downstream(cause)));
@@ -572,7 +572,7 @@ where
             detail: "the application sends too many interim responses",
         };
         let begun = false;
-        Err(ExchangeError::Answer { begun, refusal })
+        Err(ExchangeError::MalformedResponse { begun, refusal })
     }
 
     fn done(&self) -> ExchangeOutcome {

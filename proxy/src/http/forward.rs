@@ -133,8 +133,8 @@ pub(super) fn put_request_headers(
     accepts_trailers
 }
 
-/// Writes the head of a forwarded response. `supports_chunked` is true if the client uses HTTP/1.1 and therefore supports
-/// chunked encoding.
+/// Writes the head of a forwarded response. `supports_chunked` is true if the client uses HTTP/1.1 and therefore
+/// supports chunked encoding.
 pub fn response(
     received: ReceivedResponse<'_>,
     supports_chunked: bool,
@@ -451,7 +451,7 @@ mod tests {
             head.parse(bytes.as_bytes(), summary).unwrap().unwrap();
             let received = ReceivedResponse {
                 is_compressed: Default::default(),
-                can_go_again: false,
+                can_resend: false,
                 head: &head,
                 bytes: bytes.as_bytes(),
                 closes,

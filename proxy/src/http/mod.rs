@@ -7,8 +7,8 @@
 //! * Settings of a listener or an upstream: [`settings`].
 //!
 //! Requests between proxies always use HTTP/1. [`http2`] converts to and from HTTP/2 for applications, and
-//! [`parsed_heads`] lets that conversion skip serializing heads. [`spoken_protocol`] detects applications that use some
-//! other protocol.
+//! [`parsed_heads`] lets that conversion skip serializing heads. [`protocol_detection`] detects applications that use
+//! some other protocol.
 //!
 //! Endpoint selection and authorization happen outside this module.
 
@@ -28,8 +28,8 @@ pub mod keep_alive;
 mod line_ends;
 pub mod parsed_heads;
 pub mod path;
+pub mod protocol_detection;
 pub mod proxy_response;
 pub mod request_counter;
 pub mod route;
 pub mod settings;
-pub mod spoken_protocol;

@@ -26,7 +26,7 @@ pub trait ParsedHeads {
     fn send_response(&mut self, head: Response<()>, length: BodyLength) -> io::Result<()>;
 
     /// Aborts an incomplete response. A gRPC client receives `status`, and any other client receives a stream reset.
-    fn break_off(&mut self, status: GrpcStatus);
+    fn abort_with_status(&mut self, status: GrpcStatus);
 
     /// Resets the stream so that the client repeats the request with HTTP/1.1 (RFC 9113 §7).
     fn require_http1(&mut self);

@@ -133,9 +133,9 @@ mod tests {
         for (bytes, expected) in [(http1.as_bytes(), 4), (&http2, 2), (&[22; 100_000], 0)] {
             for size in [1, 7, 1_000] {
                 let mut counter = RequestCounter::default();
-                let counted: u64 = bytes.chunks(size).map(|piece| counter.count(piece)).sum();
+                let metrics: u64 = bytes.chunks(size).map(|piece| counter.count(piece)).sum();
                 assert_eq!(
-                    (counted, counter.unparsed.len()),
+                    (metrics, counter.unparsed.len()),
                     (expected, 0),
                     "pieces of {size}"
                 );

@@ -165,7 +165,7 @@ impl RequestRoute {
 
     /// Returns `true` if the route matches `request`.
     #[must_use]
-    pub fn takes(&self, request: &RequestAttributes<'_>) -> bool {
+    pub fn matches(&self, request: &RequestAttributes<'_>) -> bool {
         self.test.matches(request)
     }
 
@@ -284,13 +284,13 @@ pub struct NewCookie {
 
 /// Hashes the request attributes listed in `on`. Returns `None` if the request contains no listed attribute.
 ///
-/// Newly generated cookies are appended to `given`. Cookies already in `given` are treated as if the request contained
-/// them.
+/// Newly generated cookies are appended to `new_cookies`. Cookies already in `new_cookies` are treated as if the
+/// request contained them.
 pub fn hash_request(
     on: &[RequestHashPolicy],
     request: &RequestAttributes<'_>,
     source: Option<IpAddr>,
-    given: &mut Vec<NewCookie>,
+    new_cookies: &mut Vec<NewCookie>,
     rng: &mut impl Rng,
 ) -> Option<u64> {
     let mut hasher: Option<Sha256> = None;
@@ -306,14 +306,14 @@ pub fn hash_request(
             HashedPart::Source => source.map(|address| address.to_string().into_bytes()),
             HashedPart::Cookie { name, made } => {
                 let lines = (request.field)("cookie");
-                let known = given.iter().find(|cookie| cookie.name == *name);
+                let known = new_cookies.iter().find(|cookie| cookie.name == *name);
                 let known = known.map(|cookie| cookie.value.as_bytes());
                 match (cookie(&lines, name).or(known), made) {
                     (Some(value), _) => Some(value.to_vec()),
                     (None, None) => None,
                     (None, Some(made)) => {
                         let value = format!("{:016x}", rng.random::<u64>());
-                        given.push(NewCookie {
+                        new_cookies.push(NewCookie {
                             name: name.clone(),
                             line: made.line(name, &value),
                             value: value.clone(),
@@ -496,13 +496,13 @@ mod tests {
             field: &field,
         };
         let source = Some(IpAddr::from([10, 0, 0, 1]));
-        let mut given = Vec::new();
+        let mut new_cookies = Vec::new();
         let mut rng = SmallRng::seed_from_u64(1);
-        let number = hash_request(on, &request, source, &mut given, &mut rng);
+        let number = hash_request(on, &request, source, &mut new_cookies, &mut rng);
         // A second call reuses the generated cookie, so that one cookie can select both the split and the endpoint.
-        let again = hash_request(on, &request, source, &mut given, &mut rng);
-        assert!(again == number && given.len() < 2, "{given:?}");
-        (number, given.pop().map(|cookie| cookie.line))
+        let again = hash_request(on, &request, source, &mut new_cookies, &mut rng);
+        assert!(again == number && new_cookies.len() < 2, "{new_cookies:?}");
+        (number, new_cookies.pop().map(|cookie| cookie.line))
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::http::grpc::{GrpcStatus, refusal_code};
 
 /// Reason ID for a response that was interrupted after it had started.
-pub const ANSWER_CUT: &str = "proxy.answer_cut";
+pub const RESPONSE_TRUNCATED: &str = "proxy.answer_cut";
 /// Reason ID for a request that the client abandoned while waiting for the response.
 pub const CLIENT_GONE: &str = "proxy.client_gone";
 /// Allowance for the time between the start of a client's deadline and the arrival of its request at the proxy.
@@ -33,7 +33,7 @@ pub struct ResponseSummary {
 #[derive(Clone, Copy, Debug)]
 pub enum RequestEnd {
     /// The upstream has sent a response.
-    Answered,
+    Responded,
     /// The proxy generated the response itself. `reason` is `None` if the response is not a failure, such as a
     /// redirect.
     Refused {
@@ -41,7 +41,7 @@ pub enum RequestEnd {
         grpc_status: Option<u8>,
         reason: Option<&'static str>,
     },
-    Cut,
+    Truncated,
     ClientClosed,
 }
 
@@ -93,16 +93,17 @@ impl ClientOutcome {
                 };
             }
             // If the response has no gRPC status, a gRPC client derives an error from the HTTP status.
-            RequestEnd::Answered => (
+            RequestEnd::Responded => (
                 response
                     .grpc_status
                     .or_else(|| for_grpc(GrpcStatus::of_http(response.status))),
                 None,
             ),
-            RequestEnd::Cut if response.is_late => {
-                (for_grpc(GrpcStatus::DEADLINE_EXCEEDED), Some(ANSWER_CUT))
-            }
-            RequestEnd::Cut => (for_grpc(GrpcStatus::UNAVAILABLE), Some(ANSWER_CUT)),
+            RequestEnd::Truncated if response.is_late => (
+                for_grpc(GrpcStatus::DEADLINE_EXCEEDED),
+                Some(RESPONSE_TRUNCATED),
+            ),
+            RequestEnd::Truncated => (for_grpc(GrpcStatus::UNAVAILABLE), Some(RESPONSE_TRUNCATED)),
             RequestEnd::ClientClosed if response.grpc_status.is_some() => {
                 (response.grpc_status, None)
             }
@@ -125,7 +126,7 @@ impl ClientOutcome {
     pub fn status(self) -> u16 {
         match (self.http_status, self.grpc_status) {
             (0 | 200, Some(status)) => status.http_status(),
-            _ if self.reason == Some(ANSWER_CUT) => 0,
+            _ if self.reason == Some(RESPONSE_TRUNCATED) => 0,
             (status, _) => status,
         }
     }
@@ -139,7 +140,7 @@ impl ClientOutcome {
 
 #[cfg(test)]
 mod tests {
-    use super::RequestEnd::{Answered, ClientClosed, Cut, Refused};
+    use super::RequestEnd::{ClientClosed, Refused, Responded, Truncated};
     use super::*;
 
     #[test]
@@ -156,17 +157,17 @@ mod tests {
             reason: Some("intention.deny"),
         };
         for (end, status, code, call, expected) in [
-            (Answered, 404, None, None, (404, "", true)),
+            (Responded, 404, None, None, (404, "", true)),
             (ClientClosed, 200, None, None, (200, "", true)),
             (ClientClosed, 500, None, None, (500, "", false)),
             (ClientClosed, 0, None, None, (0, "", false)),
-            (Cut, 200, None, None, (0, "", false)),
-            (Answered, 200, Some(0), grpc(1), (200, "OK", true)),
-            (Answered, 200, Some(5), grpc(1), (404, "NOT_FOUND", true)),
-            (Answered, 200, Some(13), grpc(1), (500, "INTERNAL", false)),
-            (Answered, 200, None, grpc(1), (500, "UNKNOWN", false)),
-            (Answered, 504, None, grpc(1), (504, "UNAVAILABLE", false)),
-            (Cut, 200, None, grpc(1), (503, "UNAVAILABLE", false)),
+            (Truncated, 200, None, None, (0, "", false)),
+            (Responded, 200, Some(0), grpc(1), (200, "OK", true)),
+            (Responded, 200, Some(5), grpc(1), (404, "NOT_FOUND", true)),
+            (Responded, 200, Some(13), grpc(1), (500, "INTERNAL", false)),
+            (Responded, 200, None, grpc(1), (500, "UNKNOWN", false)),
+            (Responded, 504, None, grpc(1), (504, "UNAVAILABLE", false)),
+            (Truncated, 200, None, grpc(1), (503, "UNAVAILABLE", false)),
             (ClientClosed, 200, None, grpc(4_000), (200, "", true)),
             (
                 ClientClosed,

@@ -581,23 +581,23 @@ mod tests {
         telemetry.opened(&one);
         telemetry.opened(&other);
         telemetry.retried(&other, true);
-        let counted = telemetry.pairs().values().map(|c| (c.opened, c.retries));
-        let mut counted: Vec<_> = counted.collect();
-        counted.sort_unstable();
-        assert_eq!(counted, [(1, (0, 0)), (1, (1, 0))]);
+        let metrics = telemetry.pairs().values().map(|c| (c.opened, c.retries));
+        let mut metrics: Vec<_> = metrics.collect();
+        metrics.sort_unstable();
+        assert_eq!(metrics, [(1, (0, 0)), (1, (1, 0))]);
     }
 
     #[test]
     fn metrics_delta_omits_paths() {
         let mut telemetry = ProxyMetrics::default();
         let pair = pair(TrafficDirection::Inbound, "web");
-        let mut answer = || {
+        let mut count_request = || {
             let counts = telemetry.answered(&pair, 200, None, Duration::ZERO, (0, 0));
             counts.paths.count("GET", "/a");
             counts.clone()
         };
-        let before = answer();
-        let now = answer();
+        let before = count_request();
+        let now = count_request();
         assert_eq!(now.paths.rows().next(), Some(("GET", "/a", 2)));
         // The second delta simulates a counter reset after a proxy restart.
         for difference in [now.since(&before), before.since(&now)] {

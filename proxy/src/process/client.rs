@@ -89,15 +89,15 @@ impl ProxyProcessClient {
                     Some(ControlMessageKind::AccessLog(written)) => {
                         outbox.push_batch(written.into());
                     }
-                    Some(ControlMessageKind::FinalMetrics(counted)) => {
-                        let _ = final_metrics_tx.try_send(counted);
+                    Some(ControlMessageKind::FinalMetrics(metrics)) => {
+                        let _ = final_metrics_tx.try_send(metrics);
                     }
                     // Unrecognized responses from a newer version are forwarded as `Unknown`.
-                    answer => {
-                        let answer = answer.unwrap_or(ControlMessageKind::Unknown(
+                    response => {
+                        let response = response.unwrap_or(ControlMessageKind::Unknown(
                             crate::control::UnknownRequest {},
                         ));
-                        if response_tx.send(answer).await.is_err() {
+                        if response_tx.send(response).await.is_err() {
                             break;
                         }
                     }
@@ -204,7 +204,7 @@ impl ProxyProcessClient {
     ///
     /// # Errors
     /// Returns an error if the process has exited or does not respond.
-    pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32, Option<ResourceUsage>)> {
+    pub async fn metrics(&mut self) -> io::Result<(ProxyMetrics, u32, Option<ResourceUsage>)> {
         let ControlMessageKind::Metrics(counted) = self
             .send_request(
                 ControlRequestKind::Metrics(MetricsRequest {}),
@@ -283,16 +283,16 @@ impl ProxyProcessClient {
         request: ControlRequestKind,
         limit: Duration,
     ) -> io::Result<ControlMessageKind> {
-        let send_request = ControlRequest {
+        let request = ControlRequest {
             kind: Some(request),
         };
         let asking = async {
-            send(&mut self.out, &send_request).await?;
-            let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
-            self.responses.recv().await.ok_or_else(gone)
+            send(&mut self.out, &request).await?;
+            let closed = || io::Error::from(io::ErrorKind::UnexpectedEof);
+            self.responses.recv().await.ok_or_else(closed)
         };
-        let answered = timeout(limit, asking).await;
-        answered.unwrap_or_else(|_| {
+        let received = timeout(limit, asking).await;
+        received.unwrap_or_else(|_| {
             // Close the channel, so that a late response is not mistaken for the response to the next request.
             self.responses.close();
             Err(io::ErrorKind::TimedOut.into())

@@ -162,7 +162,7 @@ pub(super) struct ProxyServer {
     /// Connection to the previous process, kept while that process still has open connections.
     pub(super) previous: Option<ProxyProcessClient>,
     /// Accumulated final metrics of processes and proxies that have exited.
-    pub(super) counted_before: ProxyMetrics,
+    pub(super) earlier_metrics: ProxyMetrics,
     pub(super) successor: Option<Child>,
     /// The last applied snapshot, if any.
     applied: Option<InheritedState>,
@@ -203,7 +203,7 @@ impl ProxyServer {
             lines,
             link: None,
             previous: None,
-            counted_before: ProxyMetrics::default(),
+            earlier_metrics: ProxyMetrics::default(),
             successor: None,
             applied: None,
             valid_until: 0,
@@ -248,11 +248,11 @@ impl ProxyServer {
             let greeted = self.link.as_ref().is_some_and(|link| link.greeted);
             tokio::select! {
                 stream = accept(control.as_ref()) => self.accept_agent(stream),
-                ask = next_request(self.link.as_mut()) => match ask {
+                request = next_request(self.link.as_mut()) => match request {
                     Ok(Some(ControlRequestKind::Replace(replace))) => {
                         self.replace(&mut control, Path::new(&replace.program)).await;
                     }
-                    Ok(Some(ask)) => self.answer(ask).await,
+                    Ok(Some(request)) => self.handle_request(request).await,
                     Ok(None) => self.send_message(ControlMessageKind::Unknown(UnknownRequest {})).await,
                     Err(ControlConnectionClosed) => self.disconnect_agent(),
                 },
@@ -266,7 +266,7 @@ impl ProxyServer {
                     stop_at.get_or_insert(self.clock.monotonic() + if waits { SUCCESSOR_TIMEOUT } else { Duration::ZERO });
                 }
                 _ = exit_check.tick() => {
-                    if self.is_over().await {
+                    if self.should_exit().await {
                         self.send_final_metrics().await;
                         return Ok(());
                     }
@@ -313,7 +313,7 @@ impl ProxyServer {
         }
     }
 
-    pub(super) async fn answer(&mut self, request: ControlRequestKind) {
+    pub(super) async fn handle_request(&mut self, request: ControlRequestKind) {
         let response = match request {
             ControlRequestKind::Hello(hello) => {
                 self.lines.set_level(&hello.log_level);
@@ -446,8 +446,8 @@ impl ProxyServer {
         let new = DataPlane::new(self.clock.clone(), self.clock.wall().get());
         let new = new.with_line_queue(self.outbox.clone());
         let former = std::mem::replace(&mut self.plane, new);
-        if former.is_over() {
-            self.counted_before.add(&former.counted().await)
+        if former.has_exited() {
+            self.earlier_metrics.add(&former.metrics().await)
         } else {
             self.leaving.push(former)
         }
@@ -457,9 +457,9 @@ impl ProxyServer {
 
     /// Returns the summed metrics of all proxies in this process.
     async fn local_metrics(&self) -> ProxyMetrics {
-        let mut sum = self.plane.counted().await;
+        let mut sum = self.plane.metrics().await;
         for plane in &self.leaving {
-            sum.add(&plane.counted().await);
+            sum.add(&plane.metrics().await);
         }
         sum
     }
@@ -468,9 +468,9 @@ impl ProxyServer {
         let mut retiring = 0;
         let mut sum = self.local_metrics().await;
         if let Some(before) = &mut self.previous {
-            match before.counted().await {
-                Ok((counted, theirs, _)) => {
-                    sum.add(&counted);
+            match before.metrics().await {
+                Ok((metrics, theirs, _)) => {
+                    sum.add(&metrics);
                     retiring = theirs + 1;
                 }
                 Err(_) if before.is_lost() => self.adopt_final_metrics(),
@@ -479,8 +479,8 @@ impl ProxyServer {
             }
         }
         // Proxies that have exited have no open connections.
-        self.counted_before.open_inbound.clear();
-        sum.add(&self.counted_before);
+        self.earlier_metrics.open_inbound.clear();
+        sum.add(&self.earlier_metrics);
         MetricsMessage {
             retiring,
             usage: Some(ResourceUsage::of_this_process()),
@@ -491,9 +491,9 @@ impl ProxyServer {
     /// Adds the final metrics of the exited previous process to this process's totals.
     fn adopt_final_metrics(&mut self) {
         if let Some(mut before) = self.previous.take()
-            && let Some(counted) = before.final_metrics()
+            && let Some(metrics) = before.final_metrics()
         {
-            self.counted_before.add(&counted);
+            self.earlier_metrics.add(&metrics);
         }
     }
 
@@ -524,7 +524,7 @@ impl ProxyServer {
     }
 
     /// Returns `true` if the process can exit. Starts draining if the process is no longer needed.
-    pub(super) async fn is_over(&mut self) -> bool {
+    pub(super) async fn should_exit(&mut self) -> bool {
         if let Some(child) = &mut self.successor {
             // Reap the successor process if it has already exited.
             let _ = child.try_wait();
@@ -536,14 +536,14 @@ impl ProxyServer {
         {
             self.adopt_final_metrics();
         }
-        for plane in self.leaving.extract_if(.., |plane| plane.is_over()) {
-            self.counted_before.add(&plane.counted().await);
+        for plane in self.leaving.extract_if(.., |plane| plane.has_exited()) {
+            self.earlier_metrics.add(&plane.metrics().await);
         }
         if self.is_permanent {
             return false;
         }
         if self.is_draining
-            && self.plane.is_over()
+            && self.plane.has_exited()
             && self.leaving.is_empty()
             && self.previous.is_none()
         {
@@ -571,14 +571,14 @@ impl ProxyServer {
 
     async fn send_final_metrics(&mut self) {
         if self.link.as_ref().is_some_and(|link| link.greeted) {
-            let mut counted = self.local_metrics().await;
-            counted.add(&self.counted_before);
+            let mut metrics = self.local_metrics().await;
+            metrics.add(&self.earlier_metrics);
             let batch = self.outbox.take();
             self.send_message(ControlMessageKind::AccessLog(
                 crate::control::AccessLogLines::from(batch),
             ))
             .await;
-            self.send_message(ControlMessageKind::FinalMetrics((&counted).into()))
+            self.send_message(ControlMessageKind::FinalMetrics((&metrics).into()))
                 .await;
         }
     }
@@ -615,7 +615,7 @@ pub(super) async fn next_request(
         return std::future::pending().await;
     };
     match link.frames.next::<ControlRequest>().await {
-        Ok(Some(ask)) => Ok(ask.kind),
+        Ok(Some(request)) => Ok(request.kind),
         Ok(None) | Err(_) => Err(ControlConnectionClosed),
     }
 }

@@ -143,9 +143,9 @@ impl ProxyServer {
         }
         before.link.set_nonblocking(true)?;
         let link = UnixStream::from_std(before.link)?;
-        let greeting =
+        let connecting =
             ProxyProcessClient::connect(link, "", Arc::new(Notify::new()), self.outbox.clone());
-        let (client, running, _) = greeting.await?;
+        let (client, running, _) = connecting.await?;
         tracing::info!(
             proxy.version = %running.version,
             proxy.pid = running.pid,
@@ -178,7 +178,7 @@ impl ProxyServer {
             return;
         }
         self.link = link;
-        self.answer(ControlRequestKind::Hello(Default::default()))
+        self.handle_request(ControlRequestKind::Hello(Default::default()))
             .await;
         self.plane.retire().await;
         self.is_draining = true;

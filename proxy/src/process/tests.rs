@@ -325,23 +325,23 @@ fn jwt_protected_route_returns_404_in_older_processes() {
 #[test]
 fn access_log_plans_and_batches_round_trip_through_protobuf() {
     for (form, sink) in [
-        (LogFormatPlan::Usual, LineDestination::Stdout),
+        (LogFormatPlan::Default, LineDestination::Stdout),
         (
             LogFormatPlan::Json("{}".to_owned()),
             LineDestination::Stderr,
         ),
         (
-            LogFormatPlan::Usual,
+            LogFormatPlan::Default,
             LineDestination::Traces {
                 export: Arc::default(),
                 endpoint: "http://127.0.0.1:4318".to_owned(),
                 service: "web".to_owned(),
             },
         ),
-        (LogFormatPlan::Usual, LineDestination::Observed),
-        (LogFormatPlan::Usual, LineDestination::TokenKeys),
+        (LogFormatPlan::Default, LineDestination::Observed),
+        (LogFormatPlan::Default, LineDestination::TokenKeys),
         (
-            LogFormatPlan::Usual,
+            LogFormatPlan::Default,
             LineDestination::RequestedAddresses {
                 service: "web".to_owned(),
             },
@@ -634,7 +634,7 @@ fn managed_process_stops_draining_when_services_are_added() {
             assert!(serving.is_draining, "no service came");
             serving.apply(apply_until(3)).await.unwrap();
             assert_eq!(serving.is_draining, !is_managed);
-            assert_eq!(serving.is_over().await, !is_managed);
+            assert_eq!(serving.should_exit().await, !is_managed);
         }
     });
 }
@@ -692,8 +692,8 @@ fn agent_connects_even_if_stored_snapshot_cannot_be_decoded() {
                 .await
                 .unwrap();
         };
-        let greeting = ProxyProcessClient::connect(ours, "", Arc::default(), Arc::default());
-        let (greeted, ()) = tokio::join!(greeting, answering);
+        let connecting = ProxyProcessClient::connect(ours, "", Arc::default(), Arc::default());
+        let (greeted, ()) = tokio::join!(connecting, answering);
         let (_, running, held) = greeted.unwrap();
         assert_eq!((running.pid, held), (7, Some(InheritedState::default())));
     });

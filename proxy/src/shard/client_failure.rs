@@ -12,7 +12,7 @@ use super::RefusalCause;
 use crate::config::GatewayPort;
 use crate::gateway::proxy_protocol;
 use crate::gateway::served_certificates::ServedCertificates;
-use crate::http::spoken_protocol::SpokenProtocol;
+use crate::http::protocol_detection::DetectedProtocol;
 
 /// Reason id: the client disconnected, and no certificate is valid for the server name that it requested.
 const CERTIFICATE_NAME: &str = "gateway.certificate_name";
@@ -33,12 +33,12 @@ pub(super) fn wrong_protocol(
         };
         return Some(RefusalCause::with("gateway.proxy_protocol", &detail));
     }
-    match (SpokenProtocol::of_client(first)?, port.listeners.use_tls) {
-        (SpokenProtocol::Http1, true) => Some(RefusalCause::with(
+    match (DetectedProtocol::of_client(first)?, port.listeners.use_tls) {
+        (DetectedProtocol::Http1, true) => Some(RefusalCause::with(
             "tls.not_tls",
             &format!("{peer} sends plain HTTP"),
         )),
-        (SpokenProtocol::Tls, false) => Some(RefusalCause::with(
+        (DetectedProtocol::Tls, false) => Some(RefusalCause::with(
             "gateway.unexpected_tls",
             &format!("{peer} sends TLS"),
         )),

@@ -56,11 +56,12 @@ impl ContainerListeners {
         }
     }
 
-    /// Opens and closes sockets to match `config`. `given` contains the sockets inherited from the previous process.
+    /// Opens and closes sockets to match `config`. `inherited` contains the sockets inherited from the previous
+    /// process.
     pub(super) fn follow(
         &mut self,
         config: &RunningConfig,
-        given: &mut Vec<PassedListener>,
+        inherited: &mut Vec<PassedListener>,
     ) -> Vec<ListenerFailure> {
         let mut before = std::mem::take(&mut self.open);
         let mut failures = Vec::new();
@@ -91,7 +92,7 @@ impl ContainerListeners {
                 // Do not listen until the egress policy is loaded, or external calls would be denied. The container's
                 // calls wait until capture starts.
                 None if config.egress.is_none() && service.gateway_ports.is_empty() => continue,
-                _ => self.listen(&service.id, &ports, &container.namespace, given),
+                _ => self.listen(&service.id, &ports, &container.namespace, inherited),
             };
             match sockets {
                 Ok(sockets) => _ = self.open.insert(namespace.clone(), (ports, sockets)),
@@ -128,11 +129,11 @@ impl ContainerListeners {
         id: &Arc<str>,
         ports: &ContainerPorts,
         namespace: &NetworkNamespace,
-        given: &mut Vec<PassedListener>,
+        inherited: &mut Vec<PassedListener>,
     ) -> io::Result<Vec<ContainerSocket>> {
         // A takeover must not depend on the capture helper. If the previous process had no IPv6 socket here, assume
         // that IPv6 is unavailable.
-        let is_taken_over = given
+        let is_taken_over = inherited
             .iter()
             .any(|old| old.namespace.as_deref() == Some(namespace.path()));
         let mut open = |address: SocketAddr, kind| {
@@ -140,8 +141,8 @@ impl ContainerListeners {
                 old.namespace.as_deref() == Some(namespace.path())
                     && old.address == TcpOrUnixAddress::Tcp(address)
             };
-            match given.iter().position(is_same) {
-                Some(at) => Ok(given.swap_remove(at).socket),
+            match inherited.iter().position(is_same) {
+                Some(at) => Ok(inherited.swap_remove(at).socket),
                 None => bound(namespace, address, kind),
             }
         };

@@ -374,8 +374,8 @@ impl ContainerNames {
         own.called_address(&key)
     }
 
-    /// Queries the agent for a name in its domain and returns the records as strings. If `is_agent_unresponsive` is set, the agent
-    /// failed to respond earlier in this lookup, and only the cache is used.
+    /// Queries the agent for a name in its domain and returns the records as strings. If `is_agent_unresponsive` is
+    /// set, the agent failed to respond earlier in this lookup, and only the cache is used.
     async fn records(
         &self,
         container: &CapturedContainer,

@@ -66,7 +66,7 @@ impl DestinationResolver {
     pub(super) fn is_in_mesh(&self, caller: &MeshService, to: SocketAddr) -> bool {
         let config = self.context.config();
         let of_pods = caller.pod().and(config.egress.as_ref());
-        is_virtual(to.ip()) || of_pods.is_some_and(|policy| policy.plan.leads_to_pods(to))
+        is_virtual(to.ip()) || of_pods.is_some_and(|policy| policy.plan.routes_to_pods(to))
     }
 
     /// Resolves `to` to a destination in the mesh. Returns `None` if `to` is outside the mesh.
@@ -280,7 +280,7 @@ impl PendingLookups {
             config
                 .egress
                 .as_ref()
-                .is_some_and(|policy| policy.plan.leads_to_pods(called))
+                .is_some_and(|policy| policy.plan.routes_to_pods(called))
                 && config
                     .service(id)
                     .is_some_and(|service| !service.outbounds.iter().any(is_here))

@@ -68,11 +68,11 @@ impl ProxyShard {
                 } else {
                     LISTED_NAME_TIMEOUT
                 };
-                let greeting = async { early.as_ref()?.readable().await.ok() };
+                let server_sends = async { early.as_ref()?.readable().await.ok() };
                 tokio::select! {
                     biased;
                     name = read_host(&mut stream, &mut received, limit) => name,
-                    Some(()) = greeting, if !name_matters => None,
+                    Some(()) = server_sends, if !name_matters => None,
                 }
             }
         };

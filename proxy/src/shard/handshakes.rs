@@ -57,9 +57,9 @@ impl CallerHandshakes {
             return Err(RefusalCause::new("proxy.handshakes"));
         }
         self.in_progress.set(self.in_progress.get() + 1);
-        let proven = timeout(limit, handshaking).await;
+        let authenticated = timeout(limit, handshaking).await;
         self.in_progress.set(self.in_progress.get() - 1);
-        proven.unwrap_or_else(|_| Err(RefusalCause::new("tls.handshake_timeout")))
+        authenticated.unwrap_or_else(|_| Err(RefusalCause::new("tls.handshake_timeout")))
     }
 
     pub(super) async fn authenticate(
@@ -68,26 +68,26 @@ impl CallerHandshakes {
         mut stream: TcpStream,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let hello = handshake::read_client_hello(&mut stream).await;
-        let (received, knows_tunnel) =
+        let (received, supports_tunnel) =
             hello.map_err(|error| RefusalCause::of_client_hello(&error))?;
-        self.complete_handshake(service, stream, received, knows_tunnel)
+        self.complete_handshake(service, stream, received, supports_tunnel)
             .await
     }
 
-    /// Completes a handshake on behalf of `service`. `received` contains the bytes already read, and `knows_tunnel` is
-    /// true if the caller supports tunnels.
+    /// Completes a handshake on behalf of `service`. `received` contains the bytes already read, and `supports_tunnel`
+    /// is true if the caller supports tunnels.
     pub(super) async fn complete_handshake(
         &self,
         service: &MeshService,
         stream: TcpStream,
         received: BytesMut,
-        knows_tunnel: bool,
+        supports_tunnel: bool,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let inbound = service.inbound.as_ref();
         let is_admitted = |peer: Option<&str>| {
             peer.is_none_or(|peer| inbound.is_some_and(|inbound| inbound.is_exported_to(peer)))
         };
-        let config = if knows_tunnel {
+        let config = if supports_tunnel {
             &service.identity.tunnel_server
         } else {
             &service.identity.plain_server
@@ -108,10 +108,10 @@ impl CallerHandshakes {
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let handshake = handshake::accept(config, stream, received).await;
         let (stream, chain) = handshake.map_err(|error| RefusalCause::of_tls(&error))?;
-        let proven = self.context.clock.wall();
+        let verified_at = self.context.clock.wall();
         let peer = self
             .verifier
-            .verify_peer(&chain, PeerRole::Client, proven)
+            .verify_peer(&chain, PeerRole::Client, verified_at)
             .map_err(|refusal| RefusalCause::with(refusal.reason.id(), &refusal))?;
         if !is_admitted(peer.peer.as_deref()) {
             let name = peer.peer.as_deref().unwrap_or("of this caller");
@@ -123,7 +123,7 @@ impl CallerHandshakes {
             id: peer.id,
             peer: peer.peer,
             chain,
-            proven,
+            verified_at,
             not_after: peer.not_after,
             address: None,
             is_routed: false,

@@ -360,8 +360,8 @@ impl CallHolder {
                     .await
             });
         }
-        while let Some(answer) = queries.join_next().await {
-            let Ok(Err(cause)) = answer else {
+        while let Some(result) = queries.join_next().await {
+            let Ok(Err(cause)) = result else {
                 // Let the remaining queries finish, because the remote proxy would count an aborted handshake as a
                 // failure.
                 queries.detach_all();

@@ -75,8 +75,8 @@ use crate::http::head::{
 };
 use crate::http::http2::PREFACE;
 use crate::http::path::{self, PathNormalization};
+use crate::http::protocol_detection::DetectedProtocol;
 use crate::http::proxy_response::ProxyResponse;
-use crate::http::spoken_protocol::SpokenProtocol;
 use crate::observe::outcome::{ClientOutcome, GrpcCall, RequestEnd, ResponseSummary};
 use crate::relay::RelayStream;
 
@@ -253,7 +253,7 @@ enum ExchangeFailure {
 
 /// Failure reason ids, which differ between calls to an application and calls to an upstream.
 struct ErrorReasons {
-    gone: &'static str,
+    closed: &'static str,
     protocol: &'static str,
     /// Failure type to report when the response does not start in time.
     late: AttemptFailure,
@@ -261,13 +261,13 @@ struct ErrorReasons {
 
 impl ErrorReasons {
     const APPLICATION: Self = Self {
-        gone: "proxy.application_gone",
+        closed: "proxy.application_gone",
         protocol: "proxy.application_protocol",
         // The caller may have a longer timeout, and can still retry.
         late: AttemptFailure::NoResponse,
     };
     const UPSTREAM: Self = Self {
-        gone: "proxy.upstream_gone",
+        closed: "proxy.upstream_gone",
         protocol: "proxy.upstream_protocol",
         late: AttemptFailure::Late,
     };
@@ -278,7 +278,7 @@ impl ErrorReasons {
             ExchangeError::Downstream(_) => return ExchangeFailure::ClientClosed,
             ExchangeError::Request { begun: true, .. }
             | ExchangeError::Upstream { begun: true, .. }
-            | ExchangeError::Answer { begun: true, .. } => {
+            | ExchangeError::MalformedResponse { begun: true, .. } => {
                 return ExchangeFailure::ResponseTruncated;
             }
             ExchangeError::Request { refusal, .. } => {
@@ -286,17 +286,17 @@ impl ErrorReasons {
             }
             ExchangeError::Upstream { cause, .. } => {
                 let detail = format!("{name} closed the connection without a response: {cause}");
-                ErrorResponse::new(502, self.gone, detail)
+                ErrorResponse::new(502, self.closed, detail)
             }
-            ExchangeError::Answer { refusal, .. } => {
+            ExchangeError::MalformedResponse { refusal, .. } => {
                 let what = refusal.detail;
                 let detail = format!("{name} sent a malformed response: {what}");
                 ErrorResponse::new(502, self.protocol, detail)
             }
-            ExchangeError::Late { .. } | ExchangeError::Declined => {
+            ExchangeError::TimedOut { .. } | ExchangeError::Declined => {
                 let detail = format!("{name} did not respond in time");
                 let refused = ErrorResponse::new(504, "proxy.timeout", detail);
-                let is_theirs = matches!(broken, ExchangeError::Late { in_beginning: true });
+                let is_theirs = matches!(broken, ExchangeError::TimedOut { in_beginning: true });
                 let failure = if is_theirs {
                     self.late
                 } else {
@@ -580,7 +580,7 @@ where
         }
         let first = &downstream.input[..downstream.input.len().min(FIRST_LINE_MAX)];
         if is_first
-            && let Some(found) = SpokenProtocol::of_client(first)
+            && let Some(found) = DetectedProtocol::of_client(first)
             && let Some(refusal) = found.refusal()
         {
             return Err(refusal);
@@ -646,17 +646,17 @@ where
         headers: &refused.headers,
         body: refused.body.as_deref(),
     };
-    let mut answer = if request.is_some_and(ParsedRequest::is_grpc) {
+    let mut response = if request.is_some_and(ParsedRequest::is_grpc) {
         own.grpc()
     } else {
         own.http()
     };
     if request.is_some_and(|request| request.method() == "HEAD") {
-        let end = answer.windows(4).position(|four| four == b"\r\n\r\n");
-        answer.truncate(end.map_or(answer.len(), |at| at + 4));
+        let end = response.windows(4).position(|four| four == b"\r\n\r\n");
+        response.truncate(end.map_or(response.len(), |at| at + 4));
     }
     let writing = async {
-        downstream.io.write_all(&answer).await?;
+        downstream.io.write_all(&response).await?;
         downstream.io.flush().await
     };
     match within(REFUSAL_TIMEOUT, writing).await {

@@ -48,7 +48,11 @@ type AdmissionPermits = (ConcurrencyPermit, Option<ActiveConnection>);
 
 impl ProxyShard {
     /// Serves one connection to `service` until it closes.
-    pub(super) async fn answer(self: &Rc<Self>, service: Arc<MeshService>, stream: TcpStream) {
+    pub(super) async fn serve_inbound_connection(
+        self: &Rc<Self>,
+        service: Arc<MeshService>,
+        stream: TcpStream,
+    ) {
         let Some(inbound) = service.inbound.clone() else {
             return;
         };
@@ -62,23 +66,24 @@ impl ProxyShard {
                 .serve_plaintext(&service, &inbound, application, stream.into(), address)
                 .await;
         }
-        let proving = self.handshakes.authenticate(&service, stream);
-        let proven = self
+        let authenticating = self.handshakes.authenticate(&service, stream);
+        let authenticated = self
             .handshakes
-            .in_time(inbound.handshake_timeout, proving)
+            .in_time(inbound.handshake_timeout, authenticating)
             .await;
-        self.serve_authenticated(&service, proven, address).await;
+        self.serve_authenticated(&service, authenticated, address)
+            .await;
     }
 
     /// Serves a connection after its handshake. `address` is the address of the caller's proxy.
     pub(super) async fn serve_authenticated(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
-        proven: Result<AuthenticatedConnection, RefusalCause>,
+        authenticated: Result<AuthenticatedConnection, RefusalCause>,
         address: Option<SocketAddr>,
     ) {
-        let (caller, stream) = match proven {
-            Ok(proven) => proven,
+        let (caller, stream) = match authenticated {
+            Ok(authenticated) => authenticated,
             Err(cause) if cause.reason == CLOSED_WITHOUT_HELLO => return,
             Err(cause) => return self.recorder.reject_caller(service, &cause, address),
         };
@@ -97,12 +102,12 @@ impl ProxyShard {
                 driver.with_socket(|records| records.io()).await;
             }
             AuthenticatedStream::Plain(stream) => {
-                self.answer_plain(service, &caller, *stream).await
+                self.serve_direct_tls(service, &caller, *stream).await
             }
         }
     }
 
-    async fn answer_plain(
+    async fn serve_direct_tls(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
         caller: &Rc<AuthenticatedCaller>,
@@ -219,7 +224,7 @@ impl ProxyShard {
                 return Box::pin(self.serve_direct_http(service, own_port, caller, pipe)).await;
             }
             return self
-                .answer_requests(service, port, caller, HttpConnection::new(pipe))
+                .serve_inbound_requests(service, port, caller, HttpConnection::new(pipe))
                 .await;
         }
         let pair = pair(service, caller);
@@ -239,7 +244,7 @@ impl ProxyShard {
                 return tunnel.refuse(stream, cause.reset_reason());
             }
         };
-        if tunnel.is_given_up(stream) {
+        if tunnel.is_stream_aborted(stream) {
             return tunnel.refuse(stream, ResetReason::Reset);
         }
         let counter = self.recorder.opened(&pair);

@@ -86,7 +86,7 @@ pub(super) struct ShardListeners {
     ports: SharedPorts,
     containers: ContainerListeners,
     /// Sockets inherited from the previous process that are not in use yet.
-    given: Vec<PassedListener>,
+    inherited: Vec<PassedListener>,
 }
 
 struct OpenListener {
@@ -113,7 +113,7 @@ impl ShardListeners {
         shard: Rc<ProxyShard>,
         listens_at_paths: bool,
         ports: SharedPorts,
-        given: Vec<PassedListener>,
+        inherited: Vec<PassedListener>,
     ) -> Self {
         Self {
             containers: ContainerListeners::new(shard.clone(), listens_at_paths),
@@ -122,13 +122,13 @@ impl ShardListeners {
             has_failed_listeners: false,
             open: BTreeMap::new(),
             ports,
-            given,
+            inherited,
         }
     }
 
     /// Opens and closes sockets to match `config`. Returns the listeners that could not be opened.
     pub(super) fn follow(&mut self, config: &RunningConfig) -> Vec<ListenerFailure> {
-        let mut failures = self.containers.follow(config, &mut self.given);
+        let mut failures = self.containers.follow(config, &mut self.inherited);
         let mut wanted = BTreeMap::new();
         for (address, mut roles) in claims(config) {
             // If several proxies claim an address, prefer the proxy that is already listening on it.
@@ -177,7 +177,7 @@ impl ShardListeners {
         }
         self.has_failed_listeners = !failures.is_empty();
         // Close inherited sockets that the configuration does not need.
-        self.given.clear();
+        self.inherited.clear();
         failures
     }
 
@@ -232,12 +232,12 @@ impl ShardListeners {
             .collect()
     }
 
-    fn take_given(&mut self, address: &TcpOrUnixAddress) -> Option<OwnedFd> {
+    fn take_inherited(&mut self, address: &TcpOrUnixAddress) -> Option<OwnedFd> {
         let at = self
-            .given
+            .inherited
             .iter()
-            .position(|given| given.address == *address && given.namespace.is_none())?;
-        Some(self.given.swap_remove(at).socket)
+            .position(|inherited| inherited.address == *address && inherited.namespace.is_none())?;
+        Some(self.inherited.swap_remove(at).socket)
     }
 
     fn listen(
@@ -246,12 +246,12 @@ impl ShardListeners {
         role: ListenerRole,
         is_v6_only: bool,
     ) -> io::Result<OpenListener> {
-        let given = self.take_given(address);
+        let inherited = self.take_inherited(address);
         let shard = self.shard.clone();
         let accepts = role.clone();
         let (socket, task) = match address {
             TcpOrUnixAddress::Tcp(address) => {
-                let (socket, share) = match given {
+                let (socket, share) = match inherited {
                     Some(socket) => (socket.into(), self.ports.take(*address)),
                     None => self.ports.open(*address, is_v6_only)?,
                 };
@@ -271,7 +271,7 @@ impl ShardListeners {
                 (socket, task)
             }
             TcpOrUnixAddress::Unix(path, mode) => {
-                let listener = match given {
+                let listener = match inherited {
                     Some(socket) => UnixListener::from_std(socket.into())?,
                     None => bound_path(path, *mode)?,
                 };
@@ -310,7 +310,7 @@ impl ProxyShard {
                 };
                 if let AppSocket::Tcp(stream) = local {
                     spawn_boxed(async move {
-                        shard.answer(service, stream).await;
+                        shard.serve_inbound_connection(service, stream).await;
                         drop(open);
                     });
                 }
@@ -320,7 +320,7 @@ impl ProxyShard {
                     (config.service(id).cloned(), local)
                 {
                     spawn_boxed(async move {
-                        shard.answer_in_pod(service, stream).await;
+                        shard.serve_pod_connection(service, stream).await;
                         drop(open);
                     });
                 }

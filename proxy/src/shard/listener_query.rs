@@ -11,7 +11,7 @@ use super::RefusalCause;
 use super::connector::EndpointConnector;
 use super::inbound::{NO_APPLICATION, dial};
 use super::pools::UpstreamConnection;
-use super::probe::read_answer;
+use super::probe::read_response;
 use crate::balance::Endpoint;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::wire::{LISTENER_QUERY, PORT_BYTES_MAX, PROBE_PORT};
@@ -76,11 +76,11 @@ impl EndpointConnector {
             Err(cause) if cause.reason == "proxy.connect" => return Err(cause),
             _ => None,
         };
-        let mut answer = String::new();
+        let mut response = String::new();
         if let Some(pipe) = pipe {
-            let _ = timeout(QUERY_TIMEOUT, read_answer(pipe, &mut answer)).await;
+            let _ = timeout(QUERY_TIMEOUT, read_response(pipe, &mut response)).await;
         }
-        match answer.split_once('\t') {
+        match response.split_once('\t') {
             Some((NO_APPLICATION, detail)) => Err(RefusalCause::with(NO_APPLICATION, &detail)),
             _ => Ok(()),
         }

@@ -191,7 +191,7 @@ struct AuthenticatedCaller {
     peer: Option<Arc<str>>,
     /// The caller's certificate chain. Empty if the caller is a service on this node, which needs no handshake.
     chain: Vec<CertificateDer<'static>>,
-    proven: UnixMillis,
+    verified_at: UnixMillis,
     /// Expiry time of the certificate, in Unix seconds. After this time, new streams and HTTP requests on an open
     /// connection are rejected.
     not_after: i64,
@@ -213,7 +213,7 @@ impl AuthenticatedCaller {
             id,
             peer: None,
             chain: Vec::new(),
-            proven: UnixMillis(0),
+            verified_at: UnixMillis(0),
             not_after: i64::MAX,
             forwarded: None,
             address: None,
@@ -290,7 +290,7 @@ impl ShardHandle {
         )
     }
 
-    /// Like [`ShardHandle::start`], with `ports` shared by all shards of the process. Sockets in `given` are reused
+    /// Like [`ShardHandle::start`], with `ports` shared by all shards of the process. Sockets in `inherited` are reused
     /// instead of binding the same address again. Failure records are sent to `outbox`, if provided.
     ///
     /// # Errors
@@ -301,7 +301,7 @@ impl ShardHandle {
         clock: Arc<dyn Clock>,
         seed: u64,
         ports: SharedPorts,
-        given: Vec<PassedListener>,
+        inherited: Vec<PassedListener>,
         outbox: Option<Arc<LineQueue>>,
     ) -> std::io::Result<Self> {
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
@@ -326,11 +326,11 @@ impl ShardHandle {
                 recorder,
                 context,
             });
-            let running = shard.clone().run(number == 0, ports, given, inbox);
+            let running = shard.clone().run(number == 0, ports, inherited, inbox);
             runtime.block_on(running);
             // Drop the runtime first, so that the remaining connections are closed and included in the final metrics.
             drop(runtime);
-            *thread_metrics.lock() = shard.counted();
+            *thread_metrics.lock() = shard.metrics();
         })?;
         Ok(Self {
             commands,
@@ -342,8 +342,8 @@ impl ShardHandle {
     /// Applies `config`, and returns the listeners that could not be opened. The rest of the configuration takes effect
     /// regardless.
     pub async fn apply(&self, config: Arc<RunningConfig>) -> Vec<ListenerFailure> {
-        let (answer, answered) = oneshot::channel();
-        let gone = || {
+        let (reply, replied) = oneshot::channel();
+        let shard_exited = || {
             vec![ListenerFailure {
                 proxy: "".into(),
                 detail: "the shard has ended".to_owned(),
@@ -351,21 +351,21 @@ impl ShardHandle {
         };
         if self
             .commands
-            .send(ShardCommand::Apply(config, answer))
+            .send(ShardCommand::Apply(config, reply))
             .await
             .is_err()
         {
-            return gone();
+            return shard_exited();
         }
-        answered.await.unwrap_or_else(|_| gone())
+        replied.await.unwrap_or_else(|_| shard_exited())
     }
 
     /// Returns the shard's metrics.
-    pub async fn counted(&self) -> ProxyMetrics {
-        let (answer, answered) = oneshot::channel();
+    pub async fn metrics(&self) -> ProxyMetrics {
+        let (reply, replied) = oneshot::channel();
         // If the command queue is full, skip this query and return the last known metrics.
-        let _ = self.commands.try_send(ShardCommand::Count(answer));
-        match answered.await {
+        let _ = self.commands.try_send(ShardCommand::Count(reply));
+        match replied.await {
             Ok(counted) => {
                 self.last.lock().clone_from(&counted);
                 counted
@@ -383,13 +383,13 @@ impl ShardHandle {
 
     /// Returns duplicates of the listening sockets for a successor process.
     pub async fn duplicate_listeners(&self) -> Vec<PassedListener> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         // This only fails if the shard has already exited, in which case it has no sockets.
         let _ = self
             .commands
-            .send(ShardCommand::DuplicateListeners(answer))
+            .send(ShardCommand::DuplicateListeners(reply))
             .await;
-        answered.await.unwrap_or_default()
+        replied.await.unwrap_or_default()
     }
 
     /// Stops accepting connections after [`ShardHandle::duplicate_listeners`]. The shard exits when its last connection
@@ -401,7 +401,7 @@ impl ShardHandle {
 
     /// Returns `true` if the shard's thread has exited.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         self.thread.is_finished()
     }
 
@@ -418,11 +418,11 @@ impl ProxyShard {
         self: Rc<Self>,
         listens_at_paths: bool,
         ports: SharedPorts,
-        given: Vec<PassedListener>,
+        inherited: Vec<PassedListener>,
         mut inbox: mpsc::Receiver<ShardCommand>,
     ) {
         let began = self.context.clock.monotonic();
-        let mut listeners = ShardListeners::new(self.clone(), listens_at_paths, ports, given);
+        let mut listeners = ShardListeners::new(self.clone(), listens_at_paths, ports, inherited);
         let mut timeout_check = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
         timeout_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         // Drain deadlines for open connections and for in-flight requests, respectively.
@@ -435,32 +435,32 @@ impl ProxyShard {
                 order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
                     // While draining, do not reopen the listeners, but still apply the configuration to open
                     // connections.
-                    Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
+                    Some(ShardCommand::Apply(config, reply)) if until.is_some() => {
                         self.apply_config(config);
-                        let _ = answer.send(Vec::new());
+                        let _ = reply.send(Vec::new());
                     }
-                    Some(ShardCommand::Apply(config, answer)) => {
+                    Some(ShardCommand::Apply(config, reply)) => {
                         let failures = listeners.follow(&config);
                         self.apply_config(config);
                         // Yield so that the aborted listener tasks close their sockets before the caller reuses the
                         // ports.
                         tokio::task::yield_now().await;
-                        let _ = answer.send(failures);
+                        let _ = reply.send(failures);
                     }
-                    Some(ShardCommand::Count(answer)) => {
-                        let _ = answer.send(self.counted());
+                    Some(ShardCommand::Count(reply)) => {
+                        let _ = reply.send(self.metrics());
                     }
                     Some(ShardCommand::Drain(within)) => {
                         listeners.close();
                         self.connector.pools.drain();
                         self.connections.drain();
                         let now = self.context.clock.monotonic();
-                        let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
-                        until = Some((now + within, now + within.max(for_answers)));
+                        let request_drain = Duration::from_secs(u64::from(DRAIN_SECONDS));
+                        until = Some((now + within, now + within.max(request_drain)));
                         idle_until = Some(now + TIMEOUT_CHECK_INTERVAL);
                     }
-                    Some(ShardCommand::DuplicateListeners(answer)) => {
-                        let _ = answer.send(listeners.duplicate_sockets());
+                    Some(ShardCommand::DuplicateListeners(reply)) => {
+                        let _ = reply.send(listeners.duplicate_sockets());
                     }
                     Some(ShardCommand::Retire) => {
                         listeners.leave();
@@ -483,11 +483,11 @@ impl ProxyShard {
                     if idle_until.is_some_and(|end| now >= end) {
                         self.connections.end_idle_requests();
                     }
-                    let is_over = until.is_some_and(|(until, last)| {
-                        let is_answering = self.connections.has_requests();
-                        self.connections.is_quiet() || now >= if is_answering { last } else { until }
+                    let is_drained = until.is_some_and(|(until, last)| {
+                        let has_requests = self.connections.has_requests();
+                        self.connections.is_quiet() || now >= if has_requests { last } else { until }
                     });
-                    if is_over {
+                    if is_drained {
                         return;
                     }
                 }
@@ -495,7 +495,7 @@ impl ProxyShard {
         }
     }
 
-    fn counted(&self) -> ProxyMetrics {
+    fn metrics(&self) -> ProxyMetrics {
         self.recorder.collect_bytes();
         let mut metrics = self.recorder.metrics();
         metrics.forget_successes_after(self.context.clock.wall().get());

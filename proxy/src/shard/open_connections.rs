@@ -346,7 +346,7 @@ impl OpenConnections {
                 .as_ref()
                 .is_some_and(|pod| config.names_of_pod(pod).next().is_some())
         };
-        let stays = service.is_some() || (has_pod() && !self.is_cut_off(&entry.caller));
+        let stays = service.is_some() || (has_pod() && !self.is_revoked(&entry.caller));
         entry.absence.note(stays, self.context.tick.get());
         let Some(service) = service else {
             // Connections to a removed service may continue for the drain period.
@@ -385,7 +385,7 @@ impl OpenConnections {
         service: &MeshService,
         caller: &AuthenticatedCaller,
     ) -> Option<ResetReason> {
-        if self.is_cut_off(caller) {
+        if self.is_revoked(caller) {
             return Some(ResetReason::Identity);
         }
         let inbound = service.inbound.as_ref()?;
@@ -409,7 +409,7 @@ impl OpenConnections {
     /// it was opened with.
     pub(super) fn check_validity(&self, caller: &AuthenticatedCaller) -> Result<(), RefusalCause> {
         let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after || self.is_cut_off(caller) {
+        if now > caller.not_after || self.is_revoked(caller) {
             let detail = "the caller's certificate has expired or was revoked";
             return Err(RefusalCause::with("proxy.identity", &detail));
         }
@@ -421,13 +421,13 @@ impl OpenConnections {
     ///
     /// A retired root only prevents new handshakes. An expired certificate also prevents new streams and HTTP requests
     /// (see `AuthenticatedCaller::not_after`). Neither closes an open connection.
-    pub(super) fn is_cut_off(&self, caller: &AuthenticatedCaller) -> bool {
+    pub(super) fn is_revoked(&self, caller: &AuthenticatedCaller) -> bool {
         if caller.chain.is_empty() {
             return false;
         }
         let proof = self
             .verifier
-            .verify_peer(&caller.chain, PeerRole::Client, caller.proven);
+            .verify_peer(&caller.chain, PeerRole::Client, caller.verified_at);
         match proof {
             Ok(verified) => verified.peer != caller.peer,
             Err(refusal) if refusal.reason == RefusalReason::ForeignDomain => caller.peer.is_some(),

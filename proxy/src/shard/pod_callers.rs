@@ -30,7 +30,7 @@ const HANDSHAKE_RECORD: u8 = 22;
 
 impl ProxyShard {
     /// Serves one connection to the pod of the proxy `own` until it closes.
-    pub(super) async fn answer_in_pod(
+    pub(super) async fn serve_pod_connection(
         self: &Rc<Self>,
         own: Arc<MeshService>,
         mut stream: TcpStream,
@@ -100,24 +100,24 @@ impl ProxyShard {
                     .await;
             }
         };
-        let proving = async {
-            let knows_tunnel = handshake::inspect_client_hello(
+        let authenticating = async {
+            let supports_tunnel = handshake::inspect_client_hello(
                 &mut stream,
                 &mut received,
                 handshake::offers_tunnel,
             )
             .await;
-            let knows_tunnel =
-                knows_tunnel.map_err(|error| RefusalCause::of_client_hello(&error))?;
+            let supports_tunnel =
+                supports_tunnel.map_err(|error| RefusalCause::of_client_hello(&error))?;
             self.handshakes
-                .complete_handshake(&service, stream, received, knows_tunnel)
+                .complete_handshake(&service, stream, received, supports_tunnel)
                 .await
         };
-        let proven = self
+        let authenticated = self
             .handshakes
-            .in_time(inbound.handshake_timeout, proving)
+            .in_time(inbound.handshake_timeout, authenticating)
             .await;
-        let proven = proven.map(|(mut caller, stream)| {
+        let authenticated = authenticated.map(|(mut caller, stream)| {
             // Callers from a peered cluster cannot call by address, because they may only reach the exported service.
             if let Some(to) = wanted.filter(|_| is_address_call && caller.peer.is_none()) {
                 caller.at_pod = Some(PodCall::Address(to));
@@ -133,7 +133,8 @@ impl ProxyShard {
             }
             (caller, stream)
         });
-        self.serve_authenticated(&service, proven, address).await;
+        self.serve_authenticated(&service, authenticated, address)
+            .await;
     }
 }
 

@@ -85,7 +85,7 @@ fn bound(address: SocketAddr, is_v6_only: bool, shared: bool) -> io::Result<Sock
 mod tests {
     use super::*;
 
-    fn free() -> SocketAddr {
+    fn unused_address() -> SocketAddr {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         socket.local_addr().unwrap()
     }
@@ -94,7 +94,7 @@ mod tests {
     fn port_is_shared_between_shards_but_not_processes() {
         let ours = SharedPorts::default();
         let theirs = SharedPorts::default();
-        let address = free();
+        let address = unused_address();
         let first = ours.open(address, false).unwrap();
         let second = ours.open(address, false).unwrap();
         let refused = theirs.open(address, false).unwrap_err();
@@ -109,7 +109,7 @@ mod tests {
     fn inherited_port_can_be_shared_by_new_process() {
         let before = SharedPorts::default();
         let after = SharedPorts::default();
-        let address = free();
+        let address = unused_address();
         let handed_over = before.open(address, false).unwrap();
         let share = after.take(address);
         assert!(after.open(address, false).is_ok());

@@ -38,8 +38,8 @@ const LOST_MIN: usize = 2;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Timeout for the application to accept the connection, and separately to react when it is half-closed.
 const APPLICATION_TIMEOUT: Duration = Duration::from_millis(1_200);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-const ANSWER_BYTES_MAX: u64 = 1_024;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_BYTES_MAX: u64 = 1_024;
 
 /// An endpoint to probe, with the TLS settings that the caller's proxy uses for it.
 pub(crate) struct ProbedEndpoint {
@@ -91,10 +91,10 @@ impl ProbedEndpoint {
             return Ok(());
         };
         tokio::task::spawn_local(driver);
-        let mut answer = String::new();
-        let read = timeout(ANSWER_TIMEOUT, read_answer(pipe, &mut answer)).await;
+        let mut response = String::new();
+        let read = timeout(RESPONSE_TIMEOUT, read_response(pipe, &mut response)).await;
         *progress = ExchangeProgress::Sent;
-        match (answer.split_once('\t'), read) {
+        match (response.split_once('\t'), read) {
             (Some(("", _)), _) => *progress = ExchangeProgress::LastByte,
             (Some((reason, detail)), _) => {
                 return Err(RefusalCause::with(static_reason(reason), &detail));
@@ -112,12 +112,12 @@ impl ProbedEndpoint {
     }
 }
 
-pub(super) async fn read_answer(
+pub(super) async fn read_response(
     mut pipe: StreamPipe,
-    answer: &mut String,
+    response: &mut String,
 ) -> std::io::Result<usize> {
     pipe.shutdown().await?;
-    pipe.take(ANSWER_BYTES_MAX).read_to_string(answer).await
+    pipe.take(RESPONSE_BYTES_MAX).read_to_string(response).await
 }
 
 /// Opens [`CONNECTIONS`] connections in parallel and returns one of them. Fails if packet loss is detected.
@@ -177,7 +177,7 @@ impl IncomingProbe<'_> {
             .await
             .err()
             .unwrap_or(RefusalCause::new(""));
-        let answering = async {
+        let responding = async {
             pipe.write_all(format!("{}\t{}", cause.reason, cause.detail).as_bytes())
                 .await?;
             pipe.shutdown().await?;
@@ -185,7 +185,7 @@ impl IncomingProbe<'_> {
             pipe.read(&mut [0]).await
         };
         // The caller may have given up.
-        let _ = timeout(ANSWER_TIMEOUT, answering).await;
+        let _ = timeout(RESPONSE_TIMEOUT, responding).await;
     }
 
     async fn try_application(
@@ -241,7 +241,7 @@ impl IncomingProbe<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::tests::{ALLOW_WEB, application, fixtures, free};
+    use crate::shard::tests::{ALLOW_WEB, application, fixtures, unused_address};
     use crate::testing::{CLUSTER, TestMesh, run};
     use crate::tls::ProxyTls;
 
@@ -253,13 +253,13 @@ mod tests {
             let connections = OpenConnections::new(fixtures::context(), verifier);
             let connector = EndpointConnector::new(fixtures::context());
             let listening = application("db").await;
-            let closed = free().await;
+            let closed = unused_address().await;
             for (caller, app, expected) in [
                 ("web", listening, None),
                 ("web", closed, Some("proxy.no_application")),
                 ("api", closed, Some("intention.default_deny")),
             ] {
-                let inbound = Arc::new(fixtures::inbound(free().await, app, ALLOW_WEB));
+                let inbound = Arc::new(fixtures::inbound(unused_address().await, app, ALLOW_WEB));
                 let service = MeshService {
                     inbound: Some(inbound.clone()),
                     ..fixtures::service(&mesh, "db")

@@ -273,7 +273,7 @@ mod tests {
 
     use super::*;
     use crate::config::RunningConfig;
-    use crate::shard::tests::{ALLOW_WEB, application, fixtures, free};
+    use crate::shard::tests::{ALLOW_WEB, application, fixtures, unused_address};
     use crate::testing::{CLUSTER, TestMesh, pair, run};
     use crate::tls::ProxyTls;
 
@@ -289,7 +289,7 @@ mod tests {
             let db = Arc::new(fixtures::service(&mesh, "db"));
             let inbound = InboundListener {
                 plaintext: PlaintextPolicy::Accept,
-                ..fixtures::inbound(free().await, application("db").await, ALLOW_WEB)
+                ..fixtures::inbound(unused_address().await, application("db").await, ALLOW_WEB)
             };
             let (mut client, accepted) = pair().await;
 

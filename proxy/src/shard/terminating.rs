@@ -40,7 +40,7 @@ impl ProxyShard {
                 let name = hello.server_name().unwrap_or_default().to_owned();
                 (handshake::offers_tunnel(hello), name)
             });
-            let (knows_tunnel, name) = hello
+            let (supports_tunnel, name) = hello
                 .await
                 .map_err(|error| RefusalCause::of_client_hello(&error))?;
             let service = linked_service(&self.context.config(), &gateway, &name);
@@ -50,15 +50,18 @@ impl ProxyShard {
             })?;
             let service = called.get_or_init(|| service);
             self.handshakes
-                .complete_handshake(service, stream, received, knows_tunnel)
+                .complete_handshake(service, stream, received, supports_tunnel)
                 .await
         };
-        let proven = self
+        let authenticated = self
             .handshakes
             .in_time(HANDSHAKE_TIMEOUT, handshaking)
             .await;
-        match (called.get(), proven) {
-            (Some(service), proven) => self.serve_authenticated(service, proven, address).await,
+        match (called.get(), authenticated) {
+            (Some(service), authenticated) => {
+                self.serve_authenticated(service, authenticated, address)
+                    .await
+            }
             (None, Err(cause)) if cause.reason != CLOSED_WITHOUT_HELLO => {
                 let mut telemetry = self.recorder.metrics();
                 telemetry.handshake_failed(&gateway, cause.reason);

@@ -32,7 +32,7 @@ pub(super) const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
 const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
 /// Returns an address with no listener. The port stays reserved until the test process exits.
-pub(super) async fn free() -> SocketAddr {
+pub(super) async fn unused_address() -> SocketAddr {
     use rustix::process::{Resource, getrlimit, setrlimit};
     // Raise the open file limit, because the reserved ports of all tests exceed the usual soft limit of 1,024.
     let mut files = getrlimit(Resource::Nofile);
@@ -67,7 +67,7 @@ pub(super) async fn application(name: &'static str) -> SocketAddr {
 }
 
 /// Sends `text` to an application, and returns its response.
-pub(super) async fn talk(address: SocketAddr, text: &str) -> std::io::Result<String> {
+pub(super) async fn send_and_receive(address: SocketAddr, text: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
@@ -101,7 +101,10 @@ fn port_conflict_affects_only_conflicting_proxy() {
             })
         };
         let config = RunningConfig {
-            services: vec![service("api", free().await), service("web", taken)],
+            services: vec![
+                service("api", unused_address().await),
+                service("web", taken),
+            ],
             ..RunningConfig::default()
         };
         let failures = node.running.apply(Arc::new(config)).await;
@@ -117,21 +120,21 @@ fn intentions_allow_or_deny_connections_by_caller() {
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
         let db = far
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         for n in 0..20 {
             assert_eq!(
-                talk(web, &format!("hello {n}")).await.unwrap(),
+                send_and_receive(web, &format!("hello {n}")).await.unwrap(),
                 format!("db:hello {n}")
             );
         }
-        let api = near.caller(&mesh, "api", "db", &[db]).await;
-        assert!(talk(api, "hello").await.is_err());
+        let api = near.add_caller(&mesh, "api", "db", &[db]).await;
+        assert!(send_and_receive(api, "hello").await.is_err());
         far.until_reason("intention.default_deny").await;
         near.until_reason("intention.denied").await;
-        let counted = far.running.counted().await;
-        let pairs: Vec<_> = counted
+        let metrics = far.running.metrics().await;
+        let pairs: Vec<_> = metrics
             .pairs()
             .iter()
             .map(|(pair, counts)| (&*pair.source, counts.opened, counts.request_bytes))
@@ -151,12 +154,12 @@ fn connections_reach_named_port_and_fail_for_unknown_port() {
             let admin = TcpOrUnixAddress::Tcp(application("admin:").await);
             far.ports = [("admin".to_owned(), admin)].into();
             let db = far
-                .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+                .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
                 .await;
             for (port, expected) in [(None, "db:x"), (Some("admin"), "admin:x"), (Some("z"), "")] {
                 near.port = port.map(Arc::from);
-                let web = near.caller(&mesh, "web", "db", &[db]).await;
-                let received = talk(web, "x").await.unwrap_or_default();
+                let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+                let received = send_and_receive(web, "x").await.unwrap_or_default();
                 let expected = if is_older && port.is_some() {
                     ""
                 } else {
@@ -170,16 +173,20 @@ fn connections_reach_named_port_and_fail_for_unknown_port() {
         let mut node = Node::new(&mesh);
         let admin = TcpOrUnixAddress::Tcp(application("admin:").await);
         node.ports = [("admin".to_owned(), admin)].into();
-        node.called(&mesh, "db", application("db:").await, ALLOW_WEB)
+        node.add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let nowhere = free().await;
+        let nowhere = unused_address().await;
         let here = Some("db-proxy");
         for (port, expected) in [("admin", "admin:x"), ("z", "")] {
             node.port = Some(port.into());
             let web = node
-                .caller_of(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
+                .add_caller_expecting(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
                 .await;
-            assert_eq!(talk(web, "x").await.unwrap_or_default(), expected, "{port}");
+            assert_eq!(
+                send_and_receive(web, "x").await.unwrap_or_default(),
+                expected,
+                "{port}"
+            );
         }
         node.until_reason("proxy.no_port").await;
     });
@@ -193,25 +200,25 @@ fn intention_change_closes_only_denied_connections() {
         let far = Node::new(&mesh);
         let app = application("db:").await;
         let both = r#"[{"Name":"web","Action":"allow"},{"Name":"api","Action":"allow"}]"#;
-        let db = far.called(&mesh, "db", app, both).await;
+        let db = far.add_service(&mesh, "db", app, both).await;
         let mut open = Vec::new();
         for name in ["web", "api"] {
-            let at = near.caller(&mesh, name, "db", &[db]).await;
+            let at = near.add_caller(&mesh, name, "db", &[db]).await;
             let mut stream = TcpStream::connect(at).await.unwrap();
             let mut hello = [0; 3];
             stream.read_exact(&mut hello).await.unwrap();
             open.push((at, stream));
         }
         let only_api = r#"[{"Name":"web","Action":"deny"},{"Name":"api","Action":"allow"}]"#;
-        far.call_at(&mesh, "db", db, app, only_api).await;
+        far.add_service_at(&mesh, "db", db, app, only_api).await;
         let (web, mut denied) = open.remove(0);
         assert!(denied.read_u8().await.is_err(), "reset");
-        assert!(talk(web, "again").await.is_err());
+        assert!(send_and_receive(web, "again").await.is_err());
         let (_, mut allowed) = open.remove(0);
         allowed.write_all(b"x").await.unwrap();
         assert_eq!(allowed.read_u8().await.unwrap(), b'x', "untouched");
-        far.call_at(&mesh, "db", db, app, both).await;
-        assert_eq!(talk(web, "back").await.unwrap(), "db:back");
+        far.add_service_at(&mesh, "db", db, app, both).await;
+        assert_eq!(send_and_receive(web, "back").await.unwrap(), "db:back");
     });
 }
 
@@ -221,27 +228,27 @@ fn same_node_connections_skip_tls_but_enforce_intentions() {
         let mesh = TestMesh::new(CLUSTER);
         let node = Node::new(&mesh);
         let app = application("db:").await;
-        let db = node.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = node.add_service(&mesh, "db", app, ALLOW_WEB).await;
         // A wrong address, which must not be used.
-        let nowhere = free().await;
+        let nowhere = unused_address().await;
         let id = Some("db-proxy");
         let web = node
-            .caller_of(&mesh, "web", mesh.spiffe("db"), &[nowhere], id)
+            .add_caller_expecting(&mesh, "web", mesh.spiffe("db"), &[nowhere], id)
             .await;
-        assert_eq!(talk(web, "hello").await.unwrap(), "db:hello");
+        assert_eq!(send_and_receive(web, "hello").await.unwrap(), "db:hello");
         let api = node
-            .caller_of(&mesh, "api", mesh.spiffe("db"), &[nowhere], id)
+            .add_caller_expecting(&mesh, "api", mesh.spiffe("db"), &[nowhere], id)
             .await;
-        assert!(talk(api, "hello").await.is_err());
+        assert!(send_and_receive(api, "hello").await.is_err());
         node.until_reason("intention.default_deny").await;
         let mut open = TcpStream::connect(web).await.unwrap();
         let mut hello = [0; 3];
         open.read_exact(&mut hello).await.unwrap();
-        node.call_at(&mesh, "db", db, app, DENY_WEB).await;
+        node.add_service_at(&mesh, "db", db, app, DENY_WEB).await;
         assert!(open.read_u8().await.is_err());
-        let counted = node.running.counted().await;
+        let metrics = node.running.metrics().await;
         let of = |direction, source: &str| {
-            let mut pairs = counted.pairs().iter();
+            let mut pairs = metrics.pairs().iter();
             let found = pairs.find(|(p, _)| p.direction == direction && *p.source == *source);
             found
                 .map(|(_, counts)| (counts.opened, counts.request_bytes))
@@ -258,7 +265,7 @@ fn callers_without_tunnel_support_are_served_over_plain_mtls() {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
         let app = application("db:").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
         let tls = ProxyTls::new(mesh.bundle());
         let leaf = mesh.leaf(&tls, "web");
         for protocols in [Vec::new(), vec![b"h2".to_vec()], vec![b"http/1.1".to_vec()]] {
@@ -298,9 +305,9 @@ fn endpoints_without_tunnel_support_are_called_over_plain_mtls() {
                 stream.shutdown().await.unwrap();
             }
         });
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         for _ in 0..5 {
-            assert_eq!(talk(web, "abc").await.unwrap(), "cba");
+            assert_eq!(send_and_receive(web, "abc").await.unwrap(), "cba");
         }
         serving.await.unwrap();
     });
@@ -315,14 +322,14 @@ fn identity_and_tls_failures_report_specific_reasons() {
         let far = Node::new(&mesh);
         let stranger = Node::new(&other);
         let app = application("db:").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
         // The caller expects `billing`, but the endpoint presents the certificate of `db`.
-        let web = near.caller(&mesh, "web", "billing", &[db]).await;
-        assert!(talk(web, "x").await.is_err());
+        let web = near.add_caller(&mesh, "web", "billing", &[db]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         near.until_reason("identity.not_the_target").await;
         // The caller belongs to another mesh.
-        let web = stranger.caller(&other, "web", "db", &[db]).await;
-        assert!(talk(web, "x").await.is_err());
+        let web = stranger.add_caller(&other, "web", "db", &[db]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         stranger.until_reason("identity.trust_domain.foreign").await;
         // The client does not use TLS.
         let mut plain = TcpStream::connect(db).await.unwrap();
@@ -332,8 +339,8 @@ fn identity_and_tls_failures_report_specific_reasons() {
         assert!(!String::from_utf8_lossy(&received).contains("db:"));
         // The endpoint does not use TLS.
         let echo = application("db:").await;
-        let web = near.caller(&mesh, "web", "db", &[echo]).await;
-        assert!(talk(web, "x").await.is_err());
+        let web = near.add_caller(&mesh, "web", "db", &[echo]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         near.until_reason("tls.not_tls").await;
     });
 }
@@ -344,10 +351,10 @@ fn tcp_health_check_is_not_counted_as_failure() {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
         let app = application("db:").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
         drop(TcpStream::connect(db).await.unwrap());
         // Connections are handled in order, so once this second connection is counted, the first has been handled too.
-        let _ = talk(db, "no TLS at all").await;
+        let _ = send_and_receive(db, "no TLS at all").await;
         far.until_reason("tls.not_tls").await;
         assert_eq!(far.reasons().await, ["tls.not_tls"]);
     });
@@ -360,19 +367,21 @@ fn connection_fails_over_and_reports_missing_endpoints() {
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
         let db = far
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let gone = free().await;
-        let web = near.caller(&mesh, "web", "db", &[gone, db]).await;
+        let gone = unused_address().await;
+        let web = near.add_caller(&mesh, "web", "db", &[gone, db]).await;
         for _ in 0..6 {
-            assert_eq!(talk(web, "x").await.unwrap(), "db:x");
+            assert_eq!(send_and_receive(web, "x").await.unwrap(), "db:x");
         }
-        let none = near.caller(&mesh, "lonely", "db", &[]).await;
-        assert!(talk(none, "x").await.is_err());
+        let none = near.add_caller(&mesh, "lonely", "db", &[]).await;
+        assert!(send_and_receive(none, "x").await.is_err());
         near.until_reason("proxy.no_endpoint").await;
-        let silent = far.called(&mesh, "db", free().await, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[silent]).await;
-        assert!(talk(web, "x").await.is_err());
+        let silent = far
+            .add_service(&mesh, "db", unused_address().await, ALLOW_WEB)
+            .await;
+        let web = near.add_caller(&mesh, "web", "db", &[silent]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         near.until_reason("proxy.no_application").await;
     });
 }
@@ -384,16 +393,20 @@ fn connection_fails_over_if_application_is_not_listening() {
         let near = Node::new(&mesh);
         let dead = Node::new(&mesh);
         let live = Node::new(&mesh);
-        let unserved = dead.called(&mesh, "db", free().await, ALLOW_WEB).await;
-        let served = live
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+        let unserved = dead
+            .add_service(&mesh, "db", unused_address().await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
+        let served = live
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .await;
+        let web = near
+            .add_caller(&mesh, "web", "db", &[unserved, served])
+            .await;
         // The last length equals a stream's initial flow control window.
         for length in [0, 1, 10, 1_000, 20_000, 64 * 1024] {
             for _ in 0..2 {
                 let text = "x".repeat(length);
-                let received = talk(web, &text).await.unwrap();
+                let received = send_and_receive(web, &text).await.unwrap();
                 assert!(received == format!("db:{text}"), "{length} bytes");
             }
         }
@@ -412,17 +425,19 @@ fn connection_fails_over_if_remote_proxy_has_no_intentions_yet() {
         new.has_intentions = false;
         let new_app = application("new:").await;
         let old_app = application("old:").await;
-        let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
-        let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
+        let unserved = new.add_service(&mesh, "db", new_app, ALLOW_WEB).await;
+        let served = old.add_service(&mesh, "db", old_app, ALLOW_WEB).await;
+        let web = near
+            .add_caller(&mesh, "web", "db", &[unserved, served])
+            .await;
         for _ in 0..6 {
-            assert_eq!(talk(web, "x").await.unwrap(), "old:x");
+            assert_eq!(send_and_receive(web, "x").await.unwrap(), "old:x");
         }
         new.until_reason("intention.unknown").await;
         assert_eq!(near.reasons().await, Vec::<String>::new());
 
-        let alone = near.caller(&mesh, "web", "db", &[unserved]).await;
-        assert!(talk(alone, "x").await.is_err());
+        let alone = near.add_caller(&mesh, "web", "db", &[unserved]).await;
+        assert!(send_and_receive(alone, "x").await.is_err());
         near.until_reason("intention.unknown").await;
     });
 }
@@ -437,14 +452,16 @@ fn connection_is_not_retried_if_application_accepts_then_closes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-        let closes = closing.called(&mesh, "db", app, ALLOW_WEB).await;
+        let closes = closing.add_service(&mesh, "db", app, ALLOW_WEB).await;
         let answers = live
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[closes, answers]).await;
+        let web = near
+            .add_caller(&mesh, "web", "db", &[closes, answers])
+            .await;
         let mut received = Vec::new();
         for _ in 0..4 {
-            received.push(talk(web, "").await.unwrap_or_default());
+            received.push(send_and_receive(web, "").await.unwrap_or_default());
         }
         received.sort();
         assert_eq!(received, ["", "", "db:", "db:"]);
@@ -458,15 +475,15 @@ fn leaf_rotation_keeps_existing_connections_open() {
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
         let app = application("db:").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let old = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let old = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut open = TcpStream::connect(old).await.unwrap();
         let mut hello = [0; 3];
         open.read_exact(&mut hello).await.unwrap();
         // Both sides receive new leaf certificates.
-        far.call_at(&mesh, "db", db, app, ALLOW_WEB).await;
-        let new = near.caller(&mesh, "web", "db", &[db]).await;
-        assert_eq!(talk(new, "new").await.unwrap(), "db:new");
+        far.add_service_at(&mesh, "db", db, app, ALLOW_WEB).await;
+        let new = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert_eq!(send_and_receive(new, "new").await.unwrap(), "db:new");
         for byte in *b"still" {
             open.write_all(&[byte]).await.unwrap();
             assert_eq!(open.read_u8().await.unwrap(), byte);
@@ -481,9 +498,9 @@ fn draining_proxy_stops_listening_and_exits_after_last_connection() {
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
         let db = far
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut open = TcpStream::connect(web).await.unwrap();
         let mut hello = [0; 3];
         open.read_exact(&mut hello).await.unwrap();
@@ -511,7 +528,7 @@ async fn limited(
     let near = Node::new(mesh);
     let far = Node::new(mesh);
     let (mut service, _) = far.service(mesh, "db");
-    let bind = free().await;
+    let bind = unused_address().await;
     let mut inbound = InboundListener {
         authorizers: Default::default(),
         bind,
@@ -533,7 +550,7 @@ async fn limited(
     change(&mut inbound);
     service.inbound = Some(Arc::new(inbound));
     far.with(service).await;
-    let web = near.caller(mesh, "web", "db", &[bind]).await;
+    let web = near.add_caller(mesh, "web", "db", &[bind]).await;
     (near, far, web, bind)
 }
 
@@ -550,10 +567,10 @@ fn connections_above_limit_are_rejected() {
         let mesh = TestMesh::new(CLUSTER);
         let (_near, far, web, _) = limited(&mesh, |db| db.gate = ConcurrencyLimit::new(1)).await;
         let first = greeted(web).await;
-        assert!(talk(web, "second").await.is_err());
+        assert!(send_and_receive(web, "second").await.is_err());
         far.until_reason("proxy.limit").await;
         drop(first);
-        while talk(web, "third").await.is_err() {
+        while send_and_receive(web, "third").await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
@@ -593,10 +610,10 @@ fn revocation_closes_open_connections() {
         let later = weft_proto::ids::UnixMillis(SystemClock::new().wall().get() + 3_600_000);
         far.tls
             .replace(mesh.bundle().cut_off(mesh.spiffe("web"), later));
-        far.call_at(&mesh, "db", bind, application("db:").await, ALLOW_WEB)
+        far.add_service_at(&mesh, "db", bind, application("db:").await, ALLOW_WEB)
             .await;
         assert!(open.read_u8().await.is_err());
-        assert!(talk(web, "again").await.is_err());
+        assert!(send_and_receive(web, "again").await.is_err());
     });
 }
 
@@ -608,9 +625,9 @@ fn unix_socket_upstream_applies_configured_file_mode() {
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
         let db = far
-            .called(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        near.caller(&mesh, "web", "db", &[db]).await;
+        near.add_caller(&mesh, "web", "db", &[db]).await;
         let folder = std::env::temp_dir().join(format!("weft-proxy-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("db.sock");

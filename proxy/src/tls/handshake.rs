@@ -77,8 +77,8 @@ pub(crate) async fn read_client_hello<Io: AsyncRead + AsyncWrite + Unpin>(
     io: &mut Io,
 ) -> io::Result<(BytesMut, bool)> {
     let mut received = BytesMut::new();
-    let knows_tunnel = inspect_client_hello(io, &mut received, offers_tunnel).await?;
-    Ok((received, knows_tunnel))
+    let supports_tunnel = inspect_client_hello(io, &mut received, offers_tunnel).await?;
+    Ok((received, supports_tunnel))
 }
 
 /// Returns `true` if the client supports tunnels.

@@ -60,17 +60,17 @@ impl<Io> DirectTlsStream<Io> {
     }
 
     /// Decrypts any received bytes, and encrypts the pending write.
-    fn tls_write(&mut self, tls_write: PendingWrite<'_>) -> io::Result<()> {
+    fn process_records(&mut self, write: PendingWrite<'_>) -> io::Result<()> {
         loop {
             let (done_with, step) =
                 self.connection
-                    .step(&mut self.received, tls_write, &mut self.output);
+                    .step(&mut self.received, write, &mut self.output);
             self.received.advance(done_with);
             match step.map_err(invalid)? {
                 HandshakeStep::Again | HandshakeStep::Send => {}
                 HandshakeStep::Ended => {
                     let was_known = std::mem::replace(&mut self.has_ended, true);
-                    match tls_write {
+                    match write {
                         PendingWrite::Nothing => return Ok(()),
                         // The peer may still read after its close_notify.
                         PendingWrite::Bytes(_) | PendingWrite::CloseNotify if !was_known => {}
@@ -123,7 +123,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for DirectTlsStream<Io> {
             }
             if std::mem::take(&mut this.is_fresh) {
                 // Decrypt any data that arrived together with the last handshake message.
-                this.tls_write(PendingWrite::Nothing)?;
+                this.process_records(PendingWrite::Nothing)?;
                 continue;
             }
             if this.received.is_empty() {
@@ -144,7 +144,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for DirectTlsStream<Io> {
                     return Poll::Pending;
                 }
             };
-            this.tls_write(PendingWrite::Nothing)?;
+            this.process_records(PendingWrite::Nothing)?;
         }
     }
 }
@@ -157,7 +157,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for DirectTlsStream<Io> {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_send(cx))?;
         let piece = &bytes[..bytes.len().min(BATCH_BYTES)];
-        self.tls_write(PendingWrite::Bytes(piece))?;
+        self.process_records(PendingWrite::Bytes(piece))?;
         // Send as much as possible now. Any remainder is sent before the next write.
         if let Poll::Ready(Err(error)) = self.poll_send(cx) {
             return Poll::Ready(Err(error));
@@ -172,7 +172,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for DirectTlsStream<Io> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !std::mem::replace(&mut self.has_sent_close_notify, true) {
-            self.tls_write(PendingWrite::CloseNotify)?;
+            self.process_records(PendingWrite::CloseNotify)?;
         }
         ready!(self.poll_send(cx))?;
         Pin::new(&mut self.io).poll_shutdown(cx)

@@ -103,7 +103,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Future for TunnelDriver<Io> {
                 match state.ended {
                     Some(reason) => reason,
                     // The tunnel has drained and all data has been sent.
-                    None if state.is_over() && state.out.is_empty() && !this.unflushed => {
+                    None if state.is_drained() && state.out.is_empty() && !this.unflushed => {
                         ResetReason::Drained
                     }
                     None => return Poll::Pending,
@@ -125,14 +125,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Future for TunnelDriver<Io> {
 impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
     /// Closes the connection for writing, and reads until the peer has closed its side.
     fn linger(&mut self, cx: &mut Context<'_>) -> Poll<ResetReason> {
-        let is_over = Poll::Ready(ResetReason::Drained);
+        let drained = Poll::Ready(ResetReason::Drained);
         if let Some(limit) = &mut self.lingering
             && limit.as_mut().poll(cx).is_ready()
         {
-            return is_over;
+            return drained;
         }
         if let Poll::Ready(Err(_)) = Pin::new(&mut self.io).poll_shutdown(cx) {
-            return is_over;
+            return drained;
         }
         scratch::with(|scratch| {
             loop {
@@ -140,7 +140,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
                 match Pin::new(&mut self.io).poll_read(cx, &mut buffer) {
                     Poll::Pending => return Poll::Pending,
                     Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {}
-                    Poll::Ready(_) => return is_over,
+                    Poll::Ready(_) => return drained,
                 }
             }
         })

@@ -366,7 +366,7 @@ impl Tunnel {
 
     /// Returns `true` if the stream was reset or the tunnel has closed.
     #[must_use]
-    pub fn is_given_up(&self, id: u32) -> bool {
+    pub fn is_stream_aborted(&self, id: u32) -> bool {
         let state = self.state.borrow();
         state.ended.is_some() || state.streams.get(&id).is_none_or(|s| s.reset.is_some())
     }
@@ -534,7 +534,7 @@ impl TunnelState {
     }
 
     /// Returns `true` if there are no open streams and no new streams can be opened.
-    fn is_over(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.draining && self.peer_opens_no_more && self.streams.is_empty()
     }
 

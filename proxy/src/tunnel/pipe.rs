@@ -68,7 +68,7 @@ impl StreamPipe {
 
     /// Returns `true` if the tunnel is not closing and the peer is responsive.
     #[must_use]
-    pub fn may_go_on(&self) -> bool {
+    pub fn accepts_more_requests(&self) -> bool {
         let state = self.tunnel.state.borrow();
         state.ended.is_none() && !state.draining && !state.is_unresponsive()
     }
@@ -116,7 +116,7 @@ impl StreamPipe {
             return Poll::Ready(Err(why));
         }
         let queued = state.out.len();
-        let answer = act(slot, &mut state.out);
+        let result = act(slot, &mut state.out);
         if state.out.len() != queued {
             let now = state.tick.get();
             slot.touched = now;
@@ -125,7 +125,7 @@ impl StreamPipe {
             }
             state.wake_driver();
         }
-        answer.map(Ok)
+        result.map(Ok)
     }
 }
 
@@ -213,8 +213,8 @@ impl AsyncWrite for StreamPipe {
 impl Drop for StreamPipe {
     fn drop(&mut self) {
         let mut state = self.tunnel.state.borrow_mut();
-        let is_over = |slot: &StreamState| slot.finished_out && slot.end_forwarded;
-        if !state.streams.get(&self.id).is_some_and(is_over) {
+        let is_finished = |slot: &StreamState| slot.finished_out && slot.end_forwarded;
+        if !state.streams.get(&self.id).is_some_and(is_finished) {
             state.reset(self.id, ResetReason::Reset);
         }
         state.remove_stream(self.id);

@@ -151,9 +151,9 @@ fn stream_supports_half_close() {
         let (mut app, outcome) = fixture.connect().await;
         app.write_all(b"abc").await.unwrap();
         app.shutdown().await.unwrap();
-        let mut answer = Vec::new();
-        app.read_to_end(&mut answer).await.unwrap();
-        assert_eq!(answer, b"cba");
+        let mut response = Vec::new();
+        app.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"cba");
         assert_eq!(outcome.await.unwrap().reset, None);
     });
 }
@@ -201,8 +201,8 @@ fn reset_and_refusal_reasons_propagate_to_caller() {
         });
         let (mut app, outcome) = fixture.connect().await;
         app.write_all(b"hello").await.unwrap();
-        let mut answer = Vec::new();
-        let error = app.read_to_end(&mut answer).await.unwrap_err();
+        let mut response = Vec::new();
+        let error = app.read_to_end(&mut response).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
         assert_eq!(outcome.await.unwrap().reset, Some(ResetReason::Reset));
         // The far proxy refuses the stream.

@@ -50,7 +50,7 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
         "Upstreams": plan.upstreams.iter().map(upstream).collect::<Vec<_>>(),
         "AccessLog": log,
         "AccessLogFormat": plan.log.as_ref().and_then(|log| match &log.form {
-            LogFormatPlan::Usual => None,
+            LogFormatPlan::Default => None,
             LogFormatPlan::Json(format) | LogFormatPlan::Text(format) => Some(format),
         }),
         "AccessLogPercent": plan.log.as_ref().map(|log| percent(log.share)),

@@ -50,7 +50,7 @@ pub(crate) fn plan(
     let form = match (text("JSONFormat"), text("TextFormat")) {
         (json, _) if !json.is_empty() => LogFormatPlan::Json(json),
         (_, text) if !text.is_empty() => LogFormatPlan::Text(text),
-        _ => LogFormatPlan::Usual,
+        _ => LogFormatPlan::Default,
     };
     let (_, unknown) = AccessLogFormat::new(&form);
     if !unknown.is_empty() {
@@ -340,7 +340,7 @@ mod tests {
         );
         let usual = |sink, share| AccessLogPlan {
             sink,
-            form: LogFormatPlan::Usual,
+            form: LogFormatPlan::Default,
             share,
         };
         let file = json!({"AccessLogs": {"Enabled": true, "Type": "file", "Path": "/x"}, "Config": {"access_log_percent": 0.5}});

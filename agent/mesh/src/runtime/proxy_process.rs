@@ -208,7 +208,7 @@ impl ProxyProcessManager {
         let Some(link) = &mut self.link else {
             return (!self.has_proxies).then(ProxyMetrics::default);
         };
-        match link.client.counted().await {
+        match link.client.metrics().await {
             Ok((counted, retiring, usage)) => {
                 *self.metrics.usage.lock() = usage;
                 self.metrics.retiring(retiring);

@@ -60,7 +60,7 @@ impl ProxyRuntime {
     /// Returns the cumulative telemetry since the proxies started, or `None` if it is currently unavailable.
     pub(crate) async fn telemetry(&mut self) -> Option<ProxyMetrics> {
         match self {
-            Self::InProcess(plane) => Some(plane.counted().await),
+            Self::InProcess(plane) => Some(plane.metrics().await),
             Self::SeparateProcess(separate) => separate.telemetry().await,
         }
     }

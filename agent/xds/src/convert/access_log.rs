@@ -29,7 +29,7 @@ pub(super) fn access_logs(service: &ServicePlan) -> Vec<AccessLog> {
 
 fn access_log(plan: &AccessLogPlan) -> AccessLog {
     let format = match &plan.form {
-        LogFormatPlan::Usual => None,
+        LogFormatPlan::Default => None,
         LogFormatPlan::Text(text) => {
             inline(&format!("{}\n", text.trim_end())).map(Format::TextFormatSource)
         }

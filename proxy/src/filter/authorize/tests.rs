@@ -34,7 +34,7 @@ fn request() -> CheckedRequest<'static> {
 
 #[test]
 fn authorization_request_includes_request_line_and_allowed_headers() {
-    let (head, _) = over_http().question(&request()).unwrap();
+    let (head, _) = over_http().encode_request(&request()).unwrap();
 
     assert_eq!(
         head,
@@ -59,7 +59,7 @@ fn client_cannot_spoof_headers_set_by_authorization_service() {
 #[test]
 fn incomplete_or_unsuccessful_response_does_not_allow_request() {
     let over_grpc = authorizer(r#"{"GrpcService": {}}"#);
-    for (authorizer, answer) in [
+    for (authorizer, response) in [
         (&over_http(), ""),
         (
             &over_http(),
@@ -84,13 +84,13 @@ fn incomplete_or_unsuccessful_response_does_not_allow_request() {
             "HTTP/1.1 200 OK\r\ngrpc-status: 0\r\ncontent-length: 5\r\n\r\n\0\0\0\0\x04",
         ),
     ] {
-        let decision = authorizer.decision(&request(), answer.as_bytes());
+        let decision = authorizer.decision(&request(), response.as_bytes());
         assert!(
             !matches!(decision, Ok(AuthorizationDecision::Allow { .. })),
-            "{answer:?}"
+            "{response:?}"
         );
     }
-    assert!(authorizer("{}").question(&request()).is_err());
+    assert!(authorizer("{}").encode_request(&request()).is_err());
 }
 
 #[test]

@@ -44,7 +44,7 @@ async fn start_exchange(request: &str) -> ExchangeFixture {
         let sent = forward::request(&head, &bytes, "/", HeaderOverrides::default());
         let mut flow = MessageTransfer::new(sent, head.length);
         let request_summary = RequestSummary::by(&head, &bytes);
-        let answer = |answered: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
+        let response = |answered: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
             forwarded_response(
                 answered,
                 request_summary.chunks,
@@ -59,7 +59,7 @@ async fn start_exchange(request: &str) -> ExchangeFixture {
             &mut flow,
             request_summary,
             TIMEOUTS,
-            answer,
+            response,
         )
         .await
     });
@@ -132,7 +132,7 @@ fn request_and_response_are_forwarded() {
         ),
     ];
     run(async {
-        for (request, request_summary, answer, answered, stays) in cases {
+        for (request, request_summary, response, answered, stays) in cases {
             let mut fixture = start_exchange(request).await;
             let end = &request_summary[request_summary.len() - 4..];
             let mut seen = read(&mut fixture.application, end).await;
@@ -142,7 +142,7 @@ fn request_and_response_are_forwarded() {
             assert_eq!(seen, *request_summary);
             fixture
                 .application
-                .write_all(answer.as_bytes())
+                .write_all(response.as_bytes())
                 .await
                 .unwrap();
             let done = fixture.outcome.await.unwrap().unwrap();
@@ -163,8 +163,8 @@ fn response_without_length_ends_when_connection_closes() {
     run(async {
         let mut fixture = start_exchange("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
         read(&mut fixture.application, "\r\n\r\n").await;
-        let answer = b"HTTP/1.1 200 OK\r\n\r\nall there is";
-        fixture.application.write_all(answer).await.unwrap();
+        let response = b"HTTP/1.1 200 OK\r\n\r\nall there is";
+        fixture.application.write_all(response).await.unwrap();
         drop(fixture.application);
         let done = fixture.outcome.await.unwrap().unwrap();
         assert!(!done.downstream_reusable && !done.upstream_reusable);
@@ -267,7 +267,10 @@ fn exchange_failures_map_to_distinct_errors() {
         fixture.application.write_all(both).await.unwrap();
         let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
-            matches!(broken, ExchangeError::Answer { begun: false, .. }),
+            matches!(
+                broken,
+                ExchangeError::MalformedResponse { begun: false, .. }
+            ),
             "{broken:?}"
         );
 
@@ -278,7 +281,10 @@ fn exchange_failures_map_to_distinct_errors() {
         fixture.application.write_all(other).await.unwrap();
         let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
-            matches!(broken, ExchangeError::Answer { begun: false, .. }),
+            matches!(
+                broken,
+                ExchangeError::MalformedResponse { begun: false, .. }
+            ),
             "{broken:?}"
         );
 

@@ -50,7 +50,7 @@ pub struct MessageTransfer {
     /// True if at least one byte of the message has been written to the current connection.
     has_written: bool,
     pub(super) bytes: u64,
-    is_over: bool,
+    is_complete: bool,
     /// Copy of the body, for a mirrored request.
     copy: Option<BodyCopy>,
     pub(super) encoder: Option<Box<BodyEncoder>>,
@@ -123,7 +123,7 @@ impl MessageTransfer {
             unflushed: false,
             has_written: false,
             bytes: 0,
-            is_over: false,
+            is_complete: false,
             copy: None,
             encoder: None,
         }
@@ -136,7 +136,7 @@ impl MessageTransfer {
 
     /// Takes the recorded copy of the body. Returns `None` if the body was too large or has not been read completely.
     pub fn take_copy(&mut self) -> Option<BytesMut> {
-        let is_whole = self.is_over || self.body.is_over();
+        let is_whole = self.is_complete || self.body.is_complete();
         self.copy.take().filter(|_| is_whole)?.into_bytes()
     }
 
@@ -234,7 +234,7 @@ impl MessageTransfer {
         B: AsyncRead + AsyncWrite + Unpin,
     {
         loop {
-            while !self.is_over && self.waiting() < OUT_BYTES_MAX {
+            while !self.is_complete && self.waiting() < OUT_BYTES_MAX {
                 if !self.encode_next_piece(from).map_err(TransferError::Body)? {
                     break;
                 }
@@ -247,11 +247,11 @@ impl MessageTransfer {
                 if !self.keeps {
                     self.release();
                 }
-                if !self.is_over && !from.input.is_empty() {
+                if !self.is_complete && !from.input.is_empty() {
                     continue;
                 }
             }
-            if self.is_over {
+            if self.is_complete {
                 return Pin::new(&mut to.io)
                     .poll_flush(cx)
                     .map_err(TransferError::Write);
@@ -295,7 +295,7 @@ impl MessageTransfer {
             self.append(&[b"0\r\n", trailers, b"\r\n"], unread);
         }
         self.grpc_status = GrpcStatus::in_trailers(trailers);
-        self.is_over = true;
+        self.is_complete = true;
     }
 
     /// Encodes the next piece of the body. Returns `true` if the input may contain more pieces.

@@ -256,14 +256,14 @@ impl Http2BodyWriter {
     }
 
     /// Ends the message early by sending `trailers`.
-    pub(super) fn break_off(&mut self, trailers: HeaderMap) -> Result<(), h2::Error> {
+    pub(super) fn abort_with_trailers(&mut self, trailers: HeaderMap) -> Result<(), h2::Error> {
         self.stream.send_trailers(trailers)
     }
 
     /// Returns `true` if the message has no more data and no trailers. In that case, also consumes the end-of-body
     /// marker from `input`.
     fn skip_end(&mut self, input: &mut BytesMut) -> bool {
-        if self.parser.is_over() {
+        if self.parser.is_complete() {
             return true;
         }
         let mut ahead = self.parser.clone();

@@ -23,7 +23,7 @@ use super::received::{
 use super::{BETWEEN_BYTES, STREAMS_MAX, fields_of, is_grpc, length_of, malformed, put_fields};
 use crate::http::forward::HeaderSink as _;
 use crate::http::head::{BodyLength, HEAD_BYTES_MAX, RequestHead};
-use crate::http::spoken_protocol::SpokenProtocol;
+use crate::http::protocol_detection::DetectedProtocol;
 
 /// The reason why a request received no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Http1OverHttp2 {
     conversion: Box<RequestConversion>,
     /// See [`Http2Connection::active_adapters`].
     active_adapters: Rc<Cell<usize>>,
-    is_over: Rc<Cell<bool>>,
+    is_closing: Rc<Cell<bool>>,
 }
 
 impl Http1OverHttp2 {
@@ -73,14 +73,14 @@ impl Http1OverHttp2 {
 
     /// Returns the application's protocol, detected from the first bytes it sent.
     #[must_use]
-    pub fn greeting(&self) -> SpokenProtocol {
-        self.conversion.received.greeting()
+    pub fn detected_protocol(&self) -> DetectedProtocol {
+        self.conversion.received.detected_protocol()
     }
 
     /// Returns `true` if the underlying HTTP/2 connection accepts more requests.
     #[must_use]
-    pub fn may_go_on(&self) -> bool {
-        !self.is_over.get() && !self.conversion.uploads.any()
+    pub fn accepts_more_requests(&self) -> bool {
+        !self.is_closing.get() && !self.conversion.uploads.any()
     }
 
     /// Returns the `:scheme` used for requests on this connection.
@@ -103,7 +103,7 @@ impl Http1OverHttp2 {
         if sent.is_err() {
             self.conversion.end();
             if self.conversion.unanswered == MissingResponse::Unprocessed {
-                self.is_over.set(true);
+                self.is_closing.set(true);
             }
         }
     }
@@ -232,7 +232,7 @@ enum ResponseProgress {
     /// No request is in flight.
     None,
     Head {
-        answer: ResponseFuture,
+        future: ResponseFuture,
         /// True if the request method is `HEAD`.
         is_head: bool,
     },
@@ -294,9 +294,9 @@ impl RequestConversion {
                     let length = self.head.length;
                     let is_whole = length == BodyLength::None;
                     let sent = self.requests.send_request(request, is_whole);
-                    let (answer, stream) = sent.map_err(io::Error::other)?;
+                    let (future, stream) = sent.map_err(io::Error::other)?;
                     self.unanswered = MissingResponse::Lost;
-                    self.response = ResponseProgress::Head { answer, is_head };
+                    self.response = ResponseProgress::Head { future, is_head };
                     self.request = if is_whole {
                         Http2RequestProgress::All
                     } else {
@@ -367,22 +367,22 @@ impl RequestConversion {
             match &mut self.response {
                 _ if !self.interim.is_empty() => return Poll::Pending,
                 ResponseProgress::None | ResponseProgress::Finished { .. } => return Poll::Pending,
-                ResponseProgress::Head { answer, is_head } => {
+                ResponseProgress::Head { future, is_head } => {
                     // Errors can be ignored here, because polling the final response returns them again.
-                    if let Some(Ok(interim)) = ready!(answer.poll_informational(cx)) {
+                    if let Some(Ok(interim)) = ready!(future.poll_informational(cx)) {
                         let status = interim.status();
                         let fields = interim.headers();
                         self.interim = response_head(status, fields, BodyLength::None, false);
                         continue;
                     }
-                    let answer = ready!(Pin::new(answer).poll(cx));
-                    if let Err(error) = &answer {
+                    let head = ready!(Pin::new(future).poll(cx));
+                    if let Err(error) = &head {
                         self.unanswered = MissingResponse::by(error);
                     }
                     let is_head = *is_head;
-                    let answer = answer.map_err(io::Error::other)?;
+                    let head = head.map_err(io::Error::other)?;
                     self.response =
-                        ResponseProgress::Message(response_reader(answer, is_head, &self.received));
+                        ResponseProgress::Message(response_reader(head, is_head, &self.received));
                 }
                 ResponseProgress::Message(message) => {
                     ready!(message.poll_read(cx, into))?;
@@ -408,7 +408,7 @@ pub struct Http2Connection {
     active_adapters: Rc<Cell<usize>>,
     /// Set when the connection has closed or the application has refused a stream. New requests then need a new
     /// connection.
-    is_over: Rc<Cell<bool>>,
+    is_closing: Rc<Cell<bool>>,
     received: Rc<ReceivedData>,
     uploads: BlockedUploads,
 }
@@ -436,8 +436,8 @@ impl Http2Connection {
                 data: received.clone(),
             });
         let (requests, mut connection) = handshake.await.map_err(io::Error::other)?;
-        let is_over = Rc::new(Cell::new(false));
-        let ends = is_over.clone();
+        let is_closing = Rc::new(Cell::new(false));
+        let ends = is_closing.clone();
         let mut windows =
             ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
         spawn_local(async move {
@@ -451,7 +451,7 @@ impl Http2Connection {
                     {
                         windows.announced();
                     }
-                    ends.update(|is_over| is_over || sizes.is_crowded);
+                    ends.update(|is_closing| is_closing || sizes.is_window_at_risk);
                 }
                 Pin::new(&mut connection).poll(cx)
             })
@@ -462,7 +462,7 @@ impl Http2Connection {
             requests,
             scheme: Scheme::HTTP,
             active_adapters: Rc::default(),
-            is_over,
+            is_closing,
             received,
             uploads: BlockedUploads::default(),
         })
@@ -477,13 +477,13 @@ impl Http2Connection {
 
     /// Waits until the connection is ready for a request. Returns `false` if the connection is closed or shutting down.
     pub async fn is_open(&self) -> bool {
-        !self.is_over() && self.requests.clone().ready().await.is_ok()
+        !self.is_closing() && self.requests.clone().ready().await.is_ok()
     }
 
     /// Returns `true` if the connection no longer accepts requests.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.is_over.get()
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.get()
     }
 
     /// Returns `true` if another request can start immediately without exceeding the application's concurrent stream
@@ -530,7 +530,7 @@ impl Http2Connection {
         Http1OverHttp2 {
             conversion: Box::new(conversion),
             active_adapters: self.active_adapters.clone(),
-            is_over: self.is_over.clone(),
+            is_closing: self.is_closing.clone(),
         }
     }
 }

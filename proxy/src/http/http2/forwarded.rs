@@ -59,26 +59,26 @@ pub fn forwarded_request(
 /// Writes the head of a forwarded response like [`forward::response`], as HTTP/1 or HTTP/2 depending on the variant of
 /// `out`.
 pub fn forwarded_response(
-    answered: ReceivedResponse<'_>,
+    received: ReceivedResponse<'_>,
     knows_chunks: bool,
     sent: HeaderOverrides<'_>,
     out: &mut ForwardedResponse,
 ) {
     match out {
-        ForwardedResponse::Http1(out) => forward::response(answered, knows_chunks, sent, out),
-        ForwardedResponse::Http2(out) => *out = http2_response(answered, sent),
+        ForwardedResponse::Http1(out) => forward::response(received, knows_chunks, sent, out),
+        ForwardedResponse::Http2(out) => *out = http2_response(received, sent),
     }
 }
 
 fn http2_response(
-    answered: ReceivedResponse<'_>,
+    received: ReceivedResponse<'_>,
     sent: HeaderOverrides<'_>,
 ) -> io::Result<Response<()>> {
-    let mut fields = Http2Headers::for_lines(answered.head.fields.len());
-    forward::put_response_headers(answered, sent, &mut fields);
+    let mut fields = Http2Headers::for_lines(received.head.fields.len());
+    forward::put_response_headers(received, sent, &mut fields);
     let mut response = Response::new(());
     *response.status_mut() =
-        StatusCode::from_u16(answered.head.status).map_err(io::Error::other)?;
+        StatusCode::from_u16(received.head.status).map_err(io::Error::other)?;
     *response.headers_mut() = fields.finish()?;
     Ok(response)
 }

@@ -18,7 +18,7 @@ use http::HeaderMap;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use crate::http::spoken_protocol::SpokenProtocol;
+use crate::http::protocol_detection::DetectedProtocol;
 use crate::receive_window::{ReceiveWindow, RoundTripProbe, WindowFit, WindowMemory};
 
 /// Initial flow control window of a stream.
@@ -57,14 +57,14 @@ pub(super) struct ReceivedData {
     /// True if a smaller stream window has been announced but has not taken effect yet.
     is_narrowing: Cell<bool>,
     /// The first bytes received from the peer, and the number of valid bytes in the array.
-    greeting: Cell<([u8; 5], usize)>,
+    first_bytes: Cell<([u8; 5], usize)>,
 }
 
 impl ReceivedData {
     /// Returns the server's protocol, detected from the first bytes it sent.
-    pub(super) fn greeting(&self) -> SpokenProtocol {
-        let (bytes, known) = self.greeting.get();
-        SpokenProtocol::of_server(&bytes[..known])
+    pub(super) fn detected_protocol(&self) -> DetectedProtocol {
+        let (bytes, known) = self.first_bytes.get();
+        DetectedProtocol::of_server(&bytes[..known])
     }
 
     pub(super) fn body(self: &Rc<Self>, stream: RecvStream) -> ReceivedBody {
@@ -179,7 +179,7 @@ pub(super) struct WindowSizes {
     pub(super) stream: Option<u32>,
     /// True if stalled streams with enlarged windows may exhaust the connection window. New requests must then use a
     /// different connection.
-    pub(super) is_crowded: bool,
+    pub(super) is_window_at_risk: bool,
 }
 
 /// Computes the flow control window sizes for a connection.
@@ -228,11 +228,11 @@ impl ConnectionWindows {
             return None;
         }
         let (bodies, excess) = self.data.collect();
-        let is_crowded = !self
+        let is_window_at_risk = !self
             .excess
             .resize(excess.saturating_sub(CONNECTION_WINDOW / 2));
         let window = self.stream.bytes();
-        if is_crowded || excess >= EXCESS_BYTES_MAX {
+        if is_window_at_risk || excess >= EXCESS_BYTES_MAX {
             self.stream = ReceiveWindow::new(STREAM_WINDOW);
         } else if self.data.read.get() >= window as usize / 2 {
             self.data.read.set(0);
@@ -253,7 +253,7 @@ impl ConnectionWindows {
                 .saturating_add(shared)
                 .min(WINDOW_MAX),
             stream: (window != self.announced).then_some(window),
-            is_crowded,
+            is_window_at_risk,
         })
     }
 
@@ -291,11 +291,11 @@ impl<Io: AsyncRead + Unpin> AsyncRead for MeteredConnection<Io> {
         ready!(Pin::new(&mut self.io).poll_read(cx, into))?;
         let fresh = &into.filled()[before..];
         self.data.arrived.update(|arrived| arrived + fresh.len());
-        let (mut bytes, known) = self.data.greeting.get();
+        let (mut bytes, known) = self.data.first_bytes.get();
         if known < bytes.len() {
             let count = fresh.len().min(bytes.len() - known);
             bytes[known..known + count].copy_from_slice(&fresh[..count]);
-            self.data.greeting.set((bytes, known + count));
+            self.data.first_bytes.set((bytes, known + count));
         }
         Poll::Ready(Ok(()))
     }

@@ -88,7 +88,7 @@ impl Http2RequestStream {
     }
 
     fn cancel(&mut self) {
-        self.break_off(GrpcStatus::UNAVAILABLE);
+        self.abort_with_status(GrpcStatus::UNAVAILABLE);
     }
 
     /// Returns the number of response bytes blocked by flow control.
@@ -138,7 +138,7 @@ impl ParsedHeads for Http2RequestStream {
         Ok(())
     }
 
-    fn break_off(&mut self, status: GrpcStatus) {
+    fn abort_with_status(&mut self, status: GrpcStatus) {
         if let Some(mut response) = self.response.take()
             && !(response.is_grpc && response.send_status(status).is_ok())
         {
@@ -270,7 +270,7 @@ impl Http2ResponseWriter {
     fn send_status(&mut self, status: GrpcStatus) -> Result<(), h2::Error> {
         let trailers = grpc_trailers(status, "the response was interrupted (proxy.answer_cut)");
         if let Some(body) = &mut self.body {
-            return body.break_off(trailers);
+            return body.abort_with_trailers(trailers);
         }
         let mut head = Response::new(());
         *head.headers_mut() = trailers;

@@ -22,8 +22,8 @@ const PENDING_ACCEPT_RESETS_MAX: usize = 20;
 
 /// Serves an HTTP/2 connection from an application.
 ///
-/// Each request is wrapped as a separate HTTP/1 connection and passed to `open`. When the `shutdown_signal` future completes,
-/// the connection is shut down gracefully with GOAWAY.
+/// Each request is wrapped as a separate HTTP/1 connection and passed to `open`. When the `shutdown_signal` future
+/// completes, the connection is shut down gracefully with GOAWAY.
 pub async fn serve<Io>(
     io: Io,
     http: HttpSettings,
@@ -63,7 +63,7 @@ pub async fn serve<Io>(
     let mut windows = ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
     loop {
         let accepted = poll_fn(|cx| {
-            let mut is_crowded = false;
+            let mut is_window_at_risk = false;
             if let Some(sizes) = windows.update(cx) {
                 connection.set_target_window_size(sizes.connection);
                 if sizes
@@ -72,9 +72,11 @@ pub async fn serve<Io>(
                 {
                     windows.announced();
                 }
-                is_crowded = sizes.is_crowded;
+                is_window_at_risk = sizes.is_window_at_risk;
             }
-            if !is_shutting_down && (is_crowded || shutdown_signal.as_mut().poll(cx).is_ready()) {
+            if !is_shutting_down
+                && (is_window_at_risk || shutdown_signal.as_mut().poll(cx).is_ready())
+            {
                 // In-flight requests continue, and the client opens a new connection for further requests.
                 connection.graceful_shutdown();
                 is_shutting_down = true;
@@ -82,9 +84,9 @@ pub async fn serve<Io>(
             connection.poll_accept(cx)
         })
         .await;
-        let Some(Ok((request, answer))) = accepted else {
+        let Some(Ok((request, responder))) = accepted else {
             return;
         };
-        open(Http2RequestStream::new(request, answer, &received));
+        open(Http2RequestStream::new(request, responder, &received));
     }
 }

@@ -121,11 +121,11 @@ fn bidirectional_streaming_delivers_data_and_trailers() {
             .header("te", "trailers")
             .body(())
             .unwrap();
-        let (answer, mut stream) = ready.send_request(request, false).unwrap();
-        let answer = answer.await.unwrap();
-        assert_eq!(answer.headers()["seen"], "POST http://db/call?x=1");
-        assert_eq!(answer.headers()["te-seen"], "trailers");
-        let mut body = answer.into_body();
+        let (response, mut stream) = ready.send_request(request, false).unwrap();
+        let response = response.await.unwrap();
+        assert_eq!(response.headers()["seen"], "POST http://db/call?x=1");
+        assert_eq!(response.headers()["te-seen"], "trailers");
+        let mut body = response.into_body();
         for word in ["one", "two"] {
             send_data(&mut stream, word.into()).await.unwrap();
             // The response to each part arrives before the next part is sent.
@@ -152,12 +152,12 @@ fn interim_responses_are_forwarded_before_final_response() {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
-            while let Some(Ok((_, mut answer))) = connection.accept().await {
+            while let Some(Ok((_, mut response))) = connection.accept().await {
                 let mut hints = Response::new(());
                 *hints.status_mut() = http::StatusCode::EARLY_HINTS;
                 hints.headers_mut().insert("link", "x".parse().unwrap());
-                answer.send_informational(hints).unwrap();
-                answer.send_response(Response::new(()), true).unwrap();
+                response.send_informational(hints).unwrap();
+                response.send_response(Response::new(()), true).unwrap();
             }
         });
         let mut adapter = Http2Connection::new(far, PeerDistance::ThisMachine)
@@ -245,8 +245,8 @@ fn assert_reused_until_last_request(window: u32, bodies: &[usize]) {
             let handshake = settings.handshake::<_, Bytes>(application);
             let mut connection = handshake.await.unwrap();
             let mut unread = Vec::new();
-            while let Some(Ok((request, mut answer))) = connection.accept().await {
-                answer.send_response(Response::new(()), true).unwrap();
+            while let Some(Ok((request, mut response))) = connection.accept().await {
+                response.send_response(Response::new(()), true).unwrap();
                 unread.push(request);
             }
         });
@@ -265,7 +265,7 @@ fn assert_reused_until_last_request(window: u32, bodies: &[usize]) {
         }
         assert_eq!(adapter.read(&mut [0]).await.unwrap(), 0);
         assert!(adapter.write_all(b"GET ").await.is_err());
-        assert!(called.has_room() && !called.is_over());
+        assert!(called.has_room() && !called.is_closing());
     });
 }
 
@@ -278,14 +278,14 @@ fn concurrent_large_requests_share_single_connection() {
             async move {
                 let mut ready = requests.ready().await.unwrap();
                 let request = Request::put(format!("http://db/{n}")).body(()).unwrap();
-                let (answer, mut stream) = ready.send_request(request, false).unwrap();
+                let (response, mut stream) = ready.send_request(request, false).unwrap();
                 let sent = vec![b'a' + (n % 26) as u8; 300_000 + n];
                 let sending = async {
                     send_data(&mut stream, sent.clone().into()).await.unwrap();
                     stream.send_data(Bytes::new(), true).unwrap();
                 };
                 let receiving = async {
-                    let mut body = answer.await.unwrap().into_body();
+                    let mut body = response.await.unwrap().into_body();
                     let mut received = Vec::new();
                     while let Some(data) = body.data().await {
                         let data = data.unwrap();
@@ -348,9 +348,9 @@ fn incomplete_response_resets_stream() {
             });
             let mut ready = requests.ready().await.unwrap();
             let request = Request::get("http://db/").body(()).unwrap();
-            let (answer, _) = ready.send_request(request, true).unwrap();
+            let (response, _) = ready.send_request(request, true).unwrap();
             let receiving = async {
-                let mut body = answer.await?.into_body();
+                let mut body = response.await?.into_body();
                 let mut received = Vec::new();
                 while let Some(data) = body.data().await {
                     received.extend_from_slice(&data?);
@@ -386,9 +386,9 @@ fn cancelled_stream_is_reported_as_eof() {
         });
         let mut ready = requests.ready().await.unwrap();
         let request = Request::get("http://db/slow").body(()).unwrap();
-        let (answer, mut stream) = ready.send_request(request, true).unwrap();
+        let (response, mut stream) = ready.send_request(request, true).unwrap();
         stream.send_reset(h2::Reason::CANCEL);
-        assert!(answer.await.is_err());
+        assert!(response.await.is_err());
         let (ended, bytes) = reported.recv().await.unwrap();
         assert!(ended);
         // Depending on scheduling, the reset may be processed before or after the head is read.
@@ -405,8 +405,8 @@ fn parsed_and_serialized_heads_produce_same_http2_request() {
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
             let mut unread = Vec::new();
-            while let Some(Ok((request, mut answer))) = connection.accept().await {
-                answer.send_response(Response::new(()), true).unwrap();
+            while let Some(Ok((request, mut response))) = connection.accept().await {
+                response.send_response(Response::new(()), true).unwrap();
                 let (head, body) = request.into_parts();
                 unread.push(body);
                 report_tx
@@ -463,9 +463,9 @@ fn parsed_and_serialized_heads_produce_same_http2_request() {
                 adapter.write_all(body.as_bytes()).await.unwrap();
                 adapter.flush().await.unwrap();
                 seen.push(reported.recv().await.unwrap());
-                let mut answer = [0; EMPTY_RESPONSE.len()];
-                adapter.read_exact(&mut answer).await.unwrap();
-                assert_eq!(answer, EMPTY_RESPONSE);
+                let mut response = [0; EMPTY_RESPONSE.len()];
+                adapter.read_exact(&mut response).await.unwrap();
+                assert_eq!(response, EMPTY_RESPONSE);
             }
             assert_eq!(seen[0], seen[1], "{lines}");
             assert_eq!(seen[0].2["x-added"], "1");
@@ -500,8 +500,8 @@ fn server_stream_exchanges_heads_in_parsed_form() {
                 let mut hints = Response::new(());
                 *hints.status_mut() = http::StatusCode::EARLY_HINTS;
                 query.send_response(hints, BodyLength::None).unwrap();
-                let answer = Response::new(());
-                query.send_response(answer, BodyLength::Bytes(4)).unwrap();
+                let response = Response::new(());
+                query.send_response(response, BodyLength::Bytes(4)).unwrap();
                 query.write_all(b"body").await.unwrap();
             });
         }));
@@ -515,8 +515,8 @@ fn server_stream_exchanges_heads_in_parsed_form() {
             .header("cookie", "a=1")
             .header("cookie", "b=2")
             .header("x-long", "x".repeat(1_000));
-        let (answer, _) = ready.send_request(request.body(()).unwrap(), true).unwrap();
-        let mut body = answer.await.unwrap().into_body();
+        let (response, _) = ready.send_request(request.body(()).unwrap(), true).unwrap();
+        let mut body = response.await.unwrap().into_body();
         assert_eq!(body.data().await.unwrap().unwrap(), "body");
         assert!(body.data().await.is_none());
     });
@@ -537,8 +537,8 @@ fn invalid_head_falls_back_to_http1_parser() {
                 let mut received = vec![0; expected.len()];
                 query.read_exact(&mut received).await.unwrap();
                 assert_eq!(received, expected.as_bytes());
-                let answer = b"HTTP/1.1 400 \r\ncontent-length: 0\r\n\r\n";
-                query.write_all(answer).await.unwrap();
+                let response = b"HTTP/1.1 400 \r\ncontent-length: 0\r\n\r\n";
+                query.write_all(response).await.unwrap();
             });
         }));
         let (requests, connection) = h2::client::handshake(client).await.unwrap();
@@ -547,8 +547,8 @@ fn invalid_head_falls_back_to_http1_parser() {
         });
         let mut ready = requests.ready().await.unwrap();
         let request = Request::builder().method(&*method).uri("http://db/");
-        let (answer, _) = ready.send_request(request.body(()).unwrap(), true).unwrap();
-        assert_eq!(answer.await.unwrap().status(), 400);
+        let (response, _) = ready.send_request(request.body(()).unwrap(), true).unwrap();
+        assert_eq!(response.await.unwrap().status(), 400);
     });
 }
 
@@ -556,7 +556,7 @@ fn invalid_head_falls_back_to_http1_parser() {
 /// bodies.
 async fn streaming_application(io: tokio::io::DuplexStream) {
     let mut connection = h2::server::handshake(io).await.unwrap();
-    while let Some(Ok((request, mut answer))) = connection.accept().await {
+    while let Some(Ok((request, mut response))) = connection.accept().await {
         spawn_local(async move {
             let (size, count) = request.uri().path()[1..].split_once('/').unwrap();
             let [size, count] = [size, count].map(|text| text.parse::<usize>().unwrap());
@@ -564,7 +564,7 @@ async fn streaming_application(io: tokio::io::DuplexStream) {
                 .header("content-length", size * count)
                 .body(())
                 .unwrap();
-            let mut stream = answer.send_response(head, false).unwrap();
+            let mut stream = response.send_response(head, false).unwrap();
             for number in 0..count {
                 let _ = send_data(&mut stream, vec![number as u8; size].into()).await;
             }
@@ -693,7 +693,7 @@ fn windows_grow_on_high_latency_link_and_shrink_for_stalled_readers() {
             stalled.push(begin_download(&called, frames).await);
         }
         finish_download(begin_download(&called, frames).await, frames).await;
-        assert!(!called.is_over());
+        assert!(!called.is_closing());
         for stream in stalled {
             finish_download(stream, frames).await;
         }
@@ -718,13 +718,13 @@ fn interrupted_response_yields_grpc_unavailable_or_internal_error_reset() {
                 .header("content-type", kind)
                 .body(())
                 .unwrap();
-            let (answer, _) = requests.send_request(request, true).unwrap();
+            let (response, _) = requests.send_request(request, true).unwrap();
             let mut stream = streams.recv().await.unwrap();
             stream
                 .write_all(b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n")
                 .await
                 .unwrap();
-            let mut body = answer.await.unwrap().into_body();
+            let mut body = response.await.unwrap().into_body();
             drop(stream);
             let end = body
                 .trailers()

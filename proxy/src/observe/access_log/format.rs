@@ -140,7 +140,7 @@ impl AccessLogFormat {
         let mut unknown = Vec::new();
         let mut parts = Vec::new();
         match plan {
-            LogFormatPlan::Usual => {
+            LogFormatPlan::Default => {
                 let mut between = '{';
                 for (name, operator) in DEFAULT_FIELDS {
                     text(&mut parts, &format!("{between}\"{name}\":"));
@@ -153,7 +153,7 @@ impl AccessLogFormat {
                 Ok(json) => value(&json, &mut parts, &mut unknown),
                 Err(why) => {
                     unknown.push(format!("JSONFormat: {why}"));
-                    return (Self::new(&LogFormatPlan::Usual).0, unknown);
+                    return (Self::new(&LogFormatPlan::Default).0, unknown);
                 }
             },
             LogFormatPlan::Text(form) => {

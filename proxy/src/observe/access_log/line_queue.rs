@@ -208,8 +208,8 @@ fn part<'a>(
 ) -> &'a mut Vec<u8> {
     let at = parts.iter().position(|(known, _)| known == sink);
     let at = at.unwrap_or_else(|| {
-        // `capacity_hint` covers all destinations together, so preallocate it only for the first destination in a batch.
-        // Rounding up to a power of two lets the allocator reuse the memory of earlier batches.
+        // `capacity_hint` covers all destinations together, so preallocate it only for the first destination in a
+        // batch. Rounding up to a power of two lets the allocator reuse the memory of earlier batches.
         let room = if parts.is_empty() { capacity_hint } else { 0 };
         parts.push((sink.clone(), Vec::with_capacity(room.next_power_of_two())));
         parts.len() - 1

@@ -44,7 +44,7 @@ pub struct AccessLogPlan {
 pub enum LogFormatPlan {
     /// The default format: a JSON object with Consul's fields and some weft-specific fields.
     #[default]
-    Usual,
+    Default,
     /// A custom JSON object with Envoy command operators, such as `%RESPONSE_CODE%`, in its string values.
     Json(String),
     /// A custom text line with Envoy command operators.
@@ -142,10 +142,10 @@ impl AccessLog {
         }
     }
 
-    /// Returns `true` if a request or connection should be logged. Successes (`is_success`) are sampled, and failures are
-    /// always logged.
+    /// Returns `true` if a request or connection should be logged. Successes (`is_success`) are sampled, and failures
+    /// are always logged.
     #[must_use]
-    pub fn wants(&self, is_success: bool, rng: &mut impl Rng) -> bool {
+    pub fn should_log(&self, is_success: bool, rng: &mut impl Rng) -> bool {
         !is_success || self.share >= ALL || rng.random_range(0..ALL) < self.share
     }
 
@@ -159,7 +159,7 @@ impl AccessLog {
 impl From<&AccessLogPlan> for control::AccessLogMessage {
     fn from(plan: &AccessLogPlan) -> Self {
         let (json, text) = match &plan.form {
-            LogFormatPlan::Usual => (None, None),
+            LogFormatPlan::Default => (None, None),
             LogFormatPlan::Json(form) => (Some(form.clone()), None),
             LogFormatPlan::Text(form) => (None, Some(form.clone())),
         };
@@ -179,7 +179,7 @@ impl From<control::AccessLogMessage> for AccessLogPlan {
             form: match (message.json, message.text) {
                 (Some(form), _) => LogFormatPlan::Json(form),
                 (_, Some(form)) => LogFormatPlan::Text(form),
-                (None, None) => LogFormatPlan::Usual,
+                (None, None) => LogFormatPlan::Default,
             },
             share: message.share,
         }

@@ -60,7 +60,7 @@ fn written(form: LogFormatPlan, change: impl FnOnce(&mut AccessRecord<'_>)) -> S
 
 #[test]
 fn default_format_is_json_object_with_consul_fields() {
-    let line: Value = serde_json::from_str(&written(LogFormatPlan::Usual, |_| {})).unwrap();
+    let line: Value = serde_json::from_str(&written(LogFormatPlan::Default, |_| {})).unwrap();
     assert_eq!(line.as_object().unwrap().len(), 31);
     for (name, expected) in [
         ("start_time", json!("2023-11-14T22:13:20.123Z")),
@@ -82,7 +82,7 @@ fn default_format_is_json_object_with_consul_fields() {
     ] {
         assert_eq!(line[name], expected, "{name}");
     }
-    let failed = written(LogFormatPlan::Usual, |record| {
+    let failed = written(LogFormatPlan::Default, |record| {
         record.status = 503;
         record.reason = "proxy.connect";
         record.detail = "Connection refused";
@@ -110,7 +110,7 @@ fn default_log_line_matches_expected_output() {
         r#""upstream_transport_failure_reason":null,"attempts":1,"direction":"outbound","#,
         r#""source":"web","destination":"db","reason":null,"detail":null,"grpc_status":null}"#,
     );
-    assert_eq!(written(LogFormatPlan::Usual, |_| {}), expected);
+    assert_eq!(written(LogFormatPlan::Default, |_| {}), expected);
 }
 
 /// Calls `check` with records that differ in the cached fields. The second argument is true for a request and false for
@@ -166,7 +166,7 @@ fn log_line_does_not_depend_on_previous_lines() {
         String::from_utf8(line).unwrap()
     };
     for plan in [
-        LogFormatPlan::Usual,
+        LogFormatPlan::Default,
         LogFormatPlan::Text("%PROTOCOL%%BYTES_SENT%%WEFT(SOURCE)% %RESPONSE_CODE%".to_owned()),
         LogFormatPlan::Text("always the same".to_owned()),
     ] {
@@ -480,7 +480,7 @@ fn unknown_operators_are_reported() {
     );
     let (form, why) = AccessLogFormat::new(&LogFormatPlan::Json("{".into()));
     assert_eq!(why.len(), 1);
-    assert_eq!(form, AccessLogFormat::new(&LogFormatPlan::Usual).0);
+    assert_eq!(form, AccessLogFormat::new(&LogFormatPlan::Default).0);
 }
 
 #[test]
@@ -488,7 +488,7 @@ fn failures_are_always_logged_and_successes_are_sampled() {
     let log = |share| {
         let plan = AccessLogPlan {
             sink: LineDestination::Stdout,
-            form: LogFormatPlan::Usual,
+            form: LogFormatPlan::Default,
             share,
         };
         AccessLog::new(&plan, Arc::default())
@@ -497,7 +497,7 @@ fn failures_are_always_logged_and_successes_are_sampled() {
     let mut count = |share, is_success| {
         let log = log(share);
         (0..1_000)
-            .filter(|_| log.wants(is_success, &mut rng))
+            .filter(|_| log.should_log(is_success, &mut rng))
             .count()
     };
     assert_eq!(

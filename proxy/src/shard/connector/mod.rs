@@ -116,7 +116,7 @@ mod tests {
     use super::*;
     use crate::balance::{BalancingPolicy, EndpointBalancer, OutlierDetection};
     use crate::config::{TcpOrUnixAddress, UpstreamTarget};
-    use crate::shard::tests::{application, fixtures, free};
+    use crate::shard::tests::{application, fixtures, unused_address};
     use crate::testing::{CLUSTER, TestMesh, run};
     use crate::tls::ProxyTls;
 
@@ -152,9 +152,9 @@ mod tests {
                 }
             };
             let listening = application("db").await;
-            let targets = vec![target(free().await), target(listening)];
+            let targets = vec![target(unused_address().await), target(listening)];
             let outbound =
-                OutboundListener::new("db", TcpOrUnixAddress::Tcp(free().await), targets);
+                OutboundListener::new("db", TcpOrUnixAddress::Tcp(unused_address().await), targets);
             let web = fixtures::service(&mesh, "web");
             let connector = EndpointConnector::new(fixtures::context());
 

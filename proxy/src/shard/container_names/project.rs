@@ -146,8 +146,8 @@ pub(super) fn is_of_another(caller: Option<&ProjectPlan>, of: Option<&ProjectPla
         .is_some_and(|(caller, of)| caller.name != of.name && !of.is_shared)
 }
 
-/// Resolves a query to a service. `query_agent` returns the agent's records for a name as strings, or an empty list if the name
-/// does not exist.
+/// Resolves a query to a service. `query_agent` returns the agent's records for a name as strings, or an empty list if
+/// the name does not exist.
 ///
 /// # Errors
 /// Returns `NXDomain` if the name must not fall back to `default`. Errors from `query_agent` are propagated.

@@ -237,7 +237,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         flow.prepare_for(&open, request);
         flow.restart(head());
         flow.keep(true);
-        let answer = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
+        let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
             let headers = HeaderOverrides {
                 removed: &[REASON],
                 ..HeaderOverrides::default()
@@ -256,7 +256,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
             flow,
             summary,
             timeouts,
-            answer,
+            forward_response,
         )
         .await
         {

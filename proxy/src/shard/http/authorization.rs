@@ -277,8 +277,8 @@ async fn decide(
             .try_acquire()
             .ok_or("too many requests are waiting for it")?;
         let shard = shard.itself.upgrade().ok_or("the proxy is stopping")?;
-        let (head, body) = authorizer.question(checked)?;
-        let asking = send_check(
+        let (head, body) = authorizer.encode_request(checked)?;
+        let sending = send_check(
             shard,
             service.clone(),
             authorizer.plan.clone(),
@@ -286,7 +286,7 @@ async fn decide(
             body,
             trace,
         );
-        let response = asking.await.map_err(|why| why.to_string())??;
+        let response = sending.await.map_err(|why| why.to_string())??;
         authorizer.decision(checked, &response)
     };
     deciding
@@ -418,17 +418,20 @@ async fn send_check_to_service(
 fn write_span(
     shard: &ProxyShard,
     service: &MeshService,
-    question: &ParsedRequest,
+    check_request: &ParsedRequest,
     spans: OpenSpans,
-    answer: &Result<ResponseSummary, String>,
+    result: &Result<ResponseSummary, String>,
 ) {
     let took = shard
         .context
         .clock
         .monotonic()
         .saturating_sub(spans.began());
-    let (outcome, detail) = match answer {
-        Ok(response) => (question.outcome(RequestEnd::Answered, *response, took), ""),
+    let (outcome, detail) = match result {
+        Ok(response) => (
+            check_request.outcome(RequestEnd::Responded, *response, took),
+            "",
+        ),
         Err(why) => (
             ClientOutcome {
                 reason: Some(UNAVAILABLE),
@@ -449,7 +452,7 @@ fn write_span(
         ..shard.recorder.request_record(&pair, outcome, took)
     };
     let finished = FinishedRequest {
-        request: question,
+        request: check_request,
         changes: &VerifiedTokens::default(),
         spans,
         route: SPAN_NAME,

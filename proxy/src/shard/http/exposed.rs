@@ -166,9 +166,9 @@ async fn serve_request<A: RelayStream>(
         )),
     };
     let end = match &result {
-        Ok(_) => RequestEnd::Answered,
+        Ok(_) => RequestEnd::Responded,
         Err(ExchangeFailure::Refused(refused, _)) => refused.end(),
-        Err(ExchangeFailure::ResponseTruncated) => RequestEnd::Cut,
+        Err(ExchangeFailure::ResponseTruncated) => RequestEnd::Truncated,
         Err(ExchangeFailure::ClientClosed) => RequestEnd::ClientClosed,
     };
     let took = shard.context.clock.monotonic().saturating_sub(began);

@@ -26,7 +26,7 @@ use crate::http::exchange::HttpConnection;
 use crate::http::head::MessageRefusal;
 use crate::http::http2;
 use crate::http::http2::PeerDistance;
-use crate::http::spoken_protocol::WRONG_PROTOCOL;
+use crate::http::protocol_detection::WRONG_PROTOCOL;
 use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::ResponseSummary;
@@ -121,7 +121,7 @@ impl ProxyShard {
             // The port was removed, or the process is shutting down.
             () = relay_handle.stopped() => {}
         }
-        if relay_handle.is_cut_off() {
+        if relay_handle.was_aborted() {
             local.abort();
         }
     }

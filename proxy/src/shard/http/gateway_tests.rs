@@ -24,7 +24,7 @@ use weft_catalog::config_entry::routing::HttpMatch;
 use weft_identity::Secret;
 use weft_proto::clock::SystemClock;
 
-use super::super::tests::{CLUSTER, Node, TestMesh, application as echo, free};
+use super::super::tests::{CLUSTER, Node, TestMesh, application as echo, unused_address};
 use super::tests::{HTTP, application, node};
 use super::token_tests::corp;
 use crate::balance::{BalancingPolicy, OutlierDetection};
@@ -138,7 +138,7 @@ impl TestGateway {
 
     /// Adds a port with these listeners, and returns its address.
     async fn port(&mut self, listeners: Vec<GatewayListenerPlan>) -> SocketAddr {
-        let bind = free().await;
+        let bind = unused_address().await;
         self.plan.gateway_ports.push(GatewayPortPlan {
             bind,
             acme: AcmeAnswersPlan {
@@ -220,13 +220,13 @@ async fn connect(with: &TlsConnector, at: SocketAddr, name: &str) -> TlsStream<T
     with.connect(name, stream).await.unwrap()
 }
 
-struct ReceivedAnswer {
+struct GatewayResponse {
     status: u16,
     head: String,
     body: String,
 }
 
-impl ReceivedAnswer {
+impl GatewayResponse {
     /// Returns a header's value, or an empty string if the header is missing.
     fn field(&self, name: &str) -> String {
         let prefix = format!("{name}: ");
@@ -237,7 +237,10 @@ impl ReceivedAnswer {
 }
 
 /// Sends a request and reads its response. In `lines`, `|` represents a line break.
-async fn ask(io: &mut (impl AsyncRead + AsyncWrite + Unpin), lines: &str) -> ReceivedAnswer {
+async fn http_request(
+    io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    lines: &str,
+) -> GatewayResponse {
     let request = lines.replace('|', "\r\n") + "\r\n\r\n";
     io.write_all(request.as_bytes()).await.unwrap();
     io.flush().await.unwrap();
@@ -261,23 +264,23 @@ async fn ask(io: &mut (impl AsyncRead + AsyncWrite + Unpin), lines: &str) -> Rec
         assert!(io.read_buf(&mut buffer).await.unwrap() > 0, "incomplete");
     }
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    ReceivedAnswer {
+    GatewayResponse {
         status: head.status,
         head: text(&buffer[..length]),
         body: text(&buffer[length..]),
     }
 }
 
-async fn ask_at(at: SocketAddr, lines: &str) -> ReceivedAnswer {
+async fn ask_at(at: SocketAddr, lines: &str) -> GatewayResponse {
     let mut stream = TcpStream::connect(at).await.unwrap();
-    ask(&mut stream, lines).await
+    http_request(&mut stream, lines).await
 }
 
 /// Starts the service `db` on another node, with an intention that allows `edge`.
 async fn db(mesh: &TestMesh) -> (Node, SocketAddr) {
     let far = node(mesh);
     let app = application("db").await;
-    let address = far.called(mesh, "db", app, ALLOW_EDGE).await;
+    let address = far.add_service(mesh, "db", app, ALLOW_EDGE).await;
     (far, address)
 }
 
@@ -305,8 +308,9 @@ fn sni_selects_certificate_and_listener() {
             let presented = stream.get_ref().1.peer_certificates().unwrap();
             assert_eq!(presented[0], certificate.der, "{name}");
             for _ in 0..2 {
-                let answer = ask(&mut stream, &format!("GET / HTTP/1.1|Host: {host}")).await;
-                let found = (answer.status, answer.field("x-weft-reason"));
+                let response =
+                    http_request(&mut stream, &format!("GET / HTTP/1.1|Host: {host}")).await;
+                let found = (response.status, response.field("x-weft-reason"));
                 assert_eq!(found, (status, reason.to_owned()), "{name} {host}");
             }
         }
@@ -314,8 +318,8 @@ fn sni_selects_certificate_and_listener() {
         let stream = connect(&connector, at, API).await;
         let kind = stream.get_ref().1.handshake_kind();
         assert_eq!(kind, Some(HandshakeKind::Resumed));
-        let counted = gateway.plane.counted().await;
-        let pairs = counted.pairs().iter();
+        let metrics = gateway.plane.metrics().await;
+        let pairs = metrics.pairs().iter();
         let pairs = pairs.map(|(pair, counts)| {
             let classes = counts.requests.classes;
             (&*pair.source, &*pair.destination, classes[2], classes[4])
@@ -362,8 +366,8 @@ fn http_redirects_to_https_if_tls_listener_serves_host() {
                 "",
             ),
         ] {
-            let answer = ask_at(at, lines).await;
-            let found = (answer.status, answer.field("location"));
+            let response = ask_at(at, lines).await;
+            let found = (response.status, response.field("location"));
             assert_eq!(found, (status, expected.to_owned()), "{lines}");
         }
     });
@@ -409,14 +413,14 @@ fn gateway_responds_directly_for_redirect_and_not_found_routes() {
             ("/other", 404, "gateway.no_route", ""),
             ("/orders/../other", 404, "gateway.no_route", ""),
         ] {
-            let answer = ask(&mut stream, &format!("GET {path} HTTP/1.1|Host: a")).await;
+            let answer = http_request(&mut stream, &format!("GET {path} HTTP/1.1|Host: a")).await;
             assert_eq!(answer.status, status, "{path}");
             assert_eq!(answer.field("x-weft-reason"), reason, "{path}");
             assert_eq!(answer.field("location"), location, "{path}");
         }
         // Redirects are not counted as failures.
-        let counted = gateway.plane.counted().await;
-        let reasons = counted.pairs().values().flat_map(|counts| &counts.reasons);
+        let metrics = gateway.plane.metrics().await;
+        let reasons = metrics.pairs().values().flat_map(|counts| &counts.reasons);
         assert_eq!(reasons.collect::<Vec<_>>(), [(&"gateway.no_route", &2)]);
     });
 }
@@ -451,8 +455,8 @@ fn clients_cannot_spoof_identity_headers() {
                 gateway.trust_loopback(false);
             }
             gateway.start().await;
-            let answer = ask_at(at, request).await;
-            let seen = answer.body.to_ascii_lowercase();
+            let response = ask_at(at, request).await;
+            let seen = response.body.to_ascii_lowercase();
             let about = ["x-forwarded-", "x_forwarded_"];
             let fields = seen.lines().filter(|line| {
                 let is_certificate = line.starts_with("x-forwarded-client-cert: by=");
@@ -479,17 +483,22 @@ fn mesh_error_details_are_hidden_from_external_clients() {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
         let app = application("db").await;
-        let denies = far.called(&mesh, "db", app, r#"[{"Name":"web","Action":"allow"}]"#);
+        let denies = far.add_service(&mesh, "db", app, r#"[{"Name":"web","Action":"allow"}]"#);
         for (endpoint, status, reason, body) in [
             (denies.await, 403, "intention.default_deny", "Forbidden\n"),
-            (free().await, 503, "proxy.connect", "Service Unavailable\n"),
+            (
+                unused_address().await,
+                503,
+                "proxy.connect",
+                "Service Unavailable\n",
+            ),
         ] {
             let mut gateway = TestGateway::new(&mesh, endpoint);
             let at = gateway.port(vec![plain("*")]).await;
             gateway.start().await;
-            let answer = ask_at(at, "GET / HTTP/1.1|Host: a").await;
-            assert_eq!(answer.field("x-weft-reason"), reason);
-            assert_eq!((answer.status, &*answer.body), (status, body));
+            let response = ask_at(at, "GET / HTTP/1.1|Host: a").await;
+            assert_eq!(response.field("x-weft-reason"), reason);
+            assert_eq!((response.status, &*response.body), (status, body));
         }
     });
 }
@@ -507,8 +516,8 @@ fn proxy_protocol_is_accepted_only_from_trusted_peers() {
 
         gateway.trust_loopback(true);
         gateway.start().await;
-        let answer = ask_at(at, &with_header).await;
-        let body = answer.body;
+        let response = ask_at(at, &with_header).await;
+        let body = response.body;
         assert!(body.contains("x-forwarded-for: 203.0.113.7\r\n"), "{body}");
         let mut stream = TcpStream::connect(at).await.unwrap();
         stream
@@ -547,14 +556,14 @@ fn http2_requests_share_a_tls_connection() {
             let uri = format!("https://{host}.shop.example/a");
             let request = http::Request::post(uri).body(()).unwrap();
             let mut ready = requests.clone().ready().await.unwrap();
-            let (answer, mut body) = ready.send_request(request, false).unwrap();
+            let (response, mut body) = ready.send_request(request, false).unwrap();
             body.send_data(Bytes::from_static(b"hello"), true).unwrap();
-            answers.push((host, status, answer));
+            answers.push((host, status, response));
         }
-        for (host, status, answer) in answers {
-            let answer = answer.await.unwrap();
-            assert_eq!(answer.status(), status, "{host}");
-            let mut body = answer.into_body();
+        for (host, status, response) in answers {
+            let response = response.await.unwrap();
+            assert_eq!(response.status(), status, "{host}");
+            let mut body = response.into_body();
             let mut text = Vec::new();
             while let Some(data) = body.data().await {
                 text.extend_from_slice(&data.unwrap());
@@ -583,13 +592,14 @@ fn certificate_rotation_keeps_connections_open() {
         let fresh = || connector(&[&old, &new], "http/1.1");
         let request = "GET / HTTP/1.1|Host: www.shop.example";
         let mut open = connect(&fresh(), at, "www.shop.example").await;
-        assert_eq!(ask(&mut open, request).await.status, 200);
+        assert_eq!(http_request(&mut open, request).await.status, 200);
 
         let mut unusable = TestCertificate::new(source, SHOP);
         unusable.plan.key = old.plan.key.clone();
-        for (given, served, faults) in [(&new, &new, 0), (&unusable, &new, 1), (&unusable, &new, 1)]
+        for (configured, served, faults) in
+            [(&new, &new, 0), (&unusable, &new, 1), (&unusable, &new, 1)]
         {
-            gateway.plan.gateway_ports[0].listeners = vec![secure(SHOP, &[given])];
+            gateway.plan.gateway_ports[0].listeners = vec![secure(SHOP, &[configured])];
             let found = gateway.apply().await;
             assert_eq!(found.len(), faults, "{found:?}");
             let is_named = |fault: &SnapshotFault| {
@@ -599,8 +609,8 @@ fn certificate_rotation_keeps_connections_open() {
             let mut stream = connect(&fresh(), at, "www.shop.example").await;
             let presented = stream.get_ref().1.peer_certificates().unwrap();
             assert_eq!(presented[0], served.der);
-            assert_eq!(ask(&mut stream, request).await.status, 200);
-            assert_eq!(ask(&mut open, request).await.status, 200);
+            assert_eq!(http_request(&mut stream, request).await.status, 200);
+            assert_eq!(http_request(&mut open, request).await.status, 200);
         }
     });
 }
@@ -610,7 +620,9 @@ fn tcp_is_forwarded_with_and_without_tls() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
-        let endpoint = far.called(&mesh, "db", echo("db:").await, ALLOW_EDGE).await;
+        let endpoint = far
+            .add_service(&mesh, "db", echo("db:").await, ALLOW_EDGE)
+            .await;
         let mut gateway = TestGateway::new(&mesh, endpoint);
         gateway.plan.upstreams[0].http = None;
         let plain = gateway.port(vec![plain("*")]).await;
@@ -625,8 +637,8 @@ fn tcp_is_forwarded_with_and_without_tls() {
         assert!(send_and_receive(stream, &text).await == format!("db:{text}"));
         let stream = connect(&connector(&[&shop], "any"), tls, "www.shop.example").await;
         assert!(send_and_receive(stream, &text).await == format!("db:{text}"));
-        let counted = gateway.plane.counted().await;
-        let pairs = counted.pairs().iter();
+        let metrics = gateway.plane.metrics().await;
+        let pairs = metrics.pairs().iter();
         let pairs = pairs.map(|(pair, counts)| (&*pair.destination, counts.opened));
         assert_eq!(pairs.collect::<Vec<_>>(), [("db", 2)]);
     });
@@ -669,14 +681,14 @@ fn invalid_gateway_settings_do_not_affect_valid_listeners() {
         ];
         assert_eq!(reasons, expected, "{faults:?}");
         for (host, status) in [("a.example", 200), ("unrouted.example", 404)] {
-            let answer = ask_at(at, &format!("GET / HTTP/1.1|Host: {host}")).await;
-            assert_eq!(answer.status, status, "{host}");
+            let response = ask_at(at, &format!("GET / HTTP/1.1|Host: {host}")).await;
+            assert_eq!(response.status, status, "{host}");
         }
         // The cipher suite list does not apply to TLS 1.3.
         let connector = connector(&[&shop], "http/1.1");
         let mut stream = connect(&connector, suites, "www.shop.example").await;
-        let answer = ask(&mut stream, "GET / HTTP/1.1|Host: www.shop.example").await;
-        assert_eq!(answer.status, 200);
+        let response = http_request(&mut stream, "GET / HTTP/1.1|Host: www.shop.example").await;
+        assert_eq!(response.status, 200);
     });
 }
 
@@ -690,7 +702,10 @@ fn open_connections_survive_upgrade_and_port_removal() {
         gateway.start().await;
         let request = "GET / HTTP/1.1|Host: a.example";
         let mut open = TcpStream::connect(at).await.unwrap();
-        assert_eq!(ask(&mut open, request).await.field("connection"), "");
+        assert_eq!(
+            http_request(&mut open, request).await.field("connection"),
+            ""
+        );
 
         let sockets = gateway.plane.duplicate_listeners().await;
         let next = DataPlane::new(Arc::new(SystemClock::new()), 2).with_sockets(sockets);
@@ -698,17 +713,17 @@ fn open_connections_survive_upgrade_and_port_removal() {
         gateway.start().await;
         before.retire().await;
         // Commands run in order, so fetching the metrics waits until `retire` has been processed.
-        before.counted().await;
-        let answer = ask(&mut open, request).await;
-        let found = (answer.status, answer.field("connection"));
+        before.metrics().await;
+        let response = http_request(&mut open, request).await;
+        let found = (response.status, response.field("connection"));
         assert_eq!(found, (200, "close".to_owned()));
 
         let mut open = TcpStream::connect(at).await.unwrap();
-        assert_eq!(ask(&mut open, request).await.status, 200);
+        assert_eq!(http_request(&mut open, request).await.status, 200);
         gateway.plan.gateway_ports.clear();
         gateway.start().await;
-        let answer = ask(&mut open, request).await;
-        let found = (answer.status, answer.field("connection"));
+        let response = http_request(&mut open, request).await;
+        let found = (response.status, response.field("connection"));
         assert_eq!(found, (200, "close".to_owned()));
         assert!(TcpStream::connect(at).await.is_err());
     });

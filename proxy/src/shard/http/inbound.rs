@@ -93,8 +93,9 @@ impl ProxyShard {
         let serving = pin!(async {
             let mut downstream = HttpConnection::new(io);
             if !is_http2(&mut downstream, idle.unwrap_or_default()).await {
-                let answering = self.answer_requests(service, port.as_deref(), caller, downstream);
-                return answering.await;
+                let requests =
+                    self.serve_inbound_requests(service, port.as_deref(), caller, downstream);
+                return requests.await;
             }
             let open = |between| {
                 let shard = self.clone();
@@ -103,9 +104,13 @@ impl ProxyShard {
                 let port = port.clone();
                 spawn_boxed(async move {
                     let downstream = HttpConnection::new(between);
-                    let answering =
-                        shard.answer_requests(&service, port.as_deref(), &caller, downstream);
-                    answering.await;
+                    let requests = shard.serve_inbound_requests(
+                        &service,
+                        port.as_deref(),
+                        &caller,
+                        downstream,
+                    );
+                    requests.await;
                 });
             };
             let departure = self
@@ -131,7 +136,7 @@ impl ProxyShard {
 
     /// Serves HTTP/1 requests to a service or one of its named ports until the connection or stream closes. If the
     /// service is removed or stops using HTTP, remaining requests use its last configuration.
-    pub(in super::super) async fn answer_requests<A: RelayStream>(
+    pub(in super::super) async fn serve_inbound_requests<A: RelayStream>(
         &self,
         service: &Arc<MeshService>,
         port: Option<&str>,
@@ -182,8 +187,9 @@ impl ProxyShard {
                 authorized_headers: &[],
                 declines: &mut |_| false,
             };
-            let answering = self.answer_request(service, caller, &pair, &mut downstream, passing);
-            let after = match answering.await {
+            let serving =
+                self.serve_inbound_request(service, caller, &pair, &mut downstream, passing);
+            let after = match serving.await {
                 InboundOutcome::Forwarded(after) => after,
                 InboundOutcome::Refused(refused, _) => {
                     refuse(&mut downstream, &refused, Some(&request)).await
@@ -202,7 +208,7 @@ impl ProxyShard {
     }
 
     /// Handles one parsed request. If the result is `Refused`, the caller must send the error response.
-    pub(super) async fn answer_request<A: RelayStream>(
+    pub(super) async fn serve_inbound_request<A: RelayStream>(
         &self,
         service: &Arc<MeshService>,
         caller: &Rc<AuthenticatedCaller>,
@@ -237,24 +243,24 @@ impl ProxyShard {
             .counter
             .set_inbound(self.recorder.byte_counter(pair));
         let mut tokens = VerifiedTokens::default();
-        let answer = self
+        let result = self
             .call_application(&call, downstream, &mut passing, &mut tokens)
             .await;
-        let over = match &answer {
+        let over = match &result {
             // An upgraded request ends when the response starts. Later traffic is counted as a connection.
             ApplicationOutcome::Done(done, response_began) if done.upgraded => *response_began,
             _ => self.context.clock.monotonic(),
         };
         let took = over.saturating_sub(began);
-        let end = match &answer {
-            ApplicationOutcome::Done(..) | ApplicationOutcome::Declined => RequestEnd::Answered,
+        let end = match &result {
+            ApplicationOutcome::Done(..) | ApplicationOutcome::Declined => RequestEnd::Responded,
             ApplicationOutcome::Refused(refused, _) => refused.end(),
-            ApplicationOutcome::ResponseTruncated => RequestEnd::Cut,
+            ApplicationOutcome::ResponseTruncated => RequestEnd::Truncated,
             ApplicationOutcome::ClientClosed => RequestEnd::ClientClosed,
         };
         let outcome = request.outcome(end, passing.flow.response, took);
         let ends = ConnectionAddresses::inbound(service, caller);
-        let waited = match &answer {
+        let waited = match &result {
             ApplicationOutcome::Done(_, waited) => Some(waited.saturating_sub(began)),
             _ => None,
         };
@@ -268,7 +274,7 @@ impl ProxyShard {
             *counts.reasons.entry(AUDITED).or_default() += 1;
         }
         drop(telemetry);
-        let detail = match &answer {
+        let detail = match &result {
             ApplicationOutcome::Refused(refused, _) => refused.detail.as_str(),
             _ => "",
         };
@@ -292,7 +298,7 @@ impl ProxyShard {
                     ..record
                 }
             });
-        match answer {
+        match result {
             ApplicationOutcome::Done(done, _) => {
                 InboundOutcome::Forwarded(ConnectionReuse::after(&done))
             }

@@ -17,7 +17,7 @@ use super::super::pools::{ConnectionPools, PoolKey, PooledConnection};
 use super::super::tests::{CLUSTER, TestMesh};
 use super::HttpTransport;
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
-use super::tests::{ALLOW_WEB, HTTP, ask, node};
+use super::tests::{ALLOW_WEB, HTTP, http_request, node};
 use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, TcpOrUnixAddress};
 use crate::http::exchange::{
@@ -78,11 +78,11 @@ fn idle_connection_is_not_reused_after_keep_alive_timeout() {
                 ..HTTP
             });
             let address = application(header).await;
-            let db = far.called(&mesh, "db", address, ALLOW_WEB).await;
-            let web = near.caller(&mesh, "web", "db", &[db]).await;
-            assert_eq!(ask(web, POST).await.0, 201);
+            let db = far.add_service(&mesh, "db", address, ALLOW_WEB).await;
+            let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+            assert_eq!(http_request(web, POST).await.0, 201);
             sleep(Duration::from_millis(pause_millis)).await;
-            let status = ask(web, POST).await.0;
+            let status = http_request(web, POST).await.0;
             assert_eq!(status, expected_status, "{header} {keep_alive_timeout:?}");
         }
     });

@@ -7,9 +7,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use super::super::tests::{CLUSTER, Node, TestMesh, free};
-use super::route_tests::{again, route};
-use super::tests::{ALLOW_WEB, Client, HTTP, ask, node};
+use super::super::tests::{CLUSTER, Node, TestMesh, unused_address};
+use super::route_tests::{retry_route, route};
+use super::tests::{ALLOW_WEB, Client, HTTP, http_request, node};
 use crate::config::HttpSettings;
 use crate::filter::mirror::MirrorPlan;
 use crate::filter::retry::RetryCondition;
@@ -79,26 +79,26 @@ async fn serve(stream: TcpStream) -> Option<String> {
 async fn instance(mesh: &TestMesh) -> (Node, SocketAddr) {
     let far = node(mesh);
     let (app, _) = application().await;
-    let address = far.called(mesh, "db", app, ALLOW_WEB).await;
+    let address = far.add_service(mesh, "db", app, ALLOW_WEB).await;
     (far, address)
 }
 
 /// Starts `db` on `far` and returns the address of `web`'s upstream to it. If `near` is `None`, `web` also runs on
 /// `far`.
 async fn upstream(mesh: &TestMesh, near: Option<&Node>, far: &Node, app: SocketAddr) -> SocketAddr {
-    let db = far.called(mesh, "db", app, ALLOW_WEB).await;
+    let db = far.add_service(mesh, "db", app, ALLOW_WEB).await;
     let here = near.is_none().then_some("db-proxy");
     near.unwrap_or(far)
-        .caller_of(mesh, "web", mesh.spiffe("db"), &[db], here)
+        .add_caller_expecting(mesh, "web", mesh.spiffe("db"), &[db], here)
         .await
 }
 
 async fn user(client: &mut Client, lines: &str) -> String {
-    client.ask(lines).await.2
+    client.http_request(lines).await.2
 }
 
 async fn assert_refused(at: SocketAddr, obstacle: &str) {
-    let (status, reason, text) = ask(at, ANN).await;
+    let (status, reason, text) = http_request(at, ANN).await;
     assert_eq!((status, reason.as_str()), (400, LOGIN_NEEDS_TCP), "{text}");
     assert!(text.contains(obstacle) && text.ends_with("tcp\n"), "{text}");
 }
@@ -130,7 +130,7 @@ fn login_is_pinned_to_client_until_disconnect() {
                     drop(client);
                     assert_eq!(ended.recv().await.unwrap(), name);
                 }
-                assert_eq!(ask(web, ANONYMOUS).await.2, "nobody");
+                assert_eq!(http_request(web, ANONYMOUS).await.2, "nobody");
             }
         }
     });
@@ -142,7 +142,7 @@ fn login_survives_pool_idle_timeout() {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
         let (_far, db) = instance(&mesh).await;
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
+        let mut ann = Client::new(near.add_caller(&mesh, "web", "db", &[db]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         tokio::time::sleep(Duration::from_secs(6)).await;
         assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
@@ -160,7 +160,7 @@ fn client_can_log_in_again_after_application_closes_connection() {
             assert_eq!(user(&mut ann, ANN).await, "ann");
             assert_eq!(user(&mut ann, "GET /close HTTP/1.1|Host: db").await, "ann");
             ended.recv().await.unwrap();
-            assert_eq!(ann.ask(ANONYMOUS).await.0, 401);
+            assert_eq!(ann.http_request(ANONYMOUS).await.0, 401);
             assert_eq!(user(&mut ann, ANN).await, "ann");
             assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
         }
@@ -174,12 +174,13 @@ fn login_sticks_to_instance_despite_balancing_and_ejection() {
         let near = node(&mesh);
         let (_one, first) = instance(&mesh).await;
         let (_two, second) = instance(&mesh).await;
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        let mut ann =
+            Client::new(near.add_caller(&mesh, "web", "db", &[first, second]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         for _ in 0..6 {
             assert_eq!(user(&mut ann, "GET /busy HTTP/1.1|Host: db").await, "ann");
         }
-        assert_eq!(near.running.counted().await.ejections["db"], 1);
+        assert_eq!(near.running.metrics().await.ejections["db"], 1);
         assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
     });
 }
@@ -196,10 +197,11 @@ fn logged_in_client_sticks_to_split_and_is_not_retried() {
             branch,
             ..SplitPlan::default()
         };
-        let mut split = again(2, RetryCondition::GatewayError);
+        let mut split = retry_route(2, RetryCondition::GatewayError);
         split.splits = vec![half(0), half(1)];
         near.routes = vec![split];
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        let mut ann =
+            Client::new(near.add_caller(&mesh, "web", "db", &[first, second]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         for _ in 0..20 {
             assert_eq!(user(&mut ann, "GET /busy HTTP/1.1|Host: db").await, "ann");
@@ -215,7 +217,8 @@ fn logins_are_pinned_separately_per_route() {
         let (_one, first) = instance(&mesh).await;
         let (_two, second) = instance(&mesh).await;
         near.routes = vec![route(r#"{"PathPrefix":"/other"}"#, 1), route("{}", 0)];
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        let mut ann =
+            Client::new(near.add_caller(&mesh, "web", "db", &[first, second]).await).await;
         let other = "GET /other HTTP/1.1|Host: db";
         assert_eq!(user(&mut ann, ANN).await, "ann");
         assert_eq!(user(&mut ann, other).await, "nobody");
@@ -259,18 +262,18 @@ fn mirror_connection_is_closed_after_mirrored_login() {
         let (_one, db) = instance(&mesh).await;
         let two = node(&mesh);
         let (app, mut ended) = application().await;
-        let shadow = two.called(&mesh, "db", app, ALLOW_WEB).await;
+        let shadow = two.add_service(&mesh, "db", app, ALLOW_WEB).await;
         let mut copied = route("{}", 0);
         copied.mirrors = vec![MirrorPlan {
             branch: 1,
             share: 10_000,
         }];
         near.routes = vec![route(r#"{"PathPrefix":"/shadow"}"#, 1), copied];
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db, shadow]).await).await;
+        let mut ann = Client::new(near.add_caller(&mesh, "web", "db", &[db, shadow]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         while !near
             .running
-            .counted()
+            .metrics()
             .await
             .pairs()
             .values()
@@ -293,18 +296,21 @@ fn intentions_apply_to_every_request_of_logged_in_client() {
         let near = node(&mesh);
         let far = node(&mesh);
         let (app, mut ended) = application().await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let mut ann = Client::new(near.add_caller(&mesh, "web", "db", &[db]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         let root =
             r#"[{"Name":"web","Permissions":[{"Action":"allow","HTTP":{"PathExact":"/"}}]}]"#;
-        far.call_at(&mesh, "db", db, app, root).await;
-        assert_eq!(ann.ask("GET /admin HTTP/1.1|Host: db").await.0, 403);
+        far.add_service_at(&mesh, "db", db, app, root).await;
+        assert_eq!(
+            ann.http_request("GET /admin HTTP/1.1|Host: db").await.0,
+            403
+        );
         assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
-        far.call_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
+        far.add_service_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
             .await;
         assert_eq!(ended.recv().await.unwrap(), "ann");
-        assert_eq!(ann.ask(ANONYMOUS).await.0, 403);
+        assert_eq!(ann.http_request(ANONYMOUS).await.0, 403);
     });
 }
 
@@ -322,12 +328,12 @@ fn login_limit_does_not_affect_anonymous_requests() {
             assert_eq!(user(&mut client, ANN).await, "ann");
             clients.push(client);
         }
-        let (status, reason, _) = ask(web, ANN).await;
+        let (status, reason, _) = http_request(web, ANN).await;
         assert_eq!((status, reason.as_str()), (503, "proxy.limit"));
-        assert_eq!(ask(web, ANONYMOUS).await.0, 401);
+        assert_eq!(http_request(web, ANONYMOUS).await.0, 401);
         clients.pop();
         ended.recv().await.unwrap();
-        assert_eq!(ask(web, ANN).await.2, "ann");
+        assert_eq!(http_request(web, ANN).await.2, "ann");
     });
 }
 
@@ -344,15 +350,15 @@ fn login_is_rejected_if_remote_proxy_does_not_support_pinning() {
             assert_refused(web, "the service's proxy").await;
             near.until_reason(LOGIN_NEEDS_TCP).await;
             let bearer = format!("{ANONYMOUS}|Authorization: Bearer ntlm");
-            assert_eq!(ask(web, &bearer).await.2, "nobody");
+            assert_eq!(http_request(web, &bearer).await.2, "nobody");
 
             // A calling proxy without HTTP settings forwards the login, so the destination proxy must reject it.
             let (far, db) = instance(&mesh).await;
             other.http = None;
-            let api = other.caller(&mesh, "web", "db", &[db]).await;
+            let api = other.add_caller(&mesh, "web", "db", &[db]).await;
             assert_refused(api, "the caller's proxy").await;
             far.until_reason(LOGIN_NEEDS_TCP).await;
-            assert_eq!(ask(api, &bearer).await.2, "nobody");
+            assert_eq!(http_request(api, &bearer).await.2, "nobody");
         }
     });
 }
@@ -384,12 +390,14 @@ fn login_fails_over_to_upgraded_proxy_without_ejection() {
         let (_new, upgraded) = instance(&mesh).await;
         old.protocols = Some(&[ALPN_PORTS, ALPN]);
         let (app, _) = application().await;
-        let old = (old.called(&mesh, "db", app, ALLOW_WEB).await, old);
-        let web = near.caller(&mesh, "web", "db", &[old.0, upgraded]).await;
+        let old = (old.add_service(&mesh, "db", app, ALLOW_WEB).await, old);
+        let web = near
+            .add_caller(&mesh, "web", "db", &[old.0, upgraded])
+            .await;
         for _ in 0..20 {
-            assert_eq!(ask(web, ANN).await.2, "ann");
+            assert_eq!(http_request(web, ANN).await.2, "ann");
         }
-        assert!(near.running.counted().await.ejections.is_empty());
+        assert!(near.running.metrics().await.ejections.is_empty());
     });
 }
 
@@ -421,7 +429,10 @@ fn login_to_http2_application_is_rejected() {
         near.routes = vec![public];
         let web = upstream(&mesh, Some(&near), &far, app).await;
         assert_refused(web, "HTTP/2").await;
-        assert_eq!(ask(web, &ANN.replace("/ ", "/public ")).await.0, 200);
+        assert_eq!(
+            http_request(web, &ANN.replace("/ ", "/public ")).await.0,
+            200
+        );
     });
 }
 
@@ -430,7 +441,9 @@ fn login_from_http2_client_is_rejected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
-        let web = near.caller(&mesh, "web", "db", &[free().await]).await;
+        let web = near
+            .add_caller(&mesh, "web", "db", &[unused_address().await])
+            .await;
         let stream = TcpStream::connect(web).await.unwrap();
         let (mut requests, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::super::tests::{CLUSTER, Node, TestMesh};
 use super::route_tests::route;
-use super::tests::{ALLOW_WEB, application, ask, node};
+use super::tests::{ALLOW_WEB, application, http_request, node};
 use crate::filter::mirror::MirrorPlan;
 use crate::observe::telemetry::MirrorMetrics;
 use crate::testing::run;
@@ -55,17 +55,17 @@ async fn mirrored(mesh: &TestMesh, shadow: SocketAddr) -> (SocketAddr, [Node; 3]
     }];
     near.routes = vec![copied];
     let app = application("one").await;
-    let db = one.called(mesh, "db", app, ALLOW_WEB).await;
-    let other = two.called(mesh, "db", shadow, ALLOW_WEB).await;
-    let web = near.caller(mesh, "web", "db", &[db, other]).await;
+    let db = one.add_service(mesh, "db", app, ALLOW_WEB).await;
+    let other = two.add_service(mesh, "db", shadow, ALLOW_WEB).await;
+    let web = near.add_caller(mesh, "web", "db", &[db, other]).await;
     (web, [near, one, two])
 }
 
 async fn until_counted(near: &Node, expected: MirrorMetrics) {
     let mut last = Vec::new();
     for _ in 0..5_000 {
-        let counted = near.running.counted().await;
-        last = counted.pairs().values().map(|c| c.mirrors).collect();
+        let metrics = near.running.metrics().await;
+        last = metrics.pairs().values().map(|c| c.mirrors).collect();
         if last.contains(&expected) {
             return;
         }
@@ -87,7 +87,7 @@ fn mirror_receives_copy_and_statuses_are_compared() {
             let (shadow, mut received) = recorder(Some(status)).await;
             let (web, [near, _one, _two]) = mirrored(&mesh, shadow).await;
             let post = format!("POST /x HTTP/1.1|Host: db:80|X-Name: 1|{body}");
-            let (found, _, text) = ask(web, &post).await;
+            let (found, _, text) = http_request(web, &post).await;
             assert!(
                 found == 200 && text.starts_with("one/1 3 POST /x"),
                 "{text}"
@@ -113,13 +113,13 @@ fn original_request_succeeds_when_mirror_hangs_or_is_skipped() {
         let (web, [near, _one, _two]) = mirrored(&mesh, shadow).await;
         for _ in 0..5 {
             let post = "POST / HTTP/1.1|Host: db|Content-Length: 3||end";
-            assert_eq!(ask(web, post).await.0, 200);
+            assert_eq!(http_request(web, post).await.0, 200);
         }
         assert!(received.recv().await.is_some());
         // Requests with a large body are not mirrored.
         let body = "x".repeat(70_000);
         let large = format!("POST / HTTP/1.1|Host: db|Content-Length: 70000||{body}");
-        assert_eq!(ask(web, &large).await.0, 200);
+        assert_eq!(http_request(web, &large).await.0, 200);
         let skipped = MirrorMetrics {
             skipped: 1,
             ..MirrorMetrics::default()

@@ -1,7 +1,7 @@
 //! Handles HTTP connections from local applications to their upstreams.
 //!
-//! Reads and records requests, and decides after each response whether the connection can be reused. Requests are routed
-//! by [`super::request_routing`] and sent by [`super::request_retries`].
+//! Reads and records requests, and decides after each response whether the connection can be reused. Requests are
+//! routed by [`super::request_routing`] and sent by [`super::request_retries`].
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -104,7 +104,7 @@ impl ProxyShard {
                 () = relay_handle.stopped() => {}
             }
         }
-        if relay_handle.is_cut_off() {
+        if relay_handle.was_aborted() {
             local.abort();
         }
     }
@@ -194,7 +194,7 @@ impl ProxyShard {
             if let Some(caller) = &client.peer_caller
                 && (now.is_none()
                     || wall() > caller.not_after
-                    || self.connections.is_cut_off(caller))
+                    || self.connections.is_revoked(caller))
             {
                 let detail = "the service is not exported with routes any more, or the caller's certificate is not valid any more";
                 let refused = ErrorResponse::new(403, "proxy.identity", detail);
@@ -234,7 +234,7 @@ impl ProxyShard {
         let began = self.context.clock.monotonic();
         let mut call = route(self, upstream, client, pins, request, began);
         let pair = call.pair;
-        let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
+        let result = if let Err(response) = admit(self, &mut call, client, downstream).await {
             if let Some(filters) = &call.route.filters {
                 distrust_claims(&filters.authorizers, request, &mut call.tokens);
             }
@@ -281,7 +281,7 @@ impl ProxyShard {
                         .update(|response| ResponseSummary { bytes, ..response });
                     RequestOutcome::Forwarded(ConnectionReuse::End)
                 }
-                answer => answer,
+                result => result,
             }
         } else {
             let service = &pair.destination;
@@ -295,7 +295,7 @@ impl ProxyShard {
             _ => now,
         };
         let took = over.saturating_sub(began);
-        let outcome = call.outcome(&answer, took);
+        let outcome = call.outcome(&result, took);
         let status = outcome.status();
         {
             let mut metrics = self.recorder.metrics();
@@ -304,7 +304,7 @@ impl ProxyShard {
                 counts.last_success_millis = self.context.clock.wall().get();
             }
         }
-        write_call(&self.recorder, &call, client, &answer, outcome, took);
+        write_call(&self.recorder, &call, client, &result, outcome, took);
         for mirror in std::mem::take(&mut call.mirrors)
             .into_iter()
             .filter(|_| status != 0)
@@ -313,7 +313,7 @@ impl ProxyShard {
                 self.send_copy(copy);
             }
         }
-        match answer {
+        match result {
             RequestOutcome::Forwarded(after) => after,
             RequestOutcome::Refused(refused) if call.can_fall_back(&refused) => {
                 if let Some(stream) = downstream.io.parsed_heads() {
@@ -392,11 +392,11 @@ fn write_call(
     recorder: &ShardRecorder,
     call: &RoutedRequest<'_>,
     client: &DownstreamClient,
-    answer: &RequestOutcome,
+    result: &RequestOutcome,
     outcome: ClientOutcome,
     took: Duration,
 ) {
-    let detail = match answer {
+    let detail = match result {
         RequestOutcome::Refused(refused) => refused.detail.as_str(),
         _ => "",
     };

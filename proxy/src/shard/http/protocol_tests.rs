@@ -6,13 +6,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::tests::{CLUSTER, Node, TestMesh};
-use super::tests::{ALLOW_WEB, HTTP, ask, node};
+use super::tests::{ALLOW_WEB, HTTP, http_request, node};
 use crate::config::HttpSettings;
-use crate::http::spoken_protocol::WRONG_PROTOCOL;
+use crate::http::protocol_detection::WRONG_PROTOCOL;
 use crate::testing::run;
 
-/// Starts an application that replies to any input with `answer` and then closes the connection.
-async fn application_replying_with(answer: &'static [u8]) -> SocketAddr {
+/// Starts an application that replies to any input with `response` and then closes the connection.
+async fn application_replying_with(response: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -20,7 +20,7 @@ async fn application_replying_with(answer: &'static [u8]) -> SocketAddr {
             tokio::spawn(async move {
                 let mut received = vec![0; 16];
                 stream.read_exact(&mut received).await.unwrap();
-                let _ = stream.write_all(answer).await;
+                let _ = stream.write_all(response).await;
                 let _ = stream.shutdown().await;
                 // Closing the socket with unread bytes would reset the connection.
                 let _ = stream.read_to_end(&mut received).await;
@@ -57,14 +57,14 @@ fn application_protocol_mismatch_is_reported_as_cause() {
             (true, b"\x4a\0\0\0\x0a8.0.36", "the protocol that it speaks"),
             (true, b"", "closes the connection without an answer"),
         ];
-        for (uses_http2, answer, expected) in cases {
+        for (uses_http2, response, expected) in cases {
             let near = of_version(&mesh, *uses_http2);
             let far = of_version(&mesh, *uses_http2);
-            let app = application_replying_with(answer).await;
-            let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-            let web = near.caller(&mesh, "web", "db", &[db]).await;
-            let (status, reason, body) = ask(web, "GET / HTTP/1.1|Host: db").await;
-            let case = format!("{:?}: {body}", String::from_utf8_lossy(answer));
+            let app = application_replying_with(response).await;
+            let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+            let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+            let (status, reason, body) = http_request(web, "GET / HTTP/1.1|Host: db").await;
+            let case = format!("{:?}: {body}", String::from_utf8_lossy(response));
             assert_eq!((status, reason.as_str()), (502, WRONG_PROTOCOL), "{case}");
             assert!(body.starts_with("db is declared as http"), "{case}");
             assert!(body.contains(expected), "{case}");
@@ -83,21 +83,21 @@ fn close_after_valid_http_response_is_not_protocol_mismatch() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move {
-            let answer = b"HTTP/1.1 204 Done\r\nConnection: close\r\n\r\n";
-            for answer in [&answer[..], b""] {
+            let response = b"HTTP/1.1 204 Done\r\nConnection: close\r\n\r\n";
+            for response in [&response[..], b""] {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 // Read the whole request, because closing with unread bytes would reset the connection.
                 let mut received = Vec::new();
                 while !received.ends_with(b"\r\n\r\n") {
                     stream.read_buf(&mut received).await.unwrap();
                 }
-                stream.write_all(answer).await.unwrap();
+                stream.write_all(response).await.unwrap();
             }
         });
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        assert_eq!(ask(web, "GET / HTTP/1.1|Host: db").await.0, 204);
-        let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert_eq!(http_request(web, "GET / HTTP/1.1|Host: db").await.0, 204);
+        let (status, reason, _) = http_request(web, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (502, "proxy.application_gone"));
     });
 }
@@ -107,7 +107,7 @@ fn non_http_caller_is_reported_as_wrong_protocol() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
-        let web = near.caller(&mesh, "web", "db", &[]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[]).await;
         let cases: [(&[u8], &str); 3] = [
             (b"*1\r\n$4\r\nPING\r\n", "does not send HTTP"),
             (b"\0\0\0\x08\x04\xd2\x16\x2f", "does not send HTTP"),
@@ -148,9 +148,9 @@ fn no_endpoint_error_names_service_and_subset() {
                 ),
             ] {
                 near.server_name = server_name;
-                let web = near.caller(&mesh, "web", "db", &[]).await;
+                let web = near.add_caller(&mesh, "web", "db", &[]).await;
                 if uses_http {
-                    let (status, _, body) = ask(web, "GET / HTTP/1.1|Host: db").await;
+                    let (status, _, body) = http_request(web, "GET / HTTP/1.1|Host: db").await;
                     assert_eq!((status, body.trim()), (503, expected));
                 } else {
                     // Ignore the result, because the proxy may close the connection before `connect` returns.

@@ -2,9 +2,9 @@
 
 use weft_proto::v1::{ObservedRequest, RequestTap};
 
-use super::super::tests::{CLUSTER, TestMesh, free};
+use super::super::tests::{CLUSTER, TestMesh, unused_address};
 use super::route_tests::route;
-use super::tests::{ALLOW_WEB, Client, application, ask, node};
+use super::tests::{ALLOW_WEB, Client, application, http_request, node};
 use crate::config::AUDITED;
 use crate::plan::SplitPlan;
 use crate::testing::run;
@@ -19,13 +19,16 @@ fn only_denied_requests_are_recorded() {
             {"Action":"deny","HTTP":{"PathPrefix":"/admin"}},
             {"Action":"allow","HTTP":{"PathPrefix":"/"}}]}]"#;
         let db = far
-            .called(&mesh, "db", application("db").await, permissions)
+            .add_service(&mesh, "db", application("db").await, permissions)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
-        assert_eq!(client.ask("GET /well HTTP/1.1|Host: db").await.0, 200);
+        assert_eq!(
+            client.http_request("GET /well HTTP/1.1|Host: db").await.0,
+            200
+        );
         let denied = "GET /admin/users?token=secret HTTP/1.1|Host: db|X-Request-Id: mine";
-        assert_eq!(client.ask(denied).await.0, 403);
+        assert_eq!(client.http_request(denied).await.0, 403);
         let seen = far.record(|_| true).await;
         assert_eq!([&*seen.method, &*seen.path], ["GET", "/admin/users"]);
         assert_eq!([&*seen.source, &*seen.destination], ["web", "db"]);
@@ -41,10 +44,10 @@ fn both_proxies_record_unreachable_application_with_same_id() {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
         let far = node(&mesh);
-        let nowhere = free().await;
-        let db = far.called(&mesh, "db", nowhere, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        assert_eq!(ask(web, "GET /a HTTP/1.1|Host: db").await.0, 503);
+        let nowhere = unused_address().await;
+        let db = far.add_service(&mesh, "db", nowhere, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert_eq!(http_request(web, "GET /a HTTP/1.1|Host: db").await.0, 503);
         let called = far.record(|_| true).await;
         let calling = near.record(|_| true).await;
         for seen in [&called, &calling] {
@@ -75,10 +78,10 @@ fn malformed_request_is_recorded() {
         let near = node(&mesh);
         let far = node(&mesh);
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        assert_eq!(ask(web, "GET / HTTP/1.1").await.0, 400);
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert_eq!(http_request(web, "GET / HTTP/1.1").await.0, 400);
         let seen = near.record(|_| true).await;
         assert_eq!((seen.status, &*seen.reason), (400, "http.malformed"));
         assert!(seen.method.is_empty() && !seen.detail.is_empty());
@@ -104,15 +107,15 @@ fn tap_records_decisions_of_both_proxies_for_marked_request() {
         let near = node(&mesh);
         let far = node(&mesh);
         let app = application("db").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
-        client.ask("GET /before HTTP/1.1|Host: db").await;
+        client.http_request("GET /before HTTP/1.1|Host: db").await;
         near.tap(&tap(true)).await;
         far.tap(&tap(true)).await;
-        client.ask("GET /unmarked HTTP/1.1|Host: db").await;
+        client.http_request("GET /unmarked HTTP/1.1|Host: db").await;
         let marked = "GET /marked HTTP/1.1|Host: db|X-Weft-Explain: tap-1";
-        let (status, _, body) = client.ask(marked).await;
+        let (status, _, body) = client.http_request(marked).await;
         // All three requests reuse the same connections.
         assert!(status == 200 && body.starts_with("db/1 "), "{body}");
         assert!(!body.to_lowercase().contains("explain"), "{body}");
@@ -127,7 +130,7 @@ fn tap_records_decisions_of_both_proxies_for_marked_request() {
         assert_eq!(called.trail, expected);
         // Without a tap the explain header has no effect, but it is still stripped before reaching the application.
         far.tap(&[]).await;
-        let (_, _, body) = client.ask(marked).await;
+        let (_, _, body) = client.http_request(marked).await;
         assert!(!body.to_lowercase().contains("explain"), "{body}");
     });
 }
@@ -139,13 +142,13 @@ fn trail_includes_route_split_and_retries() {
         let mut near = node(&mesh);
         let far = node(&mesh);
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let gone = free().await;
+        let gone = unused_address().await;
         near.tap(&tap(false)).await;
-        let web = near.caller(&mesh, "web", "db", &[gone, db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[gone, db]).await;
         for _ in 0..2 {
-            assert_eq!(ask(web, "GET / HTTP/1.1|Host: db").await.0, 200);
+            assert_eq!(http_request(web, "GET / HTTP/1.1|Host: db").await.0, 200);
         }
         let is_retried = |seen: &ObservedRequest| seen.trail.len() == 3;
         let seen = near.record(is_retried).await;
@@ -160,8 +163,11 @@ fn trail_includes_route_split_and_retries() {
             ..SplitPlan::default()
         }];
         near.routes = vec![route(r#"{"PathExact":"/a"}"#, 0), api];
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        assert_eq!(ask(web, "GET /api/x HTTP/1.1|Host: db").await.0, 200);
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert_eq!(
+            http_request(web, "GET /api/x HTTP/1.1|Host: db").await.0,
+            200
+        );
         let seen = near.record(|seen| seen.path == "/api/x").await;
         let expected = [
             "route 2 of service-router db: path /api*",
@@ -180,19 +186,19 @@ fn audit_mode_allows_and_records_requests_that_would_be_denied() {
         let mut far = node(&mesh);
         far.audits_all = true;
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        let api = near.caller(&mesh, "api", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        let api = near.add_caller(&mesh, "api", "db", &[db]).await;
         for at in [web, api] {
-            assert_eq!(ask(at, "GET /a HTTP/1.1|Host: db").await.0, 200);
+            assert_eq!(http_request(at, "GET /a HTTP/1.1|Host: db").await.0, 200);
         }
         let seen = far.record(|_| true).await;
         assert_eq!((seen.audited, seen.status), (true, 200));
         assert_eq!([&*seen.source, &*seen.reason], ["api", AUDITED]);
         assert!(seen.detail.contains("default policy"), "{seen:?}");
-        let counted = far.running.counted().await;
-        let audited = counted.pairs().iter().map(|(pair, counts)| {
+        let metrics = far.running.metrics().await;
+        let audited = metrics.pairs().iter().map(|(pair, counts)| {
             let audited = counts.reasons.get(AUDITED).copied();
             (&*pair.source, audited, counts.paths.rows().count())
         });

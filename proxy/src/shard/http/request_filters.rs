@@ -56,7 +56,7 @@ pub(super) async fn admit<A: RelayStream>(
                 format!("{address} is not in AllowedClientNetworks"),
             ));
         }
-        answer_preflight(filters, request)?;
+        respond_to_preflight(filters, request)?;
         let accepted = request.joined_values("accept-encoding");
         downstream.compression = filters
             .compression
@@ -117,7 +117,10 @@ pub(super) fn preflight_method(request: &ParsedRequest) -> Option<&str> {
         .flatten()
 }
 
-fn answer_preflight(filters: &ActiveFilters, request: &ParsedRequest) -> Result<(), ErrorResponse> {
+fn respond_to_preflight(
+    filters: &ActiveFilters,
+    request: &ParsedRequest,
+) -> Result<(), ErrorResponse> {
     let Some((cors, method)) = filters.cors.as_ref().zip(preflight_method(request)) else {
         return Ok(());
     };
@@ -229,10 +232,10 @@ impl<'a> TakenAllowances<'a> {
 
     fn refuse(&self, name: &str, again_in: Duration) -> ErrorResponse {
         for (limit, key) in &self.of_route {
-            limit.give_back(*key);
+            limit.refund(*key);
         }
         if let Some(limit) = self.of_gateway {
-            limit.give_back();
+            limit.refund();
         }
         ErrorResponse::too_many(name, again_in)
     }
@@ -271,7 +274,7 @@ fn is_redirect_loop(call: &RoutedRequest<'_>) -> bool {
             query: query.get(1..).unwrap_or_default(),
             field: &|name| request.values(name),
         };
-        route = routes.iter().find(|route| route.takes(&next));
+        route = routes.iter().find(|route| route.matches(&next));
     }
     true
 }

@@ -80,7 +80,7 @@ impl AttemptOutcome {
             Self::Final(RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_))
             | Self::Declined(_) => of_status(
                 call.request
-                    .outcome(RequestEnd::Answered, response, Duration::ZERO)
+                    .outcome(RequestEnd::Responded, response, Duration::ZERO)
                     .status(),
             ),
             Self::Final(RequestOutcome::ClientClosed) if response.status != 0 => {
@@ -241,7 +241,7 @@ impl ProxyShard {
             }
             drop(active);
             let (refused, failure) = match result {
-                AttemptOutcome::Final(answer) => return answer,
+                AttemptOutcome::Final(response) => return response,
                 // Do not retry on another endpoint, because the client is only logged in at this endpoint.
                 AttemptOutcome::Unprocessed(refused) | AttemptOutcome::Failed(refused, _)
                     if is_pinned && call.pins.has_endpoint(&TunnelKey::new(target, &endpoint)) =>
@@ -319,11 +319,11 @@ impl<'a> RoutedRequest<'a> {
         ErrorResponse::new(503, reason, detail)
     }
 
-    pub(super) fn outcome(&self, answer: &RequestOutcome, took: Duration) -> ClientOutcome {
-        let end = match answer {
-            RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_) => RequestEnd::Answered,
+    pub(super) fn outcome(&self, result: &RequestOutcome, took: Duration) -> ClientOutcome {
+        let end = match result {
+            RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_) => RequestEnd::Responded,
             RequestOutcome::Refused(refused) => refused.end(),
-            RequestOutcome::ResponseTruncated => RequestEnd::Cut,
+            RequestOutcome::ResponseTruncated => RequestEnd::Truncated,
             RequestOutcome::ClientClosed => RequestEnd::ClientClosed,
         };
         let outcome = self.request.outcome(end, self.notes.response.get(), took);
@@ -333,18 +333,18 @@ impl<'a> RoutedRequest<'a> {
         }
     }
 
-    /// Acquires a permit to retry after `failure`, or returns `None` if the request must not be retried. `retry_count` is the
-    /// number of earlier retries. `can_go_again` is true if the request body can be resent.
+    /// Acquires a permit to retry after `failure`, or returns `None` if the request must not be retried. `retry_count`
+    /// is the number of earlier retries. `can_resend` is true if the request body can be resent.
     pub(super) fn retry_permit(
         &self,
         now: Duration,
         recorder: &ShardRecorder,
         failure: AttemptFailure,
         retry_count: u32,
-        can_go_again: bool,
+        can_resend: bool,
     ) -> Option<ConcurrencyPermit> {
         let retries = &self.route.retries;
-        if !can_go_again || retry_count >= retries.most || !self.covers(failure) {
+        if !can_resend || retry_count >= retries.most || !self.covers(failure) {
             return None;
         }
         if self.is_late(now) {

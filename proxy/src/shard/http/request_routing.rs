@@ -276,7 +276,7 @@ pub(super) fn route<'a>(
 fn matching_route(routes: &[RequestRoute], request: &ParsedRequest) -> Option<usize> {
     request.with_view(|seen| {
         let first =
-            |seen: &RequestAttributes<'_>| routes.iter().position(|route| route.takes(seen));
+            |seen: &RequestAttributes<'_>| routes.iter().position(|route| route.matches(seen));
         let field = |name: &str| request.values(name);
         let announced = preflight_method(request).and_then(|method| {
             first(&RequestAttributes {

@@ -3,7 +3,7 @@
 use super::HttpTransport;
 use super::wrong_protocol::other_protocol;
 use crate::http::exchange::{ExchangeError, MessageTransfer};
-use crate::http::spoken_protocol::SpokenProtocol;
+use crate::http::protocol_detection::DetectedProtocol;
 use crate::shard::pools::PooledConnection;
 
 /// Maximum number of connections on which a request is refused before the endpoint is considered to be draining.
@@ -13,7 +13,7 @@ const REFUSALS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FailedExchange {
     /// The unexpected protocol that the peer used on a new connection, if any.
-    other_protocol: Option<SpokenProtocol>,
+    other_protocol: Option<DetectedProtocol>,
     /// True if no response has started and the whole request can be resent.
     can_resend: bool,
     /// True if the peer reported that it did not process the request, or if no bytes of the request were sent.
@@ -48,7 +48,7 @@ pub(super) enum ExchangeVerdict {
     Resend,
     /// The endpoint is not accepting requests, so try another endpoint.
     Draining,
-    WrongProtocol(SpokenProtocol),
+    WrongProtocol(DetectedProtocol),
     /// A new connection was closed without any response bytes, which may indicate a protocol mismatch.
     Silent,
     /// Report the error without resending.
@@ -66,7 +66,7 @@ pub(super) struct ConnectionAttempts {
 impl ConnectionAttempts {
     pub(super) fn classify(&mut self, failed: FailedExchange) -> ExchangeVerdict {
         let verdict = match failed.other_protocol {
-            Some(other) if other != SpokenProtocol::Nothing => {
+            Some(other) if other != DetectedProtocol::Nothing => {
                 ExchangeVerdict::WrongProtocol(other)
             }
             _ if failed.can_resend && failed.is_unprocessed => {
@@ -99,14 +99,14 @@ mod tests {
 
     #[test]
     fn only_unprocessed_or_idempotent_requests_are_resent() {
-        let tls = Some(SpokenProtocol::Tls);
-        let nothing = Some(SpokenProtocol::Nothing);
+        let tls = Some(DetectedProtocol::Tls);
+        let nothing = Some(DetectedProtocol::Nothing);
         for (other_protocol, can_resend, is_unprocessed, may_be_stale, expected) in [
             (None, true, true, false, Resend),
             (None, true, false, true, Resend),
             (None, true, false, false, Failed),
             (None, false, true, true, Failed),
-            (tls, true, true, false, WrongProtocol(SpokenProtocol::Tls)),
+            (tls, true, true, false, WrongProtocol(DetectedProtocol::Tls)),
             (nothing, true, true, false, Resend),
             (nothing, true, false, false, Silent),
         ] {

@@ -11,9 +11,9 @@ use http::{HeaderMap, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::super::tests::{CLUSTER, Node, TestMesh, free};
-use super::route_tests::again;
-use super::tests::{ALLOW_WEB, Client, HTTP, application, ask, node};
+use super::super::tests::{CLUSTER, Node, TestMesh, unused_address};
+use super::route_tests::retry_route;
+use super::tests::{ALLOW_WEB, Client, HTTP, application, http_request, node};
 use crate::config::HttpSettings;
 use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
 use crate::plan::RoutePlan;
@@ -61,8 +61,8 @@ async fn serve_http1(behavior: AppBehavior, mut stream: TcpStream, count: Arc<At
         AppBehavior::Answers(status) => format!("HTTP/1.1 {status} So"),
         AppBehavior::AnswersGrpc(code) => format!("HTTP/1.1 200 OK\r\ngrpc-status: {code}"),
     };
-    let answer = format!("{head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    let response = format!("{head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    stream.write_all(response.as_bytes()).await.unwrap();
 }
 
 async fn serve_http2(behavior: AppBehavior, stream: TcpStream, count: Arc<AtomicUsize>) {
@@ -102,7 +102,7 @@ async fn calls(mesh: &TestMesh, app: SocketAddr, near: bool, two: bool, route: R
     if near {
         far.routes = vec![route.clone()];
     }
-    let db = far.called(mesh, "db", app, ALLOW_WEB).await;
+    let db = far.add_service(mesh, "db", app, ALLOW_WEB).await;
     let mut caller = None;
     if !near {
         let mut other = node(mesh);
@@ -113,7 +113,7 @@ async fn calls(mesh: &TestMesh, app: SocketAddr, near: bool, two: bool, route: R
     let here = near.then_some("db-proxy");
     let web = caller.as_ref().unwrap_or(&far);
     let web = web
-        .caller_of(mesh, "web", mesh.spiffe("db"), &[db], here)
+        .add_caller_expecting(mesh, "web", mesh.spiffe("db"), &[db], here)
         .await;
     Calls {
         web,
@@ -169,13 +169,13 @@ fn retry_conditions_are_consistent_across_nodes_and_protocols() {
                     let (app, seen) = counting_application(*behavior, two).await;
                     for condition in ALL {
                         seen.store(0, Relaxed);
-                        let calls = calls(&mesh, app, near, two, again(1, condition)).await;
+                        let calls = calls(&mesh, app, near, two, retry_route(1, condition)).await;
                         let kind = if is_grpc {
                             "|Content-Type: application/grpc"
                         } else {
                             ""
                         };
-                        ask(calls.web, &format!("{POST}{kind}||end")).await;
+                        http_request(calls.web, &format!("{POST}{kind}||end")).await;
                         let is_covered =
                             in_http.contains(&condition) || is_grpc && in_grpc.contains(&condition);
                         let case = format!(
@@ -205,10 +205,10 @@ fn configured_status_is_retried_whether_sent_by_application_or_proxy() {
                         on: vec![],
                         statuses: vec![status],
                     },
-                    ..again(0, RetryCondition::Reset)
+                    ..retry_route(0, RetryCondition::Reset)
                 };
                 let calls = calls(&mesh, app, near, false, route).await;
-                let (found, ..) = ask(calls.web, &format!("{POST}||end")).await;
+                let (found, ..) = http_request(calls.web, &format!("{POST}||end")).await;
                 assert_eq!((found, seen.load(Relaxed)), (status, 3), "near: {near}");
             }
         }
@@ -283,9 +283,16 @@ fn unprocessed_http2_request_is_resent_with_body() {
         let mesh = TestMesh::new(CLUSTER);
         for (near, by_goaway) in [(false, true), (true, true), (false, false), (true, false)] {
             let (app, answered) = refusing_http2_server(by_goaway).await;
-            let calls = calls(&mesh, app, near, true, again(0, RetryCondition::Reset)).await;
+            let calls = calls(
+                &mesh,
+                app,
+                near,
+                true,
+                retry_route(0, RetryCondition::Reset),
+            )
+            .await;
             for n in 1..=6 {
-                let (status, ..) = ask(calls.web, &format!("{POST}||end")).await;
+                let (status, ..) = http_request(calls.web, &format!("{POST}||end")).await;
                 let case = format!("request {n}, near: {near}, GOAWAY: {by_goaway}");
                 assert_eq!((status, answered.load(Relaxed)), (200, n), "{case}");
             }
@@ -300,11 +307,13 @@ fn request_body_is_resent_when_failing_over_to_healthy_instance() {
         let near = node(&mesh);
         let one = node(&mesh);
         let two = node(&mesh);
-        let without = one.called(&mesh, "db", free().await, ALLOW_WEB).await;
-        let with = two
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+        let without = one
+            .add_service(&mesh, "db", unused_address().await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[without, with]).await;
+        let with = two
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
+            .await;
+        let web = near.add_caller(&mesh, "web", "db", &[without, with]).await;
         let long = "x".repeat(50_000);
         let longer = "x".repeat(3_000_000);
         let cases = [
@@ -329,8 +338,8 @@ fn request_body_is_resent_when_failing_over_to_healthy_instance() {
         ];
         for (request, bytes) in cases {
             for n in 0..6 {
-                // `ask` appends a blank line after the body, which belongs to the next request.
-                let (status, reason, body) = ask(web, &request).await;
+                // `http_request` appends a blank line after the body, which belongs to the next request.
+                let (status, reason, body) = http_request(web, &request).await;
                 let case = format!("{bytes} bytes, request {n}: {reason} {body}");
                 assert_eq!(status, 200, "{case}");
                 let (_, rest) = body.split_once(' ').unwrap();
@@ -372,7 +381,7 @@ fn per_try_timeout_triggers_retry_for_matching_conditions() {
                 let route = RoutePlan {
                     timeout: Duration::from_secs(60),
                     try_timeout: Duration::from_millis(50),
-                    ..again(2, condition)
+                    ..retry_route(2, condition)
                 };
                 let calls = calls(&mesh, app, near, false, route).await;
                 let kind = if is_grpc {
@@ -380,13 +389,14 @@ fn per_try_timeout_triggers_retry_for_matching_conditions() {
                 } else {
                     ""
                 };
-                let (status, reason, _) = ask(calls.web, &format!("{POST}{kind}||end")).await;
+                let (status, reason, _) =
+                    http_request(calls.web, &format!("{POST}{kind}||end")).await;
                 let case = format!("{condition:?}, near: {near}, gRPC: {is_grpc}");
-                let answer = if is_grpc { 200 } else { 504 };
-                assert_eq!((status, &*reason), (answer, "proxy.timeout"), "{case}");
+                let response = if is_grpc { 200 } else { 504 };
+                assert_eq!((status, &*reason), (response, "proxy.timeout"), "{case}");
                 let (far, other) = &calls._nodes;
-                let counted = other.as_ref().unwrap_or(far).running.counted().await;
-                let retries = counted.pairs().values().map(|c| c.retries.0);
+                let metrics = other.as_ref().unwrap_or(far).running.metrics().await;
+                let retries = metrics.pairs().values().map(|c| c.retries.0);
                 assert_eq!(retries.sum::<u64>(), expected, "{case}");
             }
         }

@@ -10,8 +10,8 @@ use weft_catalog::config_entry::routing::HttpMatch;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::ids::UnixMillis;
 
-use super::super::tests::{CLUSTER, TestMesh, free};
-use super::tests::{ALLOW_WEB, Client, answer, application, ask, node};
+use super::super::tests::{CLUSTER, TestMesh, unused_address};
+use super::tests::{ALLOW_WEB, Client, application, http_request, node, serve_connection};
 use crate::filter::fault::{AbortFault, DelayFault, FAULT_ABORT, FAULT_DELAY, RouteFaultPlan};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
@@ -34,7 +34,7 @@ pub(super) fn route(http: &str, branch: usize) -> RoutePlan {
 }
 
 /// Like [`route`], but matches all requests and has the given retry policy.
-pub(super) fn again(most: u32, on: RetryCondition) -> RoutePlan {
+pub(super) fn retry_route(most: u32, on: RetryCondition) -> RoutePlan {
     RoutePlan {
         retries: RouteRetryPolicy {
             most,
@@ -69,16 +69,16 @@ fn first_matching_route_is_applied() {
         };
         near.routes = vec![admin, route("{}", 0)];
         let a = one
-            .called(&mesh, "db", application("one").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("one").await, ALLOW_WEB)
             .await;
         let b = two
-            .called(&mesh, "db", application("two").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("two").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[a, b]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[a, b]).await;
         let instance = format!("\r\nx-instance: {b}\r\n");
         let mut client = Client::new(web).await;
         let (_, _, body) = client
-            .ask("GET /admin/x?y HTTP/1.1|Host: db|X-Secret: 1")
+            .http_request("GET /admin/x?y HTTP/1.1|Host: db|X-Secret: 1")
             .await;
         assert!(body.starts_with("two/1 0 GET /x?y HTTP/1.1\r\n"), "{body}");
         for (line, there) in [
@@ -90,7 +90,7 @@ fn first_matching_route_is_applied() {
         ] {
             assert_eq!(body.contains(line), there, "{line} in {body}");
         }
-        let (_, _, body) = client.ask("GET /other HTTP/1.1|Host: db").await;
+        let (_, _, body) = client.http_request("GET /other HTTP/1.1|Host: db").await;
         assert!(
             body.starts_with("one/1 0 GET /other HTTP/1.1\r\n"),
             "{body}"
@@ -137,10 +137,10 @@ fn affinity_cookie_keeps_client_on_same_split() {
             ..RoutePlan::default()
         }];
         let a = application("one").await;
-        let a = one.called(&mesh, "db", a, ALLOW_WEB).await;
+        let a = one.add_service(&mesh, "db", a, ALLOW_WEB).await;
         let b = application("two").await;
-        let b = two.called(&mesh, "db", b, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[a, b]).await;
+        let b = two.add_service(&mesh, "db", b, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[a, b]).await;
         let mut versions = BTreeSet::new();
         for _ in 0..16 {
             let first = whole_response(web, "").await;
@@ -166,7 +166,7 @@ fn route_injects_faults_until_they_expire() {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
         let app = application("db").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
         let now = SystemClock::new().wall().get();
         let delay = |time| {
             Some(DelayFault {
@@ -221,12 +221,12 @@ fn route_injects_faults_until_they_expire() {
             faulty.timeout = Duration::from_secs(2);
             faulty.fault = Some(fault);
             near.routes = vec![faulty];
-            let web = near.caller(&mesh, "web", "db", &[db]).await;
+            let web = near.add_caller(&mesh, "web", "db", &[db]).await;
             let response = whole_response(web, &format!("{field}\r\n")).await;
             let expected = format!("HTTP/1.1 {answer}\r\n");
             assert!(response.starts_with(&expected), "{response}");
-            let counted = near.running.counted().await;
-            let reasons = counted.pairs().values().flat_map(|c| c.reasons.clone());
+            let metrics = near.running.metrics().await;
+            let reasons = metrics.pairs().values().flat_map(|c| c.reasons.clone());
             let ours: Vec<_> = reasons.filter(|(found, _)| *found == reason).collect();
             let expected = (!reason.is_empty()).then_some((reason, 1));
             assert_eq!(ours, Vec::from_iter(expected), "{response}");
@@ -289,12 +289,12 @@ fn request_is_retried_according_to_route_policy() {
             };
             near.routes = vec![retried];
             let app = flaky_application(bad, "HTTP/1.1 503 Not Now").await;
-            let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-            let web = near.caller(&mesh, "web", "db", &[db]).await;
-            let (found, _, body) = ask(web, request).await;
+            let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+            let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+            let (found, _, body) = http_request(web, request).await;
             assert_eq!((found, body.as_str()), (status, text), "{request} {most}");
-            let counted = near.running.counted().await;
-            let retries = counted.pairs().values().map(|c| c.retries.0).sum::<u64>();
+            let metrics = near.running.metrics().await;
+            let retries = metrics.pairs().values().map(|c| c.retries.0).sum::<u64>();
             assert_eq!(retries, u64::from(most.min(bad)), "{request}");
         }
     });
@@ -308,13 +308,16 @@ fn route_timeout_is_propagated_and_enforced() {
         let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let db = far
-            .called(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
+            .add_service(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
             .await;
         let mut short = route("{}", 0);
         short.timeout = Duration::from_millis(200);
         near.routes = vec![short];
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        let asking = tokio::task::spawn_local(ask(web, "GET / HTTP/1.1|Host: db|grpc-timeout: 1H"));
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        let asking = tokio::task::spawn_local(http_request(
+            web,
+            "GET / HTTP/1.1|Host: db|grpc-timeout: 1H",
+        ));
         let (mut request, _) = listener.accept().await.unwrap();
         let mut received = Vec::new();
         while !received.ends_with(b"\r\n\r\n") {
@@ -341,16 +344,16 @@ fn request_with_malformed_body_is_not_retried() {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
         let far = node(&mesh);
-        near.routes = vec![again(5, RetryCondition::ServerError)];
+        near.routes = vec![retry_route(5, RetryCondition::ServerError)];
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let odd = "POST / HTTP/1.1|Host: db|Transfer-Encoding: chunked||5|hello|3gX|0|";
-        let (status, reason, _) = ask(web, odd).await;
+        let (status, reason, _) = http_request(web, odd).await;
         assert_eq!((status, reason.as_str()), (400, "http.chunks"));
-        let counted = near.running.counted().await;
-        assert!(counted.pairs().values().all(|c| c.retries == (0, 0)));
+        let metrics = near.running.metrics().await;
+        assert!(metrics.pairs().values().all(|c| c.retries == (0, 0)));
     });
 }
 
@@ -360,15 +363,15 @@ fn request_is_retried_until_service_starts() {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
         let far = node(&mesh);
-        near.routes = vec![again(1_000, RetryCondition::ConnectFailure)];
-        let place = free().await;
-        let db = far.called(&mesh, "db", place, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        let asking = tokio::task::spawn_local(ask(web, "GET / HTTP/1.1|Host: db"));
+        near.routes = vec![retry_route(1_000, RetryCondition::ConnectFailure)];
+        let place = unused_address().await;
+        let db = far.add_service(&mesh, "db", place, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        let asking = tokio::task::spawn_local(http_request(web, "GET / HTTP/1.1|Host: db"));
         tokio::time::sleep(Duration::from_millis(100)).await;
         let listener = TcpListener::bind(place).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        tokio::spawn(answer("db", 1, stream));
+        tokio::spawn(serve_connection("db", 1, stream));
         assert_eq!(asking.await.unwrap().0, 200);
     });
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use weft_catalog::config_entry::routing::HttpMatch;
 
-use super::super::tests::{CLUSTER, Node, TestMesh, free};
+use super::super::tests::{CLUSTER, Node, TestMesh, unused_address};
 use crate::config::{HttpSettings, TcpOrUnixAddress, UnderscoreHeaders};
 use crate::filter::rate::RateLimitPlan;
 use crate::http::body::{BodyParser, BodyPiece};
@@ -48,13 +48,13 @@ pub(super) async fn application(name: &'static str) -> SocketAddr {
         let mut connections = 0;
         while let Ok((stream, _)) = listener.accept().await {
             connections += 1;
-            tokio::spawn(answer(name, connections, stream));
+            tokio::spawn(serve_connection(name, connections, stream));
         }
     });
     address
 }
 
-pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpStream) {
+pub(super) async fn serve_connection(name: &'static str, connection: u32, mut stream: TcpStream) {
     let mut buffer = Vec::new();
     let mut head = RequestHead::default();
     loop {
@@ -93,11 +93,11 @@ pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpS
             return;
         }
         let text = format!("{name}/{connection} {bytes} {request}");
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{text}",
             text.len()
         );
-        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream.write_all(response.as_bytes()).await.unwrap();
     }
 }
 
@@ -117,7 +117,7 @@ impl Client {
 
     /// Sends a request and returns the response's status, `x-weft-reason` header and body. In `lines`, `|` represents a
     /// line break.
-    pub(super) async fn ask(&mut self, lines: &str) -> (u16, String, String) {
+    pub(super) async fn http_request(&mut self, lines: &str) -> (u16, String, String) {
         let request = lines.replace('|', "\r\n") + "\r\n\r\n";
         self.stream.write_all(request.as_bytes()).await.unwrap();
         self.receive_response().await
@@ -155,8 +155,8 @@ impl Client {
     }
 }
 
-pub(super) async fn ask(at: SocketAddr, lines: &str) -> (u16, String, String) {
-    Client::new(at).await.ask(lines).await
+pub(super) async fn http_request(at: SocketAddr, lines: &str) -> (u16, String, String) {
+    Client::new(at).await.http_request(lines).await
 }
 
 #[test]
@@ -166,12 +166,14 @@ fn requests_reuse_open_connections() {
         let near = node(&mesh);
         let far = node(&mesh);
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
         for _ in 0..20 {
-            let (status, _, body) = client.ask("GET /a/./b?c=/../ HTTP/1.1|Host: db").await;
+            let (status, _, body) = client
+                .http_request("GET /a/./b?c=/../ HTTP/1.1|Host: db")
+                .await;
             assert_eq!(status, 200);
             assert!(
                 body.starts_with("db/1 0 GET /a/b?c=/../ HTTP/1.1\r\nhost: db\r\n"),
@@ -182,15 +184,15 @@ fn requests_reuse_open_connections() {
             assert!(body.contains(&caller), "{body}");
         }
         // A second client reuses the same connection to the application.
-        let (_, _, body) = ask(
+        let (_, _, body) = http_request(
             web,
             "POST / HTTP/1.1|Host: db|X-Request-Id: mine|Content-Length: 5||hello",
         )
         .await;
         assert!(body.starts_with("db/1 5 POST"), "{body}");
         assert!(body.contains("\r\nX-Request-Id: mine\r\n"), "{body}");
-        let counted = far.running.counted().await;
-        let requests: Vec<u64> = counted
+        let metrics = far.running.metrics().await;
+        let requests: Vec<u64> = metrics
             .pairs()
             .values()
             .map(|c| c.requests.classes[2])
@@ -206,18 +208,18 @@ fn header_count_limit_allows_for_headers_added_by_proxy() {
         let near = node(&mesh);
         let far = node(&mesh);
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         // The proxy adds `Host` and `Connection` to this request, in addition to its usual headers.
         let request = |headers: usize| {
             let others = "|A: b".repeat(headers - 1);
             format!("GET /a/../b HTTP/1.0|TE: trailers{others}")
         };
-        let (status, _, body) = ask(web, &request(100)).await;
+        let (status, _, body) = http_request(web, &request(100)).await;
         assert_eq!((status, body.matches("A: b\r\n").count()), (200, 99));
         for headers in [101, 116] {
-            let (status, reason, body) = ask(web, &request(headers)).await;
+            let (status, reason, body) = http_request(web, &request(headers)).await;
             assert_eq!((status, reason.as_str()), (431, "http.too_many_fields"));
             assert!(body.contains("more than 100 headers"), "{body}");
         }
@@ -231,10 +233,10 @@ fn draining_proxy_does_not_wait_for_idle_clients() {
         let near = node(&mesh);
         let far = node(&mesh);
         let app = application("db").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut idle = Client::new(web).await;
-        assert_eq!(idle.ask("GET / HTTP/1.1|Host: db").await.0, 200);
+        assert_eq!(idle.http_request("GET / HTTP/1.1|Host: db").await.0, 200);
         let Node { running, .. } = near;
         running.drain(Duration::from_hours(1)).await;
         let ending = tokio::task::spawn_blocking(move || running.join());
@@ -252,7 +254,7 @@ fn requests_reach_named_port_and_fail_for_unknown_port() {
             let admin = TcpOrUnixAddress::Tcp(application("admin").await);
             far.ports = [("admin".to_owned(), admin)].into();
             let db = far
-                .called(&mesh, "db", application("db").await, ALLOW_WEB)
+                .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
                 .await;
             let mut near = if is_near { far } else { node(&mesh) };
             let here = is_near.then_some("db-proxy");
@@ -263,9 +265,9 @@ fn requests_reach_named_port_and_fail_for_unknown_port() {
             ] {
                 near.port = port.map(Arc::from);
                 let web = near
-                    .caller_of(&mesh, "web", mesh.spiffe("db"), &[db], here)
+                    .add_caller_expecting(&mesh, "web", mesh.spiffe("db"), &[db], here)
                     .await;
-                let (found, reason, body) = ask(web, "GET / HTTP/1.1|Host: db").await;
+                let (found, reason, body) = http_request(web, "GET / HTTP/1.1|Host: db").await;
                 assert_eq!(found, status, "{port:?} {body}");
                 assert!(body.starts_with(expected), "{port:?} {body}");
                 assert_eq!(reason == "proxy.no_port", status == 503, "{reason}");
@@ -284,9 +286,9 @@ fn intention_permissions_are_checked_per_request() {
             {"Action":"deny","HTTP":{"PathPrefix":"/admin"}},
             {"Action":"allow","HTTP":{"PathPrefix":"/","Methods":["GET"]}}]}]"#;
         let db = far
-            .called(&mesh, "db", application("db").await, permissions)
+            .add_service(&mesh, "db", application("db").await, permissions)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
         let cases = [
             ("GET /x", 200, ""),
@@ -297,14 +299,20 @@ fn intention_permissions_are_checked_per_request() {
             ("GET /y", 200, ""),
         ];
         for (line, status, reason) in cases {
-            let answer = client.ask(&format!("{line} HTTP/1.1|Host: db")).await;
-            assert_eq!((answer.0, answer.1.as_str()), (status, reason), "{line}");
+            let response = client
+                .http_request(&format!("{line} HTTP/1.1|Host: db"))
+                .await;
+            assert_eq!(
+                (response.0, response.1.as_str()),
+                (status, reason),
+                "{line}"
+            );
         }
-        let api = near.caller(&mesh, "api", "db", &[db]).await;
-        let (status, reason, _) = ask(api, "GET /x HTTP/1.1|Host: db").await;
+        let api = near.add_caller(&mesh, "api", "db", &[db]).await;
+        let (status, reason, _) = http_request(api, "GET /x HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (403, "intention.default_deny"));
-        let counted = far.running.counted().await;
-        let paths = counted.pairs().values().flat_map(|c| c.paths.rows());
+        let metrics = far.running.metrics().await;
+        let paths = metrics.pairs().values().flat_map(|c| c.paths.rows());
         assert_eq!(
             paths.collect::<Vec<_>>(),
             [("GET", "/x", 1), ("GET", "/y", 1)]
@@ -312,7 +320,7 @@ fn intention_permissions_are_checked_per_request() {
         // A request with a body is denied too.
         for _ in 0..5 {
             let post = "POST /x HTTP/1.1|Host: db|Content-Length: 3000||x";
-            let (status, reason, _) = ask(web, post).await;
+            let (status, reason, _) = http_request(web, post).await;
             assert_eq!((status, reason.as_str()), (403, "intention.default_deny"));
         }
         let mut client = Client::new(web).await;
@@ -321,7 +329,7 @@ fn intention_permissions_are_checked_per_request() {
             .write_all(b"HEAD /x HTTP/1.1\r\nHost: db\r\n\r\n")
             .await
             .unwrap();
-        let (status, ..) = client.ask("GET /y HTTP/1.1|Host: db").await;
+        let (status, ..) = client.http_request("GET /y HTTP/1.1|Host: db").await;
         assert_eq!(status, 403, "of HEAD, which has no body");
     });
 }
@@ -331,25 +339,25 @@ fn intentions_apply_between_services_on_same_node() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let node = node(&mesh);
-        node.called(&mesh, "db", application("db").await, ALLOW_WEB)
+        node.add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let nowhere = free().await;
+        let nowhere = unused_address().await;
         let here = Some("db-proxy");
         let web = node
-            .caller_of(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
+            .add_caller_expecting(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
             .await;
         let mut client = Client::new(web).await;
         for _ in 0..3 {
-            let (status, _, body) = client.ask("GET / HTTP/1.1|Host: db").await;
+            let (status, _, body) = client.http_request("GET / HTTP/1.1|Host: db").await;
             assert!(
                 status == 200 && body.starts_with("db/1 "),
                 "{status} {body}"
             );
         }
         let api = node
-            .caller_of(&mesh, "api", mesh.spiffe("db"), &[nowhere], here)
+            .add_caller_expecting(&mesh, "api", mesh.spiffe("db"), &[nowhere], here)
             .await;
-        let (status, reason, _) = ask(api, "GET / HTTP/1.1|Host: db").await;
+        let (status, reason, _) = http_request(api, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (403, "intention.default_deny"));
     });
 }
@@ -361,9 +369,9 @@ fn malformed_request_is_not_forwarded() {
         let near = node(&mesh);
         let far = node(&mesh);
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let cases = [
             ("GET / HTTP/1.1", 400, "http.malformed"),
             ("GET /../x HTTP/1.1|Host: db", 400, "http.path"),
@@ -381,15 +389,19 @@ fn malformed_request_is_not_forwarded() {
         ];
         for (lines, status, reason) in cases {
             let mut client = Client::new(web).await;
-            let answer = client.ask(lines).await;
-            assert_eq!((answer.0, answer.1.as_str()), (status, reason), "{lines}");
+            let response = client.http_request(lines).await;
+            assert_eq!(
+                (response.0, response.1.as_str()),
+                (status, reason),
+                "{lines}"
+            );
             let mut rest = Vec::new();
             // The proxy must close the connection instead of parsing the remaining bytes as a new request.
             let _ = client.stream.read_to_end(&mut rest).await;
             assert_eq!(rest, b"", "{lines}");
         }
-        let counted = far.running.counted().await;
-        let requests: u64 = counted
+        let metrics = far.running.metrics().await;
+        let requests: u64 = metrics
             .pairs()
             .values()
             .map(|c| c.requests.classes[2])
@@ -408,18 +420,20 @@ fn request_fails_over_if_remote_proxy_has_no_intentions_yet() {
         new.has_intentions = false;
         let new_app = application("new").await;
         let old_app = application("old").await;
-        let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
-        let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
+        let unserved = new.add_service(&mesh, "db", new_app, ALLOW_WEB).await;
+        let served = old.add_service(&mesh, "db", old_app, ALLOW_WEB).await;
+        let web = near
+            .add_caller(&mesh, "web", "db", &[unserved, served])
+            .await;
         let post = "POST /x HTTP/1.1|Host: db|Content-Length: 3||end";
         for _ in 0..20 {
-            let (status, _, text) = ask(web, post).await;
+            let (status, _, text) = http_request(web, post).await;
             assert!(status == 200 && text.starts_with("old/"), "{status} {text}");
         }
         new.until_reason("intention.unknown").await;
 
-        let alone = near.caller(&mesh, "web", "db", &[unserved]).await;
-        let (status, reason, _) = ask(alone, post).await;
+        let alone = near.add_caller(&mesh, "web", "db", &[unserved]).await;
+        let (status, reason, _) = http_request(alone, post).await;
         assert_eq!((status, reason.as_str()), (403, "intention.unknown"));
     });
 }
@@ -432,20 +446,22 @@ fn unprocessed_request_is_retried_on_another_endpoint() {
         let one = node(&mesh);
         let two = node(&mesh);
         // A proxy without its application, an address without a listener, and a healthy endpoint.
-        let without = one.called(&mesh, "db", free().await, ALLOW_WEB).await;
-        let with = two
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+        let without = one
+            .add_service(&mesh, "db", unused_address().await, ALLOW_WEB)
             .await;
-        let unused = free().await;
+        let with = two
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
+            .await;
+        let unused = unused_address().await;
         let web = near
-            .caller(&mesh, "web", "db", &[without, unused, with])
+            .add_caller(&mesh, "web", "db", &[without, unused, with])
             .await;
         for n in 0..12 {
-            let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
+            let (status, reason, _) = http_request(web, "GET / HTTP/1.1|Host: db").await;
             assert_eq!((status, reason.as_str()), (200, ""), "request {n}");
         }
-        let nowhere = near.caller(&mesh, "api", "db", &[unused]).await;
-        let (status, reason, _) = ask(nowhere, "GET / HTTP/1.1|Host: db").await;
+        let nowhere = near.add_caller(&mesh, "api", "db", &[unused]).await;
+        let (status, reason, _) = http_request(nowhere, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (503, "proxy.connect"));
     });
 }
@@ -457,24 +473,24 @@ fn upgraded_connection_is_relayed_until_intention_denies_it() {
         let near = node(&mesh);
         let far = node(&mesh);
         let app = application("db").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
         let (status, ..) = client
-            .ask("GET / HTTP/1.1|Host: db|Connection: upgrade|Upgrade: websocket")
+            .http_request("GET / HTTP/1.1|Host: db|Connection: upgrade|Upgrade: websocket")
             .await;
         assert_eq!(status, 101);
         client.stream.write_all(b"hello").await.unwrap();
         let mut received = [0; 5];
         client.stream.read_exact(&mut received).await.unwrap();
         assert_eq!(&received, b"hello");
-        far.call_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
+        far.add_service_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
             .await;
         let mut rest = Vec::new();
         // Both a reset and a clean close are acceptable.
         let _ = client.stream.read_to_end(&mut rest).await;
         assert_eq!(rest, b"");
-        let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
+        let (status, reason, _) = http_request(web, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (403, "intention.deny"));
     });
 }
@@ -515,7 +531,7 @@ fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
         near.http = Some(two);
         far.http = Some(two);
         let db = far
-            .called(&mesh, "db", http2_application().await, ALLOW_WEB)
+            .add_service(&mesh, "db", http2_application().await, ALLOW_WEB)
             .await;
         let call = async |at: SocketAddr, path: &str| {
             let stream = TcpStream::connect(at).await.unwrap();
@@ -529,13 +545,13 @@ fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
                 .body(())
                 .unwrap();
             let mut ready = requests.ready().await.unwrap();
-            let (answer, _) = ready.send_request(request, true).unwrap();
-            let (head, mut body) = answer.await.unwrap().into_parts();
+            let (response, _) = ready.send_request(request, true).unwrap();
+            let (head, mut body) = response.await.unwrap().into_parts();
             while body.data().await.is_some() {}
             let trailers = body.trailers().await.unwrap().unwrap_or_default();
             (head.headers, trailers)
         };
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         for _ in 0..3 {
             let (head, trailers) = call(web, "/pkg.Service/Do").await;
             assert_eq!(
@@ -543,7 +559,7 @@ fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
                 (&"/pkg.Service/Do".parse().unwrap(), &"0".parse().unwrap())
             );
         }
-        let api = near.caller(&mesh, "api", "db", &[db]).await;
+        let api = near.add_caller(&mesh, "api", "db", &[db]).await;
         let (head, _) = call(api, "/pkg.Service/Do").await;
         assert_eq!(
             (
@@ -553,7 +569,7 @@ fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
             (&b"7"[..], &b"intention.default_deny"[..])
         );
         // HTTP/1 clients reach the same application.
-        let (status, ..) = ask(web, "GET /one HTTP/1.1|Host: db").await;
+        let (status, ..) = http_request(web, "GET /one HTTP/1.1|Host: db").await;
         assert_eq!(status, 200);
     });
 }
@@ -571,8 +587,8 @@ fn grpc_stream_is_forwarded_before_first_message() {
         near.http = Some(two);
         far.http = Some(two);
         let app = http2_application().await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let stream = TcpStream::connect(web).await.unwrap();
         let (requests, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::task::spawn_local(async move {
@@ -582,10 +598,13 @@ fn grpc_stream_is_forwarded_before_first_message() {
         let request = request.header("content-type", "application/grpc");
         let mut ready = requests.ready().await.unwrap();
         // The application responds even though no part of the body has been sent.
-        let (answer, _body) = ready
+        let (response, _body) = ready
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
-        assert_eq!(answer.await.unwrap().headers()["seen"], "/pkg.Service/Talk");
+        assert_eq!(
+            response.await.unwrap().headers()["seen"],
+            "/pkg.Service/Talk"
+        );
     });
 }
 
@@ -597,8 +616,8 @@ fn client_disconnect_cancels_request() {
         let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = TcpStream::connect(web).await.unwrap();
         client
             .write_all(b"GET /slow HTTP/1.1\r\nHost: db\r\n\r\n")
@@ -632,8 +651,8 @@ fn response_without_content_length_is_delivered_completely() {
                 let _ = stream.read_to_end(&mut received).await;
             }
         });
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         for _ in 0..10 {
             let mut client = TcpStream::connect(web).await.unwrap();
             client
@@ -662,18 +681,18 @@ fn requests_above_rate_limit_are_rejected() {
             burst: 2,
         }];
         let db = far
-            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
         let mut client = Client::new(web).await;
         let mut answers = Vec::new();
         for _ in 0..4 {
-            let (status, reason, _) = client.ask("GET /slow HTTP/1.1|Host: db").await;
+            let (status, reason, _) = client.http_request("GET /slow HTTP/1.1|Host: db").await;
             answers.push((status, reason));
         }
         let refused = (429, "proxy.rate".to_owned());
         assert!(answers[0].0 == 200 && answers[3] == refused, "{answers:?}");
-        let (status, ..) = client.ask("GET /fast HTTP/1.1|Host: db").await;
+        let (status, ..) = client.http_request("GET /fast HTTP/1.1|Host: db").await;
         assert_eq!(status, 200);
     });
 }
@@ -695,10 +714,10 @@ fn underscore_headers_are_dropped_or_rejected_as_configured() {
                 ..HTTP
             });
             let db = far
-                .called(&mesh, "db", application("db").await, ALLOW_WEB)
+                .add_service(&mesh, "db", application("db").await, ALLOW_WEB)
                 .await;
-            let web = near.caller(&mesh, "web", "db", &[db]).await;
-            let (found, _, body) = ask(web, request).await;
+            let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+            let (found, _, body) = http_request(web, request).await;
             assert_eq!(found, status, "{underscores:?}");
             assert!(!body.contains("root") && !body.contains("URI="), "{body}");
         }
@@ -714,15 +733,16 @@ fn same_node_request_uses_http_settings_of_destination() {
             underscores: UnderscoreHeaders::Drop,
             ..HTTP
         });
-        node.called(&mesh, "db", application("db").await, ALLOW_WEB)
+        node.add_service(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
         node.http = Some(HTTP);
-        let nowhere = free().await;
+        let nowhere = unused_address().await;
         let here = Some("db-proxy");
         let web = node
-            .caller_of(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
+            .add_caller_expecting(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
             .await;
-        let (status, _, body) = ask(web, "GET / HTTP/1.1|Host: db|X_User: root|X-Other: 1").await;
+        let (status, _, body) =
+            http_request(web, "GET / HTTP/1.1|Host: db|X_User: root|X-Other: 1").await;
         assert_eq!(status, 200);
         assert!(
             !body.contains("root") && body.contains("X-Other: 1"),

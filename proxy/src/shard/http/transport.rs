@@ -77,8 +77,8 @@ impl HttpTransport {
     /// responsive.
     pub(in crate::shard) fn is_reusable(&self) -> bool {
         match self {
-            Self::Pipe(pipe) => pipe.may_go_on(),
-            Self::Http2(requests) => requests.may_go_on(),
+            Self::Pipe(pipe) => pipe.accepts_more_requests(),
+            Self::Http2(requests) => requests.accepts_more_requests(),
             Self::Local(_) | Self::Direct(_) => true,
         }
     }

@@ -3,7 +3,7 @@
 use super::{ErrorResponse, HttpTransport};
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::MessageRefusal;
-use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
+use crate::http::protocol_detection::{DetectedProtocol, WRONG_PROTOCOL};
 use crate::observe::telemetry::ServicePair;
 
 /// Returns the peer's protocol if the exchange failed because of a protocol mismatch. Returns `None` if the failure had
@@ -11,19 +11,21 @@ use crate::observe::telemetry::ServicePair;
 pub(super) fn other_protocol(
     error: &ExchangeError,
     connection: &HttpConnection<HttpTransport>,
-) -> Option<SpokenProtocol> {
+) -> Option<DetectedProtocol> {
     let (found, expected) = match (error, &connection.io) {
         (ExchangeError::Upstream { begun: false, .. }, HttpTransport::Http2(requests)) => {
-            (requests.greeting(), SpokenProtocol::Http2)
+            (requests.detected_protocol(), DetectedProtocol::Http2)
         }
-        (ExchangeError::Answer { begun: false, .. }, HttpTransport::Http2(_)) => return None,
+        (ExchangeError::MalformedResponse { begun: false, .. }, HttpTransport::Http2(_)) => {
+            return None;
+        }
         (
             ExchangeError::Upstream { begun: false, .. }
-            | ExchangeError::Answer { begun: false, .. },
+            | ExchangeError::MalformedResponse { begun: false, .. },
             _,
         ) => {
-            let found = SpokenProtocol::of_server(&connection.input);
-            (found, SpokenProtocol::Http1)
+            let found = DetectedProtocol::of_server(&connection.input);
+            (found, DetectedProtocol::Http1)
         }
         _ => return None,
     };
@@ -32,7 +34,7 @@ pub(super) fn other_protocol(
 
 impl ErrorResponse {
     /// Builds the error response for when the application of service `name` uses the unexpected protocol `found`.
-    pub(super) fn wrong_protocol(name: &str, uses_http2: bool, found: SpokenProtocol) -> Self {
+    pub(super) fn wrong_protocol(name: &str, uses_http2: bool, found: DetectedProtocol) -> Self {
         let (declared, expected, other) = if uses_http2 {
             ("http2 or grpc", "HTTP/2", "http")
         } else {
@@ -40,16 +42,16 @@ impl ErrorResponse {
         };
         let set = "set Protocol of its service-defaults to";
         let what = match found {
-            SpokenProtocol::Tls => "expects TLS: configure it to accept plain connections, \
+            DetectedProtocol::Tls => "expects TLS: configure it to accept plain connections, \
                                     because the proxies encrypt them"
                 .to_owned(),
-            SpokenProtocol::Http1 | SpokenProtocol::Http2 => {
+            DetectedProtocol::Http1 | DetectedProtocol::Http2 => {
                 format!("does not answer in {expected}: {set} {other}")
             }
-            SpokenProtocol::Other => {
+            DetectedProtocol::Other => {
                 format!("does not answer in {expected}: {set} the protocol that it speaks")
             }
-            SpokenProtocol::Nothing => format!(
+            DetectedProtocol::Nothing => format!(
                 "closes the connection without an answer in {expected}: if it speaks another \
                  protocol, {set} that"
             ),

@@ -9,7 +9,7 @@ use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::ids::UnixMillis;
 
 use super::super::TIMEOUT_CHECK_INTERVAL;
-use super::super::tests::{CLUSTER, Node, TestMesh, application, free};
+use super::super::tests::{CLUSTER, Node, TestMesh, application, unused_address};
 use super::*;
 use crate::config::HttpSettings;
 use crate::testing::run;
@@ -86,15 +86,17 @@ impl Change {
         match self {
             Self::ServiceRemoved => far.without("db-proxy").await,
             Self::PortMoved => {
-                far.call_at(mesh, "db", free().await, app, ALLOW_WEB).await;
+                far.add_service_at(mesh, "db", unused_address().await, app, ALLOW_WEB)
+                    .await;
             }
             Self::ProtocolChanged => {
                 far.http = None;
-                far.call_at(mesh, "db", bind, app, ALLOW_WEB).await;
+                far.add_service_at(mesh, "db", bind, app, ALLOW_WEB).await;
             }
             Self::CallerRemoved => near.without("web-proxy").await,
             Self::UpstreamChanged => {
-                near.caller(mesh, "web", "db", &[free().await]).await;
+                near.add_caller(mesh, "web", "db", &[unused_address().await])
+                    .await;
             }
         }
     }
@@ -112,8 +114,8 @@ fn in_flight_response_completes_despite_configuration_changes() {
                 near.http = http;
                 far.http = http;
                 let app = Application::new().await;
-                let db = far.called(&mesh, "db", app.address, ALLOW_WEB).await;
-                let web = near.caller(&mesh, "web", "db", &[db]).await;
+                let db = far.add_service(&mesh, "db", app.address, ALLOW_WEB).await;
+                let web = near.add_caller(&mesh, "web", "db", &[db]).await;
                 let mut client = TcpStream::connect(web).await.unwrap();
                 let request = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
                 client.write_all(request).await.unwrap();
@@ -191,8 +193,8 @@ async fn drain_one(mesh: &TestMesh, removes_caller: bool) {
         (&other, &draining)
     };
     let app = application("").await;
-    let db = far.called(mesh, "db", app, ALLOW_WEB).await;
-    let web = near.caller(mesh, "web", "db", &[db]).await;
+    let db = far.add_service(mesh, "db", app, ALLOW_WEB).await;
+    let web = near.add_caller(mesh, "web", "db", &[db]).await;
     let mut client = TcpStream::connect(web).await.unwrap();
     assert_echoes(&mut client, "before the removal").await;
     let removed = if removes_caller {

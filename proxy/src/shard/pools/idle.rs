@@ -35,7 +35,7 @@ pub(super) async fn find_open<K: Eq + Hash>(
         }
     }
     if has_closed && let Some(all) = known.borrow_mut().get_mut(key) {
-        all.retain(|application| !application.is_over());
+        all.retain(|application| !application.is_closing());
     }
     found
 }
@@ -44,7 +44,7 @@ pub(super) async fn find_open<K: Eq + Hash>(
 pub(super) fn close_spare<K>(known: &Http2Pool<K>) {
     known.borrow_mut().retain(|_, all| {
         let mut is_first = true;
-        all.retain(|one| !one.is_over() && (std::mem::take(&mut is_first) || !one.is_unused()));
+        all.retain(|one| !one.is_closing() && (std::mem::take(&mut is_first) || !one.is_unused()));
         !all.is_empty()
     });
 }
@@ -91,7 +91,7 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
     /// Closes connections that have timed out or are not reusable, and all connections for keys that fail `is_current`.
     pub(super) fn sweep(&mut self, now: Instant, is_current: impl Fn(&K) -> bool) {
         self.by_key.retain(|key, connections| {
-            connections.retain(|(peer, period)| !period.is_over(now) && peer.io.is_reusable());
+            connections.retain(|(peer, period)| !period.has_expired(now) && peer.io.is_reusable());
             !connections.is_empty() && is_current(key)
         });
     }

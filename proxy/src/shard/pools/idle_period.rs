@@ -65,7 +65,7 @@ impl IdlePeriod {
         }
     }
 
-    pub(super) fn is_over(self, now: Instant) -> bool {
+    pub(super) fn has_expired(self, now: Instant) -> bool {
         now.saturating_duration_since(self.since) >= self.max
     }
 
@@ -74,7 +74,7 @@ impl IdlePeriod {
     /// This queries the kernel, because the runtime only detects a close on its next poll. A request written before
     /// then would fail, and could not be resent unless it is idempotent.
     pub(super) fn has_ended(self, transport: &HttpTransport, now: Instant) -> bool {
-        self.is_over(now)
+        self.has_expired(now)
             || now.saturating_duration_since(self.since) >= BUSY_IDLE_TIME
                 && transport.has_unread_input()
     }

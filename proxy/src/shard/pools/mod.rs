@@ -183,7 +183,7 @@ impl ConnectionPools {
     ) {
         let now = Instant::now();
         let period = IdlePeriod::after_response(key, &used, done, configured, now);
-        if !period.is_over(now) {
+        if !period.has_expired(now) {
             used.idle_period = Some(period);
             self.keep(key, used);
         }

@@ -272,7 +272,7 @@ impl ShardRecorder {
         let record = with(AccessRecord::new(pair, self.before(took), took));
         self.observe_connection(&record, !has_failed, decision, taps.as_ref());
         let Some(log) = &service.log else { return };
-        if log.wants(
+        if log.should_log(
             record.reason.is_empty(),
             &mut *self.context.rng.borrow_mut(),
         ) {
@@ -305,7 +305,7 @@ impl ShardRecorder {
             self.write_spans(service, finished, &record);
         }
         let Some(log) = &service.log else { return };
-        if !log.wants(succeeded, &mut *self.context.rng.borrow_mut()) {
+        if !log.should_log(succeeded, &mut *self.context.rng.borrow_mut()) {
             return;
         }
         match finished {

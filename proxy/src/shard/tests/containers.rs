@@ -21,9 +21,9 @@ impl TwoServices {
         node.http = http;
         node.idle_timeout = IDLE_TIMEOUT;
         let bind = node
-            .called(&mesh, "db", address("172.18.0.2:5432"), ALLOW_WEB)
+            .add_service(&mesh, "db", address("172.18.0.2:5432"), ALLOW_WEB)
             .await;
-        node.caller(&mesh, "web", "db", &[bind]).await;
+        node.add_caller(&mesh, "web", "db", &[bind]).await;
         Self {
             db: node.configured("db-proxy"),
             web: node.configured("web-proxy"),
@@ -277,17 +277,19 @@ async fn listener_query_checks_intentions_and_does_not_connect() {
     let mut far = Node::new(&mesh);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    far.ports
-        .insert("closed".to_owned(), TcpOrUnixAddress::Tcp(free().await));
+    far.ports.insert(
+        "closed".to_owned(),
+        TcpOrUnixAddress::Tcp(unused_address().await),
+    );
     let bind = far
-        .called(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
+        .add_service(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
         .await;
     for (caller, port, reason) in [
         ("web", "", ""),
         ("web", "closed", "proxy.no_application"),
         ("api", "closed", "intention.default_deny"),
     ] {
-        near.caller(&mesh, caller, "db", &[bind]).await;
+        near.add_caller(&mesh, caller, "db", &[bind]).await;
         let target =
             near.configured(&format!("{caller}-proxy")).outbounds[0].branches[0].targets[0].clone();
         let endpoint = probe::ProbedEndpoint {

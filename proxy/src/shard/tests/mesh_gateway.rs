@@ -63,10 +63,10 @@ fn mesh_gateway_routes_by_server_name() {
         let first = Node::new(&mesh);
         let second = Node::new(&mesh);
         let one = application("one:").await;
-        let one = first.called(&mesh, "db", one, ALLOW_WEB).await;
+        let one = first.add_service(&mesh, "db", one, ALLOW_WEB).await;
         let two = application("two:").await;
-        let two = second.called(&mesh, "db", two, ALLOW_WEB).await;
-        let port = free().await;
+        let two = second.add_service(&mesh, "db", two, ALLOW_WEB).await;
+        let port = unused_address().await;
         let requests = Arc::<LineQueue>::default();
         let plane = DataPlane::new(Arc::new(SystemClock::new()), 1);
         let mut plane = plane.with_line_queue(requests.clone());
@@ -79,8 +79,8 @@ fn mesh_gateway_routes_by_server_name() {
         let call = async |server_name: &'static str| {
             let mut near = Node::new(&mesh);
             near.server_name = server_name;
-            let local = near.caller(&mesh, "web", "db", &[port]).await;
-            talk(local, "hello").await.ok()
+            let local = near.add_caller(&mesh, "web", "db", &[port]).await;
+            send_and_receive(local, "hello").await.ok()
         };
         for (server_name, expected) in [
             (
@@ -94,10 +94,10 @@ fn mesh_gateway_routes_by_server_name() {
             ("gone.default.dc1.internal.mesh", None),
             ("db.default.dc1.internal.other", None),
         ] {
-            let answer = call(server_name).await;
-            assert_eq!(answer.as_deref(), expected, "{server_name}");
+            let response = call(server_name).await;
+            assert_eq!(response.as_deref(), expected, "{server_name}");
         }
-        let refused = plane.counted().await.handshakes;
+        let refused = plane.metrics().await.handshakes;
         let key: (Arc<str>, &'static str) = ("mesh-gateway".into(), "gateway.unknown_name");
         assert!(refused.get(&key).is_some_and(|count| *count >= 2));
 
@@ -121,7 +121,7 @@ fn mesh_gateway_routes_by_server_name() {
             let snapshot = gateway(&mesh, port, &[db, (web, &instances[..1])]);
             assert_eq!(plane.apply(&snapshot).await, []);
         };
-        let (answer, ()) = tokio::join!(call(web), looking_up);
-        assert_eq!(answer.as_deref(), Some("one:hello"));
+        let (response, ()) = tokio::join!(call(web), looking_up);
+        assert_eq!(response.as_deref(), Some("one:hello"));
     });
 }

@@ -12,7 +12,7 @@ use weft_identity::ca::SpiffeId;
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::v1::{ObservedRequest, RequestTap};
 
-use super::{fixtures, free};
+use super::{fixtures, unused_address};
 use crate::balance::{
     BalancingPolicy, Endpoint, EndpointBalancer, EndpointState, OutlierDetection,
 };
@@ -162,19 +162,19 @@ impl Node {
     }
 
     /// Adds a service. Returns the proxy's public address.
-    pub(in crate::shard) async fn called(
+    pub(in crate::shard) async fn add_service(
         &self,
         mesh: &TestMesh,
         name: &str,
         app: SocketAddr,
         sources: &str,
     ) -> SocketAddr {
-        let bind = free().await;
-        self.call_at(mesh, name, bind, app, sources).await;
+        let bind = unused_address().await;
+        self.add_service_at(mesh, name, bind, app, sources).await;
         bind
     }
 
-    pub(in crate::shard) async fn call_at(
+    pub(in crate::shard) async fn add_service_at(
         &self,
         mesh: &TestMesh,
         name: &str,
@@ -201,18 +201,18 @@ impl Node {
     }
 
     /// Adds a service with `called` as its upstream, at these endpoints. Returns the upstream's local address.
-    pub(in crate::shard) async fn caller(
+    pub(in crate::shard) async fn add_caller(
         &self,
         mesh: &TestMesh,
         name: &str,
         called: &str,
         endpoints: &[SocketAddr],
     ) -> SocketAddr {
-        self.caller_of(mesh, name, mesh.spiffe(called), endpoints, None)
+        self.add_caller_expecting(mesh, name, mesh.spiffe(called), endpoints, None)
             .await
     }
 
-    pub(in crate::shard) async fn caller_of(
+    pub(in crate::shard) async fn add_caller_expecting(
         &self,
         mesh: &TestMesh,
         name: &str,
@@ -220,7 +220,7 @@ impl Node {
         endpoints: &[SocketAddr],
         here: Option<&str>,
     ) -> SocketAddr {
-        let bind = free().await;
+        let bind = unused_address().await;
         let (mut service, leaf) = self.service(mesh, name);
         let endpoints = endpoints.iter().map(|address| Endpoint {
             address: *address,
@@ -302,9 +302,9 @@ impl Node {
     }
 
     pub(super) async fn reasons(&self) -> Vec<String> {
-        let counted = self.running.counted().await;
-        let refused = counted.pairs().values().flat_map(|c| c.reasons.keys());
-        let turned = counted.handshakes.keys().map(|(_, reason)| reason);
+        let metrics = self.running.metrics().await;
+        let refused = metrics.pairs().values().flat_map(|c| c.reasons.keys());
+        let turned = metrics.handshakes.keys().map(|(_, reason)| reason);
         refused.chain(turned).map(|r| (*r).to_owned()).collect()
     }
 

@@ -39,15 +39,17 @@ fn peer_caller_requires_trust_export_and_intention() {
                 far.tls.replace(trust(&east, "west", &west));
             }
             far.exported_to = vec![exported_to.into()];
-            let db = far.called(&east, "db", app, sources).await;
+            let db = far.add_service(&east, "db", app, sources).await;
             let expected = east.spiffe("db");
-            let web = near.caller_of(&west, "web", expected, &[db], None).await;
-            let received = talk(web, "x").await.unwrap_or_default();
+            let web = near
+                .add_caller_expecting(&west, "web", expected, &[db], None)
+                .await;
+            let received = send_and_receive(web, "x").await.unwrap_or_default();
             match refusal {
                 None => {
                     assert_eq!(received, "db:x");
-                    let counted = far.running.counted().await;
-                    let mut pairs = counted.pairs().keys();
+                    let metrics = far.running.metrics().await;
+                    let mut pairs = metrics.pairs().keys();
                     assert!(pairs.any(|pair| &*pair.source == "web.west.peer"));
                 }
                 Some(reason) => {
@@ -71,16 +73,18 @@ fn removing_export_closes_peer_tunnels() {
         far.tls.replace(trust(&east, "west", &west));
         far.exported_to = vec!["west".into()];
         let app = application("db:").await;
-        let db = far.called(&east, "db", app, ALLOW_PEER).await;
+        let db = far.add_service(&east, "db", app, ALLOW_PEER).await;
         let expected = east.spiffe("db");
-        let web = near.caller_of(&west, "web", expected, &[db], None).await;
-        assert_eq!(talk(web, "x").await.unwrap(), "db:x");
+        let web = near
+            .add_caller_expecting(&west, "web", expected, &[db], None)
+            .await;
+        assert_eq!(send_and_receive(web, "x").await.unwrap(), "db:x");
         // The intention still allows the caller, and the tunnel is open.
         far.exported_to.clear();
-        far.call_at(&east, "db", db, app, ALLOW_PEER).await;
+        far.add_service_at(&east, "db", db, app, ALLOW_PEER).await;
         let is_refused = |reason: &String| reason == "proxy.not_exported";
         while !far.reasons().await.iter().any(is_refused) {
-            assert_eq!(talk(web, "x").await.unwrap_or_default(), "");
+            assert_eq!(send_and_receive(web, "x").await.unwrap_or_default(), "");
         }
     });
 }
@@ -96,11 +100,13 @@ fn local_service_cannot_impersonate_peer_service() {
         near.tls.replace(trust(&west, "east", &east));
         near.peer = Some("east".into());
         let db = far
-            .called(&west, "db", application("db:").await, ALLOW_WEB)
+            .add_service(&west, "db", application("db:").await, ALLOW_WEB)
             .await;
         for expected in [east.spiffe("db"), west.spiffe("db")] {
-            let web = near.caller_of(&west, "web", expected, &[db], None).await;
-            assert_eq!(talk(web, "x").await.unwrap_or_default(), "");
+            let web = near
+                .add_caller_expecting(&west, "web", expected, &[db], None)
+                .await;
+            assert_eq!(send_and_receive(web, "x").await.unwrap_or_default(), "");
             near.until_reason("identity.not_the_target").await;
         }
     });

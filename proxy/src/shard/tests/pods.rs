@@ -17,7 +17,7 @@ async fn name(service: &str, sources: &Value, mut ports: Value) -> Arc<MeshServi
         "raw".to_owned(),
         TcpOrUnixAddress::Tcp(([10, 244, 1, 7], 7000).into()),
     );
-    node.called(
+    node.add_service(
         &mesh,
         service,
         ([10, 244, 1, 7], 80).into(),

@@ -108,7 +108,7 @@ fn linked(
 fn terminating_gateway_serves_only_linked_services() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let port = free().await;
+        let port = unused_address().await;
         let (secure, certificate) = secure_application("mail:").await;
         let tls = |server_name: &str| {
             Some(ExternalTlsPlan {
@@ -163,9 +163,9 @@ fn terminating_gateway_serves_only_linked_services() {
         ] {
             let mut near = Node::new(&mesh);
             near.server_name = server_name;
-            let local = near.caller(&mesh, caller, called, &[port]).await;
-            let answer = talk(local, "hello").await.ok();
-            assert_eq!(answer.as_deref(), expected, "{caller} {server_name}");
+            let local = near.add_caller(&mesh, caller, called, &[port]).await;
+            let response = send_and_receive(local, "hello").await.ok();
+            assert_eq!(response.as_deref(), expected, "{caller} {server_name}");
         }
     });
 }

@@ -58,7 +58,7 @@ impl CallingPod {
         if !inputs
             .pods
             .with_mesh_addresses(Arc::default())
-            .leads_to_pods(address)
+            .routes_to_pods(address)
         {
             return None;
         }

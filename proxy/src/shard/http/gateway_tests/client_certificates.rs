@@ -40,10 +40,10 @@ async fn is_served(client: &TlsConnector, at: SocketAddr) -> bool {
         return false;
     };
     let request = format!("GET / HTTP/1.1\r\nHost: {WWW}\r\n\r\n");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let is_answered = stream.write_all(request.as_bytes()).await.is_ok()
-        && stream.read_buf(&mut answer).await.is_ok();
-    is_answered && answer.starts_with(b"HTTP/1.1 200")
+        && stream.read_buf(&mut response).await.is_ok();
+    is_answered && response.starts_with(b"HTTP/1.1 200")
 }
 
 #[test]

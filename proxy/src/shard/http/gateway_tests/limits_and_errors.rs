@@ -8,7 +8,7 @@ use crate::shard::http::route_tests::route;
 fn gateway_errors_include_route_response_headers() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let mut gateway = TestGateway::new(&mesh, free().await);
+        let mut gateway = TestGateway::new(&mesh, unused_address().await);
         let mut all = route("{}", 0);
         let set = [
             ("access-control-allow-origin", "*"),
@@ -20,10 +20,10 @@ fn gateway_errors_include_route_response_headers() {
         gateway.plan.upstreams[0].routes = vec![all];
         let at = gateway.port(vec![plain(API)]).await;
         gateway.start().await;
-        let answer = ask_at(at, "GET / HTTP/1.1|Host: api.shop.example").await;
-        assert_eq!(answer.status, 503);
-        assert_eq!(answer.field("access-control-allow-origin"), "*");
-        assert!(!answer.head.contains("text/html"), "{}", answer.head);
+        let response = ask_at(at, "GET / HTTP/1.1|Host: api.shop.example").await;
+        assert_eq!(response.status, 503);
+        assert_eq!(response.field("access-control-allow-origin"), "*");
+        assert!(!response.head.contains("text/html"), "{}", response.head);
     });
 }
 
@@ -31,7 +31,7 @@ fn gateway_errors_include_route_response_headers() {
 fn request_head_limit_can_be_raised_per_port() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let mut gateway = TestGateway::new(&mesh, free().await);
+        let mut gateway = TestGateway::new(&mesh, unused_address().await);
         let at = gateway.port(vec![plain(API)]).await;
         let port = &mut gateway.plan.gateway_ports[0];
         let head_bytes_max = 96 << 10;
@@ -66,8 +66,8 @@ fn gateway_binds_ipv4_and_ipv6_wildcards_on_same_port() {
         }
         gateway.start().await;
         for address in [at("127.0.0.1"), at("::1")] {
-            let answer = ask_at(address, "GET / HTTP/1.1|Host: api.shop.example").await;
-            assert_eq!(answer.status, 200, "{address}");
+            let response = ask_at(address, "GET / HTTP/1.1|Host: api.shop.example").await;
+            assert_eq!(response.status, 200, "{address}");
         }
     });
 }

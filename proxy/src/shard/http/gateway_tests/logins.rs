@@ -11,7 +11,7 @@ fn login_survives_denied_request_but_not_client_address_change() {
         let (app, _) = application().await;
         let root =
             r#"[{"Name":"edge","Permissions":[{"Action":"allow","HTTP":{"PathExact":"/"}}]}]"#;
-        let mut gateway = TestGateway::new(&mesh, far.called(&mesh, "db", app, root).await);
+        let mut gateway = TestGateway::new(&mesh, far.add_service(&mesh, "db", app, root).await);
         let at = gateway.port(vec![plain("db")]).await;
         gateway.trust_loopback(false);
         gateway.start().await;
@@ -24,7 +24,7 @@ fn login_survives_denied_request_but_not_client_address_change() {
         ] {
             let request = format!("{request}|X-Forwarded-For: 192.0.2.{client}");
             assert_eq!(
-                ask(&mut balancer, &request).await.status,
+                http_request(&mut balancer, &request).await.status,
                 status,
                 "{request}"
             );
@@ -39,7 +39,7 @@ fn login_survives_denied_request_but_not_client_address_change() {
 fn http2_login_is_reset_with_http_1_1_required() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let mut gateway = TestGateway::new(&mesh, free().await);
+        let mut gateway = TestGateway::new(&mesh, unused_address().await);
         let shop = TestCertificate::new("inline-certificate shop", SHOP);
         let at = gateway.port(vec![secure(SHOP, &[&shop])]).await;
         gateway.start().await;

@@ -37,19 +37,19 @@ fn route_requires_valid_jwt_and_forwards_claims() {
                 "" => head,
                 token => format!("{head}|Authorization: Bearer {token}"),
             };
-            let answer = ask_at(at, &head).await;
-            let found = (answer.status, answer.field("x-weft-reason"));
+            let response = ask_at(at, &head).await;
+            let found = (response.status, response.field("x-weft-reason"));
             assert_eq!(found, (status, reason.to_owned()), "{path} {token}");
-            let asks_for_token = answer.field("www-authenticate").starts_with("Bearer");
-            assert_eq!(asks_for_token, status == 401, "{}", answer.head);
-            assert!(!answer.body.contains("invented"), "{}", answer.body);
+            let asks_for_token = response.field("www-authenticate").starts_with("Bearer");
+            assert_eq!(asks_for_token, status == 401, "{}", response.head);
+            assert!(!response.body.contains("invented"), "{}", response.body);
             // The token is forwarded to the application only on routes where the gateway does not verify it.
-            let is_forwarded = !token.is_empty() && answer.body.contains(token);
+            let is_forwarded = !token.is_empty() && response.body.contains(token);
             assert_eq!(is_forwarded, path == "/open" && !token.is_empty());
             if path == "/" && status == 200 {
                 let claims = token.split('.').nth(1).unwrap();
                 let expected = format!("\r\nx-claims: {claims}\r\n");
-                assert!(answer.body.contains(&expected), "{}", answer.body);
+                assert!(response.body.contains(&expected), "{}", response.body);
             }
         }
         let keys = &mut gateway.plan.gateway_ports[0].jwt_providers[0].keys;
@@ -57,8 +57,8 @@ fn route_requires_valid_jwt_and_forwards_claims() {
         keys.has_failed = true;
         gateway.start().await;
         let head = format!("GET / HTTP/1.1|Host: a|Authorization: Bearer {buyer}");
-        let answer = ask_at(at, &head).await;
-        let found = (answer.status, answer.field("retry-after"));
-        assert_eq!(found, (503, "10".to_owned()), "{}", answer.head);
+        let response = ask_at(at, &head).await;
+        let found = (response.status, response.field("retry-after"));
+        assert_eq!(found, (503, "10".to_owned()), "{}", response.head);
     });
 }

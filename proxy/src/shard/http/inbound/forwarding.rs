@@ -15,7 +15,7 @@ use crate::http::exchange::{
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2;
 use crate::http::parsed_heads::ForwardedResponse;
-use crate::http::spoken_protocol::SpokenProtocol;
+use crate::http::protocol_detection::DetectedProtocol;
 use crate::jwt::VerifiedTokens;
 use crate::relay::RelayStream;
 use crate::shard::http::application::CalledInstance;
@@ -356,10 +356,10 @@ impl ProxyShard {
             let failed =
                 FailedExchange::of(&error, &application, passing.flow, request.is_idempotent());
             let name = &service.name;
-            let spoken = match attempts.classify(failed) {
+            let detected = match attempts.classify(failed) {
                 ExchangeVerdict::Resend => continue,
                 ExchangeVerdict::Draining => return ApplicationOutcome::draining(name),
-                ExchangeVerdict::WrongProtocol(spoken) => spoken,
+                ExchangeVerdict::WrongProtocol(detected) => detected,
                 ExchangeVerdict::Silent
                     if is_http2
                         || self
@@ -367,13 +367,13 @@ impl ProxyShard {
                             .pools
                             .may_be_protocol_mismatch(address, sent_at) =>
                 {
-                    SpokenProtocol::Nothing
+                    DetectedProtocol::Nothing
                 }
                 ExchangeVerdict::Silent | ExchangeVerdict::Failed => {
                     return ErrorReasons::APPLICATION.evaluate(error, name).into();
                 }
             };
-            let refused = ErrorResponse::wrong_protocol(name, is_http2, spoken);
+            let refused = ErrorResponse::wrong_protocol(name, is_http2, detected);
             return ApplicationOutcome::Refused(refused, AttemptFailure::Reset);
         }
     }

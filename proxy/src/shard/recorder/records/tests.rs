@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::config::TcpOrUnixAddress;
-use crate::shard::tests::{CLUSTER, Node, TestMesh, application, free, talk};
+use crate::shard::tests::{CLUSTER, Node, TestMesh, application, send_and_receive, unused_address};
 use crate::testing::run;
 
 const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
@@ -32,9 +32,9 @@ fn denied_connection_is_recorded_with_matching_rule() {
                 "intention api => db denies",
             ),
         ] {
-            let db = far.called(&mesh, "db", app, sources).await;
-            let api = near.caller(&mesh, "api", "db", &[db]).await;
-            assert!(talk(api, "x").await.is_err());
+            let db = far.add_service(&mesh, "db", app, sources).await;
+            let api = near.add_caller(&mesh, "api", "db", &[db]).await;
+            assert!(send_and_receive(api, "x").await.is_err());
             let seen = far.record(|seen| seen.reason == reason).await;
             assert!(!seen.outbound && seen.began_millis > 0);
             let names = [&seen.source, &seen.destination, &seen.instance, &seen.rule];
@@ -58,19 +58,19 @@ fn connect_failure_record_includes_address() {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
         let far = Node::new(&mesh);
-        let nowhere = free().await;
-        let gone = free().await;
-        let db = far.called(&mesh, "db", nowhere, ALLOW_WEB).await;
+        let nowhere = unused_address().await;
+        let gone = unused_address().await;
+        let db = far.add_service(&mesh, "db", nowhere, ALLOW_WEB).await;
         let hint = "in a container, 127.0.0.1 is the container itself";
-        let web = near.caller(&mesh, "web", "db", &[db]).await;
-        assert!(talk(web, "x").await.is_err());
+        let web = near.add_caller(&mesh, "web", "db", &[db]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         let seen = far
             .record(|seen| seen.reason == "proxy.no_application")
             .await;
         assert!(seen.detail.contains(&nowhere.to_string()), "{seen:?}");
         assert!(seen.detail.contains(hint), "{seen:?}");
-        let web = near.caller(&mesh, "web", "db", &[gone]).await;
-        assert!(talk(web, "x").await.is_err());
+        let web = near.add_caller(&mesh, "web", "db", &[gone]).await;
+        assert!(send_and_receive(web, "x").await.is_err());
         let seen = near.record(|seen| seen.reason == "proxy.connect").await;
         assert!(seen.detail.contains(&gone.to_string()), "{seen:?}");
         let elsewhere = TcpOrUnixAddress::Tcp("10.0.0.7:1".parse().unwrap());
@@ -85,7 +85,7 @@ fn unauthenticated_caller_is_recorded_with_address() {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
         let app = application("db:").await;
-        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let db = far.add_service(&mesh, "db", app, ALLOW_WEB).await;
         let mut plain = TcpStream::connect(db).await.unwrap();
         plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
         let seen = far.record(|seen| seen.reason == "tls.not_tls").await;
@@ -103,22 +103,22 @@ fn audit_mode_allows_and_records_connections_that_would_be_denied() {
         let mut far = Node::new(&mesh);
         let app = application("db:").await;
         let allow_all = r#"[{"Name":"*","Action":"allow"}]"#;
-        let db = far.called(&mesh, "db", app, allow_all).await;
-        let api = near.caller(&mesh, "api", "db", &[db]).await;
+        let db = far.add_service(&mesh, "db", app, allow_all).await;
+        let api = near.add_caller(&mesh, "api", "db", &[db]).await;
         let mut open = TcpStream::connect(api).await.unwrap();
         let mut hello = [0; 3];
         open.read_exact(&mut hello).await.unwrap();
         far.audits_all = true;
-        far.call_at(&mesh, "db", db, app, DENY_API).await;
+        far.add_service_at(&mesh, "db", db, app, DENY_API).await;
         open.write_all(b"x").await.unwrap();
         assert_eq!(open.read_u8().await.unwrap(), b'x', "still open");
-        assert_eq!(talk(api, "new").await.unwrap(), "db:new");
+        assert_eq!(send_and_receive(api, "new").await.unwrap(), "db:new");
         let seen = far.record(|seen| seen.audited).await;
         assert_eq!([&*seen.reason, &*seen.rule], [AUDITED, "api => db"]);
         far.until_reason(AUDITED).await;
         far.audits_all = false;
-        far.call_at(&mesh, "db", db, app, DENY_API).await;
+        far.add_service_at(&mesh, "db", db, app, DENY_API).await;
         assert!(open.read_u8().await.is_err(), "enforced again");
-        assert!(talk(api, "denied").await.is_err());
+        assert!(send_and_receive(api, "denied").await.is_err());
     });
 }

@@ -9,7 +9,7 @@ pub const WRONG_PROTOCOL: &str = "proxy.wrong_protocol";
 
 /// The detected protocol of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpokenProtocol {
+pub enum DetectedProtocol {
     Http1,
     Http2,
     Tls,
@@ -18,7 +18,7 @@ pub enum SpokenProtocol {
     Nothing,
 }
 
-impl SpokenProtocol {
+impl DetectedProtocol {
     /// Detects a server's protocol from the first bytes of its first response.
     #[must_use]
     pub fn of_server(first: &[u8]) -> Self {
@@ -78,12 +78,12 @@ impl SpokenProtocol {
 
 #[cfg(test)]
 mod tests {
-    use super::SpokenProtocol::{Http1, Http2, Nothing, Other, Tls};
+    use super::DetectedProtocol::{Http1, Http2, Nothing, Other, Tls};
     use super::*;
 
     #[test]
     fn server_protocol_is_detected_from_first_bytes() {
-        let cases: &[(&[u8], SpokenProtocol)] = &[
+        let cases: &[(&[u8], DetectedProtocol)] = &[
             (b"", Nothing),
             (b"H", Http1),
             (b"HTTP/1.1 200 OK", Http1),
@@ -98,13 +98,13 @@ mod tests {
             (b"220 mail ESMTP", Other),
         ];
         for (first, expected) in cases {
-            assert_eq!(SpokenProtocol::of_server(first), *expected, "{first:?}");
+            assert_eq!(DetectedProtocol::of_server(first), *expected, "{first:?}");
         }
     }
 
     #[test]
     fn client_protocol_is_detected_from_first_line() {
-        let cases: &[(&[u8], Option<SpokenProtocol>)] = &[
+        let cases: &[(&[u8], Option<DetectedProtocol>)] = &[
             (b"", None),
             (b"\r\n", None),
             (b"GET / HT", None),
@@ -125,8 +125,8 @@ mod tests {
             (b"\x16\x03\x01\x02\0\x01", Some(Tls)),
         ];
         for (first, expected) in cases {
-            assert_eq!(SpokenProtocol::of_client(first), *expected, "{first:?}");
-            let refused = expected.and_then(SpokenProtocol::refusal);
+            assert_eq!(DetectedProtocol::of_client(first), *expected, "{first:?}");
+            let refused = expected.and_then(DetectedProtocol::refusal);
             let is_other = expected.is_some_and(|found| found != Http1);
             assert_eq!(refused.is_some(), is_other, "{first:?}");
         }
