@@ -12,7 +12,6 @@ use weft_proto::v1;
 
 use crate::config_entry::ParsedConfigEntry;
 use crate::keys;
-use crate::peering::row_without_indexes;
 
 const PRIVATE_KEYS: [&str; 3] = ["Meta", "RequestHeaders", "ResponseHeaders"];
 /// Fields of a header or query match that do not reveal the value being matched.
@@ -35,7 +34,7 @@ pub(crate) fn for_peer(
     };
     remove_private(&mut public, &is_public, &mut 0);
     if public == whole {
-        return Some(row_without_indexes(entry));
+        return Some(entry.row_without_indexes());
     }
     ParsedConfigEntry::parse(&public)
         .ok()

@@ -1,7 +1,7 @@
 //! Intentions, which control whether one service may connect to another.
 //!
 //! [`decide`] selects the `service-intentions` entry and source that apply to a pair of services, and authorizes the
-//! connection. The caller supplies the entries; [`StateReader::intention_decision`] reads them from the state and
+//! connection. The caller supplies the entries; `StateReader::intention_decision` reads them from the state and
 //! traces the read. Individual requests are not evaluated here, and a source with L7 permissions never allows a whole
 //! connection (see [`IntentionRule::action`]).
 //!
@@ -24,8 +24,8 @@ use weft_proto::v1;
 use crate::config_entry::intentions::{
     IntentionPermission, IntentionSource, JwtRequirement, ServiceIntentionsEntry, precedence,
 };
+pub use crate::config_entry::namespaces::is_wildcard;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
-use crate::read::{IndexedResult, StateReader};
 
 /// Source or destination wildcard that matches all services in a namespace. Without a namespace prefix, it matches the
 /// services in `default`.
@@ -48,12 +48,6 @@ pub type IntentionEntries<'a> = [Option<&'a ParsedConfigEntry>; 3];
 pub fn entry_names(destination: &str) -> [String; 3] {
     let of_namespace = ServiceName::parse(destination).sibling(ANY_SERVICE).key();
     [destination, &of_namespace, EVERY_SERVICE].map(str::to_owned)
-}
-
-/// Returns `true` if a source or destination name is a wildcard.
-#[must_use]
-pub fn is_wildcard(name: &str) -> bool {
-    ServiceName::parse(name).name() == ANY_SERVICE
 }
 
 /// Returns `true` if the source name and peer match the caller. Names are compared case-insensitively.
@@ -337,56 +331,6 @@ pub fn decide(
         reason,
         matched: Some(rule.matched()),
         index: rule.entry.modify_index,
-    }
-}
-
-impl<'a> StateReader<'a> {
-    /// Returns the service from which `destination` inherits its intentions, if any.
-    ///
-    /// A destination inherits intentions if it is an alias for a port of another service and has no
-    /// `service-intentions` entry itself. Blocking queries watch the destination's entry and, if that entry is missing,
-    /// the destination's keys under [`PORT_NAME_KEYS`].
-    #[must_use]
-    pub fn intentions_inherited_from(&self, destination: &str) -> IndexedResult<Option<&'a str>> {
-        let own = self.config_entry(Kind::ServiceIntentions, destination);
-        if own.rows.is_some() {
-            return self.answer(own.index.get(), None);
-        }
-        let prefix = format!("{PORT_NAME_KEYS}{}@", destination.to_ascii_lowercase());
-        let keys = self.kv_list(prefix.as_bytes());
-        let service = (keys.rows.first().copied()).and_then(|key| str::from_utf8(&key.value).ok());
-        self.answer(own.index.get().max(keys.index.get()), service)
-    }
-
-    /// Returns the entries that apply to a destination, in the order of [`entry_names`]. Blocking queries watch all
-    /// three entries, whether or not they exist, and the data read by [`Self::intentions_inherited_from`].
-    #[must_use]
-    pub fn intentions_of(
-        &self,
-        destination: &str,
-    ) -> IndexedResult<[Option<&'a Arc<ParsedConfigEntry>>; 3]> {
-        let inherited = self.intentions_inherited_from(destination);
-        let mut index = inherited.index.get();
-        let entries = entry_names(inherited.rows.unwrap_or(destination)).map(|name| {
-            let found = self.config_entry(Kind::ServiceIntentions, &name);
-            index = found.index.get().max(index);
-            found.rows
-        });
-        self.answer(index, entries)
-    }
-
-    /// Runs [`decide`] with the entries of this state.
-    #[must_use]
-    pub fn intention_decision(
-        &self,
-        caller: CallingService<'_>,
-        destination: &str,
-        default: DefaultPolicy,
-    ) -> IndexedResult<IntentionDecision> {
-        let found = self.intentions_of(destination);
-        let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
-        let decision = decide(entries, caller, default, found.index.get());
-        self.answer(found.index.get(), decision)
     }
 }
 

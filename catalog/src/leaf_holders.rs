@@ -93,6 +93,20 @@ impl CatalogState {
         rules.iter().filter_map(written_service).collect()
     }
 
+    /// Returns `true` if a token can request leaf certificates through a prefix rule, rather than only for explicitly
+    /// named services.
+    #[must_use]
+    pub fn writes_unnamed_services(&self, token: &v1::AclToken, datacenter: &str) -> bool {
+        self.token_rules(token, datacenter).iter().any(|rule| {
+            rule.access() == AclRuleAccess::Write
+                && matches!(
+                    rule.resource(),
+                    AclRuleResource::Service | AclRuleResource::NamespacedService
+                )
+                && written_service(rule).is_none()
+        })
+    }
+
     /// Returns the nodes that hold only expired certificates at cluster time `now`.
     pub(crate) fn expired_leaf_holders(&self, now: UnixMillis) -> impl Iterator<Item = &str> {
         self.leaf_holders
@@ -107,7 +121,7 @@ fn has_expired(leaf: &v1::HeldLeaf, now: UnixMillis) -> bool {
 }
 
 /// Returns the qualified service name if the rule grants write permission on exactly one service.
-pub(crate) fn written_service(rule: &v1::AclRule) -> Option<String> {
+fn written_service(rule: &v1::AclRule) -> Option<String> {
     if rule.access() != AclRuleAccess::Write || rule.prefix || rule.namespace_prefix {
         return None;
     }

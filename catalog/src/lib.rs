@@ -17,6 +17,7 @@ pub mod acl;
 mod apply;
 pub mod canary;
 mod changed_records;
+mod cluster_version;
 pub mod config_entry;
 mod delegation;
 mod digest;
@@ -73,13 +74,13 @@ pub use apply::session::LOCK_DELAY_MILLIS_MAX;
 pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{
     ACL_MIN_VERSION, ACME_PROFILE_MIN_VERSION, ApplyError, CA_PROVIDERS_MIN_VERSION,
-    CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, Catalog, FINALIZE_HINT, HASHES_KEPT_MAX,
-    NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
-    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, TOKEN_SECRETS_MIN_VERSION,
-    required_cluster_version, version_refusal,
+    CANARY_MIN_VERSION, Catalog, FINALIZE_HINT, HASHES_KEPT_MAX, NODE_REPLACEMENT_MIN_VERSION,
+    PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
+    TOKEN_SECRETS_MIN_VERSION, required_cluster_version, version_refusal,
 };
 pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
 pub use changed_records::probe::RecordProbe;
+pub use cluster_version::CLUSTER_VERSION_MAX;
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;
 pub use read::instance_set::{EntryChange, InstanceId, InstanceSet, entry_changes};

@@ -9,13 +9,14 @@ pub(crate) mod address;
 pub mod registration;
 pub mod server_name;
 
+pub use crate::config_entry::namespaces::is_wildcard;
 pub use address::{imported_address, is_imported_address};
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use weft_proto::service_name::{ServiceName, WILDCARD};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
@@ -86,13 +87,6 @@ pub(crate) fn offered_service(service: &v1::Service) -> Option<FoldedName> {
         return destination(service).map(|name| keys::name(&name));
     }
     is_native(service).then(|| keys::name(&service.name))
-}
-
-/// Returns `true` if a name in a config entry is a namespace wildcard, such as `shop/*`, or `*` for the `default`
-/// namespace.
-#[must_use]
-pub fn is_wildcard(key: &str) -> bool {
-    ServiceName::parse(key).name() == WILDCARD
 }
 
 /// Returns `true` if `written`, a name or wildcard from a config entry, matches `service`. Both arguments are service

@@ -301,14 +301,6 @@ fn stored_entries<'a>(
     kinds.filter_map(move |kind| state.config.get(&NamePairRef(kind.as_str(), name)))
 }
 
-pub(crate) fn row_without_indexes(entry: &ParsedConfigEntry) -> v1::ConfigEntry {
-    v1::ConfigEntry {
-        create_index: 0,
-        modify_index: 0,
-        ..entry.row()
-    }
-}
-
 /// Returns the case-folded name and [`service_hash`] of each service imported from a peer, for comparison with the
 /// peer's current exports.
 #[must_use]
@@ -365,7 +357,7 @@ pub fn imported_instance(
 #[must_use]
 pub fn imported_entries(import: &CatalogState, name: &str) -> Vec<v1::ConfigEntry> {
     let entries = stored_entries(import, name);
-    entries.map(|entry| row_without_indexes(entry)).collect()
+    entries.map(|entry| entry.row_without_indexes()).collect()
 }
 
 fn instance_without_indexes(row: &InstanceRow) -> v1::PeerInstance {

@@ -12,7 +12,6 @@ use weft_proto::v1::{self, AclRuleAccess, AclRuleResource};
 
 use crate::acl::ANONYMOUS_ACCESSOR;
 use crate::keys;
-use crate::leaf_holders::written_service;
 use crate::state::CatalogState;
 
 /// Minimum cluster version in which revocations include a machine's tokens and leaf certificates, and machine
@@ -148,20 +147,6 @@ impl CatalogState {
         tokens
             .filter(|token| token.accessor_id != ANONYMOUS_ACCESSOR && is_for_node(token))
             .collect()
-    }
-
-    /// Returns `true` if a token can request leaf certificates through a prefix rule, rather than only for explicitly
-    /// named services.
-    #[must_use]
-    pub fn writes_unnamed_services(&self, token: &v1::AclToken, datacenter: &str) -> bool {
-        self.token_rules(token, datacenter).iter().any(|rule| {
-            rule.access() == AclRuleAccess::Write
-                && matches!(
-                    rule.resource(),
-                    AclRuleResource::Service | AclRuleResource::NamespacedService
-                )
-                && written_service(rule).is_none()
-        })
     }
 
     /// Returns the certificate cut-off times for the revocations in `datacenter` that are active at wall-clock time

@@ -35,6 +35,7 @@ use weft_proto::v1::{self, outcome, stamped::Command};
 
 use crate::changed_records::change::RecordChange;
 use crate::changed_records::rows::ChangedRows;
+use crate::cluster_version::CLUSTER_VERSION_MAX;
 use crate::record::{HASH_FORM, SnapshotRecord};
 use crate::refusal::{CatalogCommandResult, invalid};
 use crate::rows::StateChange;
@@ -44,9 +45,9 @@ use crate::topics::TouchedTopics;
 
 pub use version::{
     ACL_MIN_VERSION, ACME_PROFILE_MIN_VERSION, CA_PROVIDERS_MIN_VERSION, CANARY_MIN_VERSION,
-    CLUSTER_VERSION_MAX, FINALIZE_HINT, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION,
-    RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
-    TOKEN_SECRETS_MIN_VERSION, required_cluster_version, version_refusal,
+    FINALIZE_HINT, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
+    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, TOKEN_SECRETS_MIN_VERSION,
+    required_cluster_version, version_refusal,
 };
 
 /// Number of recent state hashes that a replica keeps for comparison with the leader's.

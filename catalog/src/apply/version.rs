@@ -1,4 +1,4 @@
-//! The cluster version that each command requires, and the highest version that this build supports.
+//! The cluster version that each command requires.
 //!
 //! A server halts on a command that it does not support, so a command is only proposed once every server can apply it.
 //! The leader raises the cluster version when an upgrade is finalized.
@@ -12,25 +12,6 @@ use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::conflict;
 use crate::revocation::CREDENTIALS_MIN_VERSION;
-
-/// Highest cluster version that this build supports.
-///
-/// - Version 1 is the first release.
-/// - Version 2 adds `LeaderStart` entries that advance cluster time, and registrations that replace a node.
-/// - Version 3 adds ACLs.
-/// - Version 4 adds canaries, ACME certificates, encrypted private keys in config entries, virtual addresses for
-///   services behind terminating gateways, and cluster peering.
-/// - Version 5 adds machine revocation, the recovery key, updates of individual intentions, and Vault as the CA.
-/// - Version 6 adds the cluster CA, prepared queries that target a peer, allowed client networks, migration from
-///   Consul, namespaces, reassignment of a service's former virtual address, group join tokens, and machine records.
-/// - Version 7 adds credentials in revocation records, leaf certificate records, additional namespaces in join tokens,
-///   and ACME certificate profiles.
-///
-/// To add a command, increment this number and set the command's version in [`required_cluster_version`].
-///
-/// A new field in a command, or in a record that it contains, also needs a new version. An older server would drop the
-/// field when decoding the entry, and its state would diverge.
-pub const CLUSTER_VERSION_MAX: u32 = 7;
 
 /// Hint appended to every error that is caused by a cluster version that is too low.
 pub const FINALIZE_HINT: &str = "upgrade all servers, then run `weft operator upgrade finalize`";

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use weft_proto::v1;
 
+use super::namespaces::is_wildcard;
 use super::resolver::ServiceResolver;
 use super::service::L7;
 use super::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
-use crate::mesh::is_wildcard;
 use crate::refusal::internal;
 
 /// Maximum length of a sequence of redirects or nested splitters. Every replica validates the affected chains on every

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ConfigEntryError;
 use super::form::form;
 use super::mesh::check_tls;
+use super::namespaces::is_wildcard;
 use super::routing::HeaderModifiers;
 use super::service::{L7, PassiveHealthCheck};
-use crate::mesh::is_wildcard;
 
 form! {
     /// A certificate from a secret discovery service (SDS).

@@ -562,6 +562,15 @@ impl ParsedConfigEntry {
         }
     }
 
+    /// Like [`Self::row`], but sets the create and modify indexes to 0.
+    pub(crate) fn row_without_indexes(&self) -> v1::ConfigEntry {
+        v1::ConfigEntry {
+            create_index: 0,
+            modify_index: 0,
+            ..self.row()
+        }
+    }
+
     /// Returns the entry's secret as stored, either encrypted or in plaintext. The secret is the private key of an
     /// `inline-certificate` or the external account key of an `acme-certificate`. Returns `None` if the entry has no
     /// secret.

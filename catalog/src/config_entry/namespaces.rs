@@ -235,6 +235,13 @@ fn checked_namespace(text: &str, may_be_all: bool) -> Result<String, ConfigEntry
     parse_namespace(text).map_err(|error| ConfigEntryError::Decode(error.to_string()))
 }
 
+/// Returns `true` if a name in a config entry is a namespace wildcard, such as `shop/*`, or `*` for the `default`
+/// namespace.
+#[must_use]
+pub fn is_wildcard(key: &str) -> bool {
+    ServiceName::parse(key).name() == WILDCARD
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

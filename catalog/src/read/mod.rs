@@ -13,6 +13,7 @@ mod coordinate;
 pub(crate) mod destination;
 mod imported;
 pub(crate) mod instance_set;
+mod intention;
 mod join_token;
 pub(crate) mod kv;
 mod mesh;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::SnapshotError;
+use crate::cluster_version::CLUSTER_VERSION_MAX;
 use crate::config_entry::ParsedConfigEntry;
 use crate::keys::{self, FoldedName, NamePair};
 use crate::record::{
@@ -105,7 +106,7 @@ impl StateRebuilder {
                     .insert(keys::name(&row.node), Arc::new(row));
             }
             SnapshotRecord::RequiredVersion(required) => {
-                if required.version > crate::CLUSTER_VERSION_MAX {
+                if required.version > CLUSTER_VERSION_MAX {
                     return Err(invalid_record(
                         "data of a later version: install a newer weft",
                     ));
