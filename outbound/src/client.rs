@@ -18,7 +18,6 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -26,11 +25,10 @@ use tokio_rustls::TlsConnector;
 use crate::address_policy::AddressPolicy;
 use crate::connector::{connect, parse_roots, system_roots, tls_config};
 use crate::http2;
+use crate::transport::{CLIENT_NAME, OutboundStream};
 
 /// Maximum size of a provider's response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-
-pub(crate) const CLIENT_NAME: HeaderValue = HeaderValue::from_static("weft");
 
 const PROXY_HEAD_BYTES_MAX: usize = 8_192;
 
@@ -182,11 +180,6 @@ async fn tunnel(proxy: &Uri, target: &str) -> Result<TcpStream, String> {
         _ => Err(failed(&head.lines().next().unwrap_or_default())),
     }
 }
-
-/// A plaintext or TLS connection. It is used as a boxed trait object, so that the protocol code is compiled only once.
-pub trait OutboundStream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> OutboundStream for S {}
 
 /// Sends an HTTP/1.1 request unmodified over an open connection. The connection closes when the response is dropped.
 pub fn exchange(

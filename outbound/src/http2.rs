@@ -9,7 +9,7 @@ use h2::client::SendRequest;
 use http::header::USER_AGENT;
 use http::{HeaderMap, Request, Response};
 
-use crate::client::{CLIENT_NAME, OutboundStream};
+use crate::transport::{CLIENT_NAME, OutboundStream};
 
 /// A response extension containing the HTTP trailers.
 #[derive(Clone, Debug)]

@@ -11,13 +11,14 @@ mod connector;
 mod form;
 mod http2;
 mod retry_after;
+mod transport;
 
 pub use address_policy::{AddressPolicy, CredentialSource};
 pub use client::{
-    ConnectionOptions, HttpProviderClient, OutboundStream, ProviderClient, exchange, fetch,
-    read_body,
+    ConnectionOptions, HttpProviderClient, ProviderClient, exchange, fetch, read_body,
 };
 pub use connector::{ClientIdentity, ConnectError, connect, parse_roots, system_roots, tls_config};
 pub use form::{escape, form_encoded};
 pub use http2::ResponseTrailers;
 pub use retry_after::retry_after;
+pub use transport::OutboundStream;

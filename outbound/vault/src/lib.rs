@@ -9,6 +9,7 @@
 
 mod client;
 mod error;
+mod fields;
 mod login;
 pub mod pki;
 pub mod settings;

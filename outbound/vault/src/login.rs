@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value};
 use weft_identity::Secret;
 
-use crate::settings::SettingFields;
+use crate::fields::SettingFields;
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 /// Vault Agent parameters that users often copy into this configuration. They are ignored, as in Consul.

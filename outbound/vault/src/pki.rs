@@ -19,7 +19,8 @@ use weft_proto::clock::Clock;
 
 use crate::client::{VaultClient, VaultRequest, data_text};
 use crate::error::{VaultError, VaultFault};
-use crate::settings::{SettingFields, VaultSettings, folded};
+use crate::fields::SettingFields;
+use crate::settings::{VaultSettings, folded};
 
 /// Timeout for key generation, which can be slow for RSA keys.
 const KEY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -14,9 +14,10 @@ use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
 use crate::client::{VaultClient, VaultRequest};
+use crate::fields::SettingFields;
 use crate::login::read_credential;
 use crate::pki::PkiSettings;
-use crate::settings::{SettingFields, VaultSettings, with_stored_credentials, without_credentials};
+use crate::settings::{VaultSettings, with_stored_credentials, without_credentials};
 use crate::transport::VaultTransport;
 
 /// A mock Vault that returns scripted responses. Also serves as a manually advanced clock.

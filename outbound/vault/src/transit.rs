@@ -10,7 +10,8 @@ use weft_proto::clock::Clock;
 
 use crate::client::{VaultClient, VaultRequest, data_text};
 use crate::error::{VaultError, VaultFault};
-use crate::settings::{SettingFields, VaultSettings};
+use crate::fields::SettingFields;
+use crate::settings::VaultSettings;
 
 /// The `sealing_key_vault` block of the agent configuration.
 #[derive(Clone, Debug)]
