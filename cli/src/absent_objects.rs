@@ -1,12 +1,10 @@
-//! Reports objects that do not exist: prints messages for empty lists and no-op deletions, and suggests corrections for
-//! misspelled names.
+//! Reports objects that do not exist: prints messages for no-op deletions, and suggests corrections for misspelled
+//! names.
 //!
 //! Requests that only improve a message have a short timeout and never cause a command to fail.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -96,39 +94,6 @@ pub(crate) fn print_unchanged(
     Ok(())
 }
 
-/// Fetches the items for a `list` command, and prints a note if the list is empty. `plural` is the noun for the items
-/// in that note.
-pub(crate) async fn read_list(
-    client: &AgentHttpClient,
-    path: &str,
-    query: QueryParameters<'_>,
-    plural: &str,
-) -> Result<Value, CliFailure> {
-    let response = client.call(Method::GET, path, query, Bytes::new()).await?;
-    let list = response.json()?;
-    if list.as_array().is_none_or(Vec::is_empty) {
-        crate::namespace::require_selected(client).await?;
-        note_empty_list(client, plural, response.is_filtered_by_acls());
-    }
-    Ok(list)
-}
-
-/// Prints a note about an empty list to standard error, in text output only. Prints nothing if ACLs may have filtered
-/// out all items, because [`crate::with_client`] reports that case.
-pub(crate) fn note_empty_list(client: &AgentHttpClient, plural: &str, is_filtered: bool) {
-    if client.format() == OutputFormat::Table && client.empty_result_explanation().is_none() {
-        note!("{}", empty_list_text(plural, is_filtered));
-    }
-}
-
-fn empty_list_text(plural: &str, is_filtered: bool) -> String {
-    if is_filtered {
-        format!("No {plural} found that the token has permission to read.")
-    } else {
-        format!("No {plural} found.")
-    }
-}
-
 /// Returns the existing name that is most similar to `written`. Returns `None` if `written` itself exists.
 pub(crate) fn closest_existing(
     written: &str,
@@ -215,11 +180,5 @@ mod tests {
         ] {
             assert_eq!(similar_name(written, known), expected, "{written}");
         }
-    }
-
-    #[test]
-    fn empty_list_message_mentions_permissions_when_filtered_by_acls() {
-        assert_eq!(empty_list_text("roles", false), "No roles found.");
-        assert!(empty_list_text("roles", true).contains("permission"));
     }
 }

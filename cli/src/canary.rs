@@ -11,8 +11,9 @@ use weft_base::ShellCommand;
 use weft_base::terminal::printable_line;
 use weft_proto::service_name::ServiceName;
 
-use super::absent_objects::{closest_existing, read_list, with_closest};
+use super::absent_objects::{closest_existing, with_closest};
 use super::client::{AgentHttpClient, ClientArgs, decode};
+use super::empty_lists::read_list;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::observation;
 use super::output::{self, OutputFormat, note, row, short_millis};

@@ -7,10 +7,10 @@ use weft_api::config_entries::ConfigEntryHeader;
 use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
-use crate::absent_objects::{note_empty_list, read_list};
 use crate::client::{AgentHttpClient, ClientArgs, QueryParameters, decode};
 use crate::config_entry::has_namespaces;
 use crate::config_selector::{is_unknown_kind, with_kind_suggestion};
+use crate::empty_lists::{note_empty_list, read_list};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, note, row};
 
@@ -103,7 +103,7 @@ async fn read_all_kinds(
         return Err(failure.context("Error listing config entries"));
     }
     if !has_namespaced_entries {
-        crate::namespace::require_selected(client).await?;
+        crate::namespace_lookup::require_selected(client).await?;
     }
     if entries.is_empty() {
         note_empty_list(client, "config entries", !restricted_kinds.is_empty());

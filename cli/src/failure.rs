@@ -1,15 +1,11 @@
 //! Error type and exit codes for CLI commands.
 //!
-//! Errors are printed to standard error as text or JSON. Command output is handled elsewhere. Exit codes match Consul's
-//! where scripts rely on them.
+//! Exit codes match Consul's where scripts rely on them. The `output` module prints the errors.
 
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use weft_base::platform::PlatformFeature;
-use weft_base::terminal::printable_line;
-
-use super::output::{self, OutputFormat};
 
 /// Exit codes; see `weft-errors(7)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,21 +126,16 @@ impl CliFailure {
         self
     }
 
-    /// Prints the error to standard error in the given format, and returns the exit code of the process.
-    pub fn report(&self, format: OutputFormat) -> ExitCode {
-        match format {
-            _ if self.message.is_empty() => {}
-            OutputFormat::Json => {
-                let error = json!({"error": {"code": self.exit_name, "message": self.message, "hint": self.hint}});
-                weft_config::stderr::note!("{}", output::stream_item(&error));
-            }
-            OutputFormat::Table => {
-                weft_config::stderr::note!("{}", self.message);
-                if let Some(hint) = &self.hint {
-                    weft_config::stderr::note!("  hint: {}", printable_line(hint));
-                }
-            }
-        }
+    pub(crate) fn hint_text(&self) -> Option<&str> {
+        self.hint.as_deref()
+    }
+
+    pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.exit)
+    }
+
+    /// Returns the error as printed with `-o json` or `-o yaml`.
+    pub(crate) fn to_json(&self) -> Value {
+        json!({"error": {"code": self.exit_name, "message": self.message, "hint": self.hint}})
     }
 }

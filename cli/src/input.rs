@@ -1,10 +1,14 @@
-//! Shared helpers for parsing arguments and files: base64 decoding, duplicate key detection, and unknown field
-//! messages.
+//! Shared helpers for parsing arguments and files: value arguments, base64 decoding, duplicate key detection, and
+//! unknown field messages.
+
+use std::io::Read;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use weft_base::json_keys::duplicate_keys;
 use weft_base::{excerpt, likely_edits, nearest_name};
+
+use crate::failure::{CliExit, CliFailure};
 
 /// Decodes base64. Like Go, ignores the line breaks that `base64` and `openssl` insert.
 pub(crate) fn decode_base64(text: &[u8]) -> Result<Vec<u8>, base64::DecodeError> {
@@ -40,6 +44,28 @@ pub(crate) fn unknown_field(written: &str, known: &[&str]) -> String {
     match closest_name(written, known) {
         Some(name) => format!("unknown field {shown:?} (did you mean {name:?}?)"),
         None => format!("unknown field {shown:?} (known: {})", known.join(", ")),
+    }
+}
+
+/// Reads a value argument. `@file` reads a file, `-` reads standard input, and anything else is used literally.
+pub(crate) fn read_value_argument(text: &str) -> Result<Vec<u8>, CliFailure> {
+    let unreadable = |what: &str, error: std::io::Error| {
+        CliFailure::new(
+            CliExit::Negative,
+            format!("Error! cannot read {what}: {error}"),
+        )
+    };
+    if text == "-" {
+        let mut all = Vec::new();
+        std::io::stdin()
+            .lock()
+            .read_to_end(&mut all)
+            .map_err(|error| unreadable("standard input", error))?;
+        return Ok(all);
+    }
+    match text.strip_prefix('@') {
+        Some(path) => std::fs::read(path).map_err(|error| unreadable(path, error)),
+        None => Ok(text.as_bytes().to_vec()),
     }
 }
 

@@ -1,7 +1,5 @@
 //! `weft kv get|put|delete`; see `kv_file` for `export` and `import`.
 
-use std::io::Read;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -15,9 +13,9 @@ use weft_base::terminal::printable_line;
 use super::absent_objects::{print_unchanged, with_hint};
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::input::decode_base64;
+use super::input::{decode_base64, read_value_argument};
 use super::kv_file::{self, KvExportArgs, KvImportArgs};
-use super::kv_names;
+use super::kv_names::{self, without_leading_slash};
 use super::output::{self, OutputFormat, row};
 
 /// Read and write the key-value store
@@ -180,11 +178,6 @@ pub fn refuse_flag_in_place_of_value(matches: &ArgMatches) -> Result<(), String>
         )),
         None => Ok(()),
     }
-}
-
-/// Removes a leading slash, which is part of the API path but not of the key.
-pub(super) fn without_leading_slash(key: &str) -> &str {
-    key.strip_prefix('/').unwrap_or(key)
 }
 
 fn require_key(key: &str) -> Result<&str, CliFailure> {
@@ -364,28 +357,6 @@ async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
         output::print_result(client.format(), summary, json!({"key": key, "done": done}))
     } else {
         Err(CliFailure::new(CliExit::Negative, summary))
-    }
-}
-
-/// Reads a value argument. `@file` reads a file, `-` reads standard input, and anything else is used literally.
-pub(super) fn read_value_argument(text: &str) -> Result<Vec<u8>, CliFailure> {
-    let unreadable = |what: &str, error: std::io::Error| {
-        CliFailure::new(
-            CliExit::Negative,
-            format!("Error! cannot read {what}: {error}"),
-        )
-    };
-    if text == "-" {
-        let mut all = Vec::new();
-        std::io::stdin()
-            .lock()
-            .read_to_end(&mut all)
-            .map_err(|error| unreadable("standard input", error))?;
-        return Ok(all);
-    }
-    match text.strip_prefix('@') {
-        Some(path) => std::fs::read(path).map_err(|error| unreadable(path, error)),
-        None => Ok(text.as_bytes().to_vec()),
     }
 }
 

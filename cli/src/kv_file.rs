@@ -22,8 +22,10 @@ use weft_proto::service_name::is_default;
 
 use super::client::{AgentHttpClient, ClientArgs, escaped_path_length};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::input::{closest_name, decode_base64, refuse_duplicate_keys, unknown_field};
-use super::kv::{read_value_argument, without_leading_slash};
+use super::input::{
+    closest_name, decode_base64, read_value_argument, refuse_duplicate_keys, unknown_field,
+};
+use super::kv_names::without_leading_slash;
 use super::output::{self, OutputFormat, note};
 
 const FIELDS: [&str; 3] = ["key", "flags", "value"];

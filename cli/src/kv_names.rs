@@ -1,4 +1,4 @@
-//! Checks whether keys exist, and suggests existing keys for misspelled names.
+//! Normalizes key names, checks whether keys exist, and suggests existing keys for misspelled names.
 //!
 //! These requests are only used to improve messages. They never fetch values recursively, and the size of key listings
 //! is limited.
@@ -94,6 +94,11 @@ fn similar_sibling<'k>(key: &str, siblings: impl Iterator<Item = &'k String>) ->
         .iter()
         .find(|name| name.trim_end_matches('/') == similar)?;
     Some(format!("did you mean {parent}{name}?"))
+}
+
+/// Removes a leading slash, which is part of the API path but not of the key.
+pub(crate) fn without_leading_slash(key: &str) -> &str {
+    key.strip_prefix('/').unwrap_or(key)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! CLI commands that call an agent's HTTP API or operate on local files, with one module per command.
 //!
 //! A command prints its data in the format that `-o` selects ([`OutputFormat`](output::OutputFormat)) and returns a
-//! [`CliResult`]. The binary passes an error to [`CliFailure::report`], which prints it in the same format and returns
-//! the exit code. [`CliExit`] lists the exit codes, and [`client`] maps response statuses to them. `weft agent` defines
-//! separate exit codes in `weft_agent::run`.
+//! [`CliResult`]. The binary passes an error to [`output::report_failure`], which prints it in the same format and
+//! returns the exit code. [`CliExit`] lists the exit codes, and [`client`] maps response statuses to them. `weft agent`
+//! defines separate exit codes in `weft_agent::run`.
 //!
 //! This crate does not run an agent, a server or a proxy, and does not depend on the crates that implement them. The
 //! commands that run them, and the top-level command tree, are defined in the binary.
@@ -36,6 +36,7 @@ mod config_txn;
 pub mod containers;
 pub mod debug;
 pub mod edges;
+mod empty_lists;
 pub mod event;
 pub mod explain;
 pub mod expose;
@@ -63,6 +64,7 @@ pub mod members;
 pub mod migrate;
 pub mod monitor;
 pub mod namespace;
+mod namespace_lookup;
 pub mod nodes;
 mod object_file;
 mod observation;

@@ -6,16 +6,15 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_api::namespaces::NamespaceDefinitionRecord;
-use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 
-use super::absent_objects::{closest_listed, read_list, with_closest};
 use super::client::{AgentHttpClient, ClientArgs};
+use super::empty_lists::read_list;
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::namespace_lookup::{NAMESPACES, path, read};
 use super::object_file;
 use super::output::{self, OutputFormat, field_in_any_case};
 use super::stored_record::decode_with_nulls;
 
-const NAMESPACES: &str = "/v1/namespaces";
 /// Keys allowed in a `namespace write` input file. Includes all keys that `namespace read` prints.
 const FILE_KEYS: [&str; 8] = [
     "Name",
@@ -211,29 +210,6 @@ fn show(
         let texts = namespaces.iter().map(|one| text(one, with_indexes));
         output::text(texts.collect::<Vec<_>>().join("\n\n"))
     })
-}
-
-fn path(name: &str) -> Result<String, CliFailure> {
-    let name = super::require_path_segment(name)?;
-    Ok(format!("/v1/namespace/{name}"))
-}
-
-async fn read(client: &AgentHttpClient, name: &str) -> Result<Value, CliFailure> {
-    match client.get(&path(name)?, &[]).await {
-        Err(failure) if failure.has_exit(CliExit::NotFound) => {
-            let closest = closest_listed(&client.without_namespace(), NAMESPACES, name).await;
-            Err(with_closest(failure, closest))
-        }
-        result => result,
-    }
-}
-
-/// Fails if the namespace selected with `-namespace` does not exist.
-pub(crate) async fn require_selected(client: &AgentHttpClient) -> CliResult {
-    if ![DEFAULT_NAMESPACE, WILDCARD].contains(&client.namespace()) {
-        read(client, client.namespace()).await?;
-    }
-    Ok(())
 }
 
 async fn write(client: &AgentHttpClient, namespace: &Value) -> Result<Value, CliFailure> {

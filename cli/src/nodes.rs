@@ -26,7 +26,7 @@ pub fn run(args: NodeListArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
-    crate::namespace::require_selected(&client).await?;
+    crate::namespace_lookup::require_selected(&client).await?;
     let inventory = ClusterInventory::read(&client).await?;
     // Ignore errors: the member list is needed only for versions, which are then shown as unknown.
     let members: Vec<GossipMemberEntry> = client

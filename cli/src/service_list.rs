@@ -62,7 +62,7 @@ pub(crate) fn run(args: &ServiceListArgs) -> CliResult {
 }
 
 async fn list_services(client: &AgentHttpClient, lists_sidecars: bool) -> CliResult {
-    crate::namespace::require_selected(client).await?;
+    crate::namespace_lookup::require_selected(client).await?;
     let inventory = ClusterInventory::read(client).await?;
     let summaries = summarize_services(&inventory.nodes, lists_sidecars);
     let traffic = if summaries.is_empty() {

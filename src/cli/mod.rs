@@ -194,7 +194,7 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     match parse_command_line(&mut command, &argv) {
         Ok(TopLevelCommand::Agent(args)) => match agent::start(args) {
             Ok(start) => Invocation::RunAgent(Box::new(start)),
-            Err(failure) => Invocation::Finished(failure.report(format)),
+            Err(failure) => Invocation::Finished(output::report_failure(&failure, format)),
         },
         Ok(verb) => Invocation::Finished(exit_code(run_command(verb, program), format)),
         Err(error)
@@ -235,16 +235,16 @@ fn print_usage_error(
     let mut message = error.to_string();
     if error.kind() == ErrorKind::InvalidSubcommand {
         if let Some(missing) = consul_commands::missing_command(root, argv) {
-            return missing.report(format);
+            return output::report_failure(&missing, format);
         }
         message = help::unknown_command_message(root, argv);
     }
-    CliFailure::usage(if format == OutputFormat::Json {
+    let failure = CliFailure::usage(if format == OutputFormat::Json {
         &message
     } else {
         message.trim_end()
-    })
-    .report(format)
+    });
+    output::report_failure(&failure, format)
 }
 
 /// Builds the command tree for `argv`. Long-running commands use a reduced tree to save memory.
@@ -309,7 +309,7 @@ fn parse(argv: Vec<String>) -> Result<TopLevelCommand, clap::Error> {
 fn exit_code(done: CliResult, format: OutputFormat) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(format),
+        Err(failure) => output::report_failure(&failure, format),
     }
 }
 

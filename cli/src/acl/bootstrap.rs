@@ -6,7 +6,7 @@ use super::record::print;
 use super::text;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::kv::read_value_argument;
+use crate::input::read_value_argument;
 use crate::with_client;
 
 /// Create the initial management token

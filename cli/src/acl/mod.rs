@@ -20,7 +20,7 @@ mod token_update;
 mod why;
 
 use crate::failure::{CliFailure, CliResult};
-use crate::kv::read_value_argument;
+use crate::input::read_value_argument;
 
 /// Manage access control: tokens, policies, roles and logins
 #[derive(clap::Args)]

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, READ_ONLY_POLICY};
 
-use crate::absent_objects::{AbsentObject, closest_listed, read_list, with_closest};
+use crate::absent_objects::{AbsentObject, closest_listed, with_closest};
 use crate::client::AgentHttpClient;
+use crate::empty_lists::read_list;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat};
 use crate::require_path_segment;

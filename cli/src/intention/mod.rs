@@ -24,11 +24,10 @@ use weft_proto::service_name::ServiceName;
 
 use self::request::{IntentionWriteRequest, service_key};
 use self::sources::{NewIntentionSource, is_source};
-use super::absent_objects::{
-    AbsentObject, closest_existing, note_empty_list, read_list, with_closest,
-};
+use super::absent_objects::{AbsentObject, closest_existing, with_closest};
 use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs, decode};
+use super::empty_lists::{note_empty_list, read_list};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, row};
 use super::proxy_wait::{self, ProxyWaitArgs};

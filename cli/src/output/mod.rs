@@ -9,6 +9,7 @@ mod yaml_document;
 
 use std::io::IsTerminal as _;
 use std::io::Write;
+use std::process::ExitCode;
 
 use serde_json::Value;
 use weft_base::terminal::{printable, printable_line, printable_lines};
@@ -41,6 +42,21 @@ pub fn print_report(format: OutputFormat, report: impl AsRef<str>, object: Value
         OutputFormat::Json => json(&object),
         OutputFormat::Table => text(report),
     }
+}
+
+/// Prints an error to standard error in the given format, and returns the exit code of the process.
+pub fn report_failure(failure: &CliFailure, format: OutputFormat) -> ExitCode {
+    match format {
+        _ if failure.message().is_empty() => {}
+        OutputFormat::Json => weft_config::stderr::note!("{}", stream_item(&failure.to_json())),
+        OutputFormat::Table => {
+            weft_config::stderr::note!("{}", failure.message());
+            if let Some(hint) = failure.hint_text() {
+                weft_config::stderr::note!("  hint: {}", printable_line(hint));
+            }
+        }
+    }
+    failure.exit_code()
 }
 
 /// Writes text, escaping all control characters except line breaks and tabs.

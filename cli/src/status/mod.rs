@@ -140,7 +140,7 @@ impl StatusReport {
         let agent = client.without_namespace();
         // Fail fast on an unreachable agent or an unknown datacenter, before running the checks.
         Self::default().read_leader(&agent).await?;
-        crate::namespace::require_selected(client).await?;
+        crate::namespace_lookup::require_selected(client).await?;
         let mut report = Self {
             has_token: client.token().is_some(),
             ..Self::default()
