@@ -72,7 +72,7 @@ pub fn resolver_targets(service: &str, entry: &mut EntryLookup<'_>) -> Vec<Strin
 
 /// Returns the redirect and failover targets that must be exported together with `service`. Empty for L7 services,
 /// which gateways route.
-pub(crate) fn followed_by_peers(state: &CatalogState, service: &str) -> Vec<String> {
+pub(crate) fn targets_to_export(state: &CatalogState, service: &str) -> Vec<String> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     if L7.contains(&&*reader.protocol(service).rows) {

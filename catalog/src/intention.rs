@@ -25,7 +25,7 @@ use crate::config_entry::intentions::{
     IntentionPermission, IntentionSource, JwtRequirement, ServiceIntentionsEntry, precedence,
 };
 pub use crate::config_entry::namespaces::is_wildcard;
-use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
+use crate::config_entry::{ConfigEntryBody, ParsedConfigEntry};
 
 /// Source or destination wildcard that matches all services in a namespace. Without a namespace prefix, it matches the
 /// services in `default`.
@@ -311,7 +311,7 @@ pub fn decide(
             DefaultPolicy::Deny => (false, "intention.default_deny"),
         };
         if let Some(token) = token::token_of_unmatched(entries).filter(|_| allowed) {
-            return token.verdict((allowed, reason)).without_token();
+            return token.verdict(reason).without_token();
         }
         return IntentionDecision {
             allowed,
@@ -353,7 +353,9 @@ mod tests {
         caller: &str,
         destination: &str,
         default: DefaultPolicy,
-        expected: (bool, &str, u64),
+        allowed: bool,
+        reason: &str,
+        index: u64,
     ) {
         let entries: Vec<ParsedConfigEntry> = entries
             .iter()
@@ -373,7 +375,7 @@ mod tests {
         );
         assert_eq!(
             (decision.allowed, decision.reason, decision.index),
-            expected,
+            (allowed, reason, index),
             "{caller} -> {destination}"
         );
     }
@@ -387,54 +389,52 @@ mod tests {
     fn rule_with_highest_precedence_wins() {
         use DefaultPolicy::{Allow, Deny};
         let both = r#"[{"Name":"*","Action":"deny"},{"Name":"web","Action":"allow"}]"#;
-        check(
-            &[],
-            "web",
-            "db",
-            Allow,
-            (true, "intention.default_allow", 99),
-        );
-        check(
-            &[],
-            "web",
-            "db",
-            Deny,
-            (false, "intention.default_deny", 99),
-        );
+        check(&[], "web", "db", Allow, true, "intention.default_allow", 99);
+        check(&[], "web", "db", Deny, false, "intention.default_deny", 99);
         check(
             &[("db", ALLOW_WEB)],
             "web",
             "db",
             Deny,
-            (true, "intention.allow", 1),
+            true,
+            "intention.allow",
+            1,
         );
         check(
             &[("DB", ALLOW_WEB)],
             "WEB",
             "db",
             Deny,
-            (true, "intention.allow", 1),
+            true,
+            "intention.allow",
+            1,
         );
         check(
             &[("db", ALLOW_WEB)],
             "api",
             "db",
             Deny,
-            (false, "intention.default_deny", 99),
+            false,
+            "intention.default_deny",
+            99,
         );
         check(
             &[("db", ALLOW_WEB)],
             "web2",
             "db",
             Deny,
-            (false, "intention.default_deny", 99),
+            false,
+            "intention.default_deny",
+            99,
         );
         check(
             &[("db", DENY_WEB)],
             "web",
             "db",
             Allow,
-            (false, "intention.deny", 1),
+            false,
+            "intention.deny",
+            1,
         );
         // Precedence 9 overrides 8, 8 overrides 6, and 6 overrides 5.
         check(
@@ -442,57 +442,65 @@ mod tests {
             "web",
             "db",
             Deny,
-            (true, "intention.allow", 1),
+            true,
+            "intention.allow",
+            1,
         );
         check(
             &[("db", both)],
             "api",
             "db",
             Allow,
-            (false, "intention.deny", 1),
+            false,
+            "intention.deny",
+            1,
         );
         check(
             &[("db", DENY_ALL), ("*", ALLOW_WEB)],
             "web",
             "db",
             Allow,
-            (false, "intention.deny", 1),
+            false,
+            "intention.deny",
+            1,
         );
         check(
             &[("db", ALLOW_WEB), ("*", DENY_ALL)],
             "web",
             "db",
             Deny,
-            (true, "intention.allow", 1),
+            true,
+            "intention.allow",
+            1,
         );
         check(
             &[("db", ALLOW_WEB), ("*", DENY_ALL)],
             "api",
             "db",
             Allow,
-            (false, "intention.deny", 2),
+            false,
+            "intention.deny",
+            2,
         );
         let any = r#"[{"Name":"*","Action":"deny"},{"Name":"web","Action":"allow"}]"#;
-        check(
-            &[("*", any)],
-            "web",
-            "db",
-            Deny,
-            (true, "intention.allow", 1),
-        );
+        check(&[("*", any)], "web", "db", Deny, true, "intention.allow", 1);
         check(
             &[("*", any)],
             "api",
             "db",
             Allow,
-            (false, "intention.deny", 1),
+            false,
+            "intention.deny",
+            1,
         );
         check(
             &[("*", ALLOW_ALL)],
             "",
             "db",
             Allow,
-            (false, "intention.caller", 99),
+            false,
+            "intention.caller",
+            99,
         );
     }
 
@@ -504,14 +512,18 @@ mod tests {
             "web",
             "db",
             DefaultPolicy::Allow,
-            (false, "intention.l7", 1),
+            false,
+            "intention.l7",
+            1,
         );
         check(
             &[("db", l7)],
             "api",
             "db",
             DefaultPolicy::Deny,
-            (true, "intention.allow", 1),
+            true,
+            "intention.allow",
+            1,
         );
         let json = r#"{"Kind":"service-intentions","Name":"db","JWT":{"Providers":[{"Name":"okta"}]},"Sources":[{"Name":"web","Action":"allow"}]}"#;
         let entry = ParsedConfigEntry::parse(&serde_json::from_str(json).unwrap()).unwrap();

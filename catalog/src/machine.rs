@@ -110,7 +110,7 @@ impl CatalogState {
         }
         let mut old_tokens = self
             .join_tokens
-            .ended(now, JoinTokenTable::RETENTION_MILLIS);
+            .expired_or_used_up(now, JoinTokenTable::RETENTION_MILLIS);
         let mut old_leaves = self.expired_leaf_holders(now);
         (!due.is_empty() || old_tokens.next().is_some() || old_leaves.next().is_some()).then(|| {
             v1::MachineCleanup {

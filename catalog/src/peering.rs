@@ -19,7 +19,7 @@ use weft_proto::v1;
 use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::digest::WordHasher;
-use crate::exported_routes::followed_by_peers;
+use crate::exported_routes::targets_to_export;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef};
 use crate::mesh::{self, CONNECT_PROXY};
 use crate::state::{CatalogState, InstanceGroup, InstanceRow};
@@ -151,7 +151,7 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
             names.insert(keys::name(&service.name));
         }
     }
-    let targets = names.iter().flat_map(|name| followed_by_peers(state, name));
+    let targets = names.iter().flat_map(|name| targets_to_export(state, name));
     let targets: Vec<FoldedName> = targets.map(|name| keys::name(&name)).collect();
     names.extend(targets);
     names.retain(|name| {

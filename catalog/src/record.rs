@@ -190,9 +190,9 @@ pub enum IndexTable {
     /// Index at which all keys under a prefix were deleted.
     TreeTombstone = 2,
     /// Index at which a node was removed.
-    ExtinctNode = 3,
+    RemovedNode = 3,
     /// Index at which the last instance of a service was removed.
-    ExtinctService = 4,
+    RemovedService = 4,
     /// Cluster time until which a key cannot be locked.
     LockDelay = 5,
     /// Index of the last change to a node, its services or its checks.

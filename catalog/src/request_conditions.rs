@@ -37,7 +37,9 @@ impl RouteMatcher {
     pub fn new(http: &HttpMatch) -> Self {
         Self {
             path: PathMatcher::new(
-                (&http.path_exact, &http.path_prefix, &http.path_regex),
+                &http.path_exact,
+                &http.path_prefix,
+                &http.path_regex,
                 http.case_insensitive,
             ),
             methods: http.methods.clone(),
@@ -80,7 +82,7 @@ enum PathCondition {
 
 impl PathMatcher {
     /// Compiles a condition from an exact path, a prefix or a regex. At most one of the three may be non-empty.
-    pub(crate) fn new((exact, prefix, pattern): (&str, &str, &str), ignore_case: bool) -> Self {
+    pub(crate) fn new(exact: &str, prefix: &str, pattern: &str, ignore_case: bool) -> Self {
         let wanted = if !exact.is_empty() {
             PathCondition::Exact(exact.to_owned())
         } else if !prefix.is_empty() {

@@ -62,7 +62,8 @@ pub(crate) async fn warn_if_unknown_node(client: &AgentHttpClient, name: &str) {
     }
 }
 
-/// Returns the known name that is most similar to `written`, ignoring case.
+/// Returns the known name that is most similar to `written`, ignoring case. Unlike `absent_objects::similar_name`, this
+/// function also returns an exact match, and allows one edit plus one for every four bytes of `written`.
 pub(crate) fn closest_name<'a>(
     written: &str,
     known: impl IntoIterator<Item = &'a str>,

@@ -1,15 +1,12 @@
 //! `weft force-leave`.
 
-use serde::Deserialize;
 use serde_json::json;
+use weft_api::members::GossipMemberEntry;
 
 use super::absent_objects::{optional_get, spelling_hint, with_hint};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliResult};
 use super::output::{self, OutputFormat, note};
-
-/// The gossip status of a member that is alive.
-const STATUS_ALIVE: i64 = 1;
 
 /// Mark a failed node as having left the cluster
 ///
@@ -27,14 +24,6 @@ pub struct ForceLeaveArgs {
     node: String,
     #[command(flatten)]
     client: ClientArgs,
-}
-
-/// A member in `/v1/agent/members`.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct ForceLeaveMember {
-    name: String,
-    status: i64,
 }
 
 pub fn run(args: ForceLeaveArgs) -> CliResult {
@@ -62,7 +51,7 @@ async fn force_leave(client: AgentHttpClient, args: &ForceLeaveArgs) -> CliResul
     let members = members(&client, args).await;
     if members
         .iter()
-        .any(|member| member.name.eq_ignore_ascii_case(node) && member.status == STATUS_ALIVE)
+        .any(|member| member.name.eq_ignore_ascii_case(node) && member.status_name() == "alive")
     {
         note!(
             "note: {node} is alive and remains a member; to remove it, run weft leave on that machine"
@@ -76,7 +65,7 @@ async fn force_leave(client: AgentHttpClient, args: &ForceLeaveArgs) -> CliResul
 }
 
 /// Returns the members of the selected gossip pool, or an empty list if the request fails.
-async fn members(client: &AgentHttpClient, args: &ForceLeaveArgs) -> Vec<ForceLeaveMember> {
+async fn members(client: &AgentHttpClient, args: &ForceLeaveArgs) -> Vec<GossipMemberEntry> {
     let query = Vec::from_iter(args.wan.then_some(("wan", "1")));
     optional_get(client, "/v1/agent/members", &query)
         .await

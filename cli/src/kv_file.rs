@@ -538,7 +538,8 @@ mod tests {
 
     #[test]
     fn unknown_field_is_reported_once_with_suggestion() {
-        let text = b"[\n{\"key\":\"a\",\"value\":\"b2\\n5l\",\"flag\":1},\n{\"key\":\"b\",\"value\":\"\",\"flag\":1}]";
+        let text = b"[\n{\"key\":\"a\",\"value\":\"b2\\n5l\",\"flag\":1},\n\
+                     {\"key\":\"b\",\"value\":\"\",\"flag\":1}]";
         let file = KvFile::parse(text, "copy").unwrap();
         assert_eq!(
             file.warnings,

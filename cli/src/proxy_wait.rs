@@ -128,7 +128,7 @@ pub(crate) fn print_change(
     };
     object["proxies"] = proxies.json();
     output::print_report(format, format!("{text}\n{}", proxies.text()), object)?;
-    proxies.conclude()
+    proxies.require_complete()
 }
 
 impl ProxyRollout {
@@ -175,7 +175,7 @@ impl ProxyRollout {
         })
     }
 
-    fn conclude(&self) -> CliResult {
+    fn require_complete(&self) -> CliResult {
         if self.behind.is_empty() {
             return Ok(());
         }
@@ -221,7 +221,7 @@ mod tests {
     fn complete_rollout_prints_single_summary_line() {
         let rollout = rollout(&json!([]));
         assert_eq!(rollout.text(), "6 of 6 proxies are up to date (0.4 s)");
-        assert!(rollout.conclude().is_ok());
+        assert!(rollout.require_complete().is_ok());
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             "5 of 6 proxies are up to date (0.4 s)\n  db-sidecar-proxy on n3: does not report";
         assert_eq!(rollout.text(), expected);
         assert_eq!(rollout.json()["behind"], behind);
-        let error = format!("{:?}", rollout.conclude().unwrap_err());
+        let error = format!("{:?}", rollout.require_complete().unwrap_err());
         assert!(
             error.contains("exit: 7,") && error.contains("1 of 6 proxies"),
             "{error}"

@@ -126,7 +126,7 @@ fn refused(error: pki::PkiError) -> CliFailure {
     CliFailure::new(CliExit::Negative, format!("==> {error}"))
 }
 
-fn saved(format: FormatArgs, (certificate, key): &(PathBuf, PathBuf)) -> CliResult {
+fn print_saved(format: FormatArgs, certificate: &Path, key: &Path) -> CliResult {
     if format.output == OutputFormat::Json {
         return output::json(&json!({"certificate": certificate, "key": key}));
     }
@@ -143,7 +143,8 @@ fn create_ca(args: TlsCaArgs) -> CliResult {
         ..CaRequest::new(&args.domain)
     };
     let written = pki::write_ca(Path::new(""), &request, SystemClock::new().wall());
-    saved(args.format, &written.map_err(refused)?)
+    let (certificate, key) = written.map_err(refused)?;
+    print_saved(args.format, &certificate, &key)
 }
 
 fn create_cert(args: TlsCertArgs) -> CliResult {
@@ -178,5 +179,6 @@ fn create_cert(args: TlsCertArgs) -> CliResult {
     note!("==> Using {} and {}", ca.display(), key.display());
     let now = SystemClock::new().wall();
     let written = pki::write_cert(Path::new(""), &request, (&ca, &key), now);
-    saved(args.format, &written.map_err(refused)?)
+    let (certificate, key) = written.map_err(refused)?;
+    print_saved(args.format, &certificate, &key)
 }

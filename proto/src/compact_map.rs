@@ -210,7 +210,8 @@ mod tests {
         fn compact_map_behaves_like_btree_map(
             changes in prop::collection::vec((0..2 * LIST_LEN_MAX, any::<Option<u8>>()), 0..600)
         ) {
-            let (mut map, mut model) = (CompactMap::new(), BTreeMap::new());
+            let mut map = CompactMap::new();
+            let mut model = BTreeMap::new();
             for (key, value) in changes {
                 let key = key.to_string();
                 prop_assert_eq!(map.get(&key), model.get(&key));

@@ -5,19 +5,21 @@
 //! session timers, reconciliation of gossip membership into the catalog, and snapshot archives. It does not parse user
 //! input, serve HTTP or DNS, or run health checks.
 //!
-//! Each module imports only modules listed above it:
+//! The modules form layers. A module imports only modules from its own layer or from layers listed above it:
+//! * `error`, `time`, `command_kinds`, `check_limits`, `disk_reserve`, `canary_metrics`: errors, clocks, and checks
+//!   and metrics that need no other module
 //! * `observation`, `changes`: diagnostic reports from agents, and the history of catalog changes
-//! * `published`, `token_permissions`, `subscribe`: the latest state for readers, token permissions, and state streams
-//!   to client agents
-//! * `fsm`, `cluster_time`: the replicated state machine, and the timestamps of its entries
-//! * `transport`, `forward`: the server port, and RPCs to other servers
-//! * `command_kinds`: classification of commands that need special treatment
-//! * `server_core`, `writes`, `reads`: shared server state, and linearizable reads and writes
-//! * `access`, `membership`, `ca`, `snapshot`, `coordinates`, `observation_rounds`, `peering`: components with their
-//!   own state or task
-//! * `leader`, `operator`: leader tasks, and operator requests
-//! * `agents`, `enrolment`, `rpc`: services on the server port
-//! * `simulation`: the standalone replicated state, for the simulator
+//! * `state_machine::published`, `token_permissions`, `read_index_rounds`, `subscribe`: the latest state for readers,
+//!   token permissions, batched ReadIndex requests, and state streams to client agents
+//! * `config`, `data_dir`, `metrics`: settings, the layout of the data directory, and metrics
+//! * the rest of `state_machine`: applying the log to the catalog, and restoring snapshots
+//! * `transport`, `enrolment`, `forward`, `write_batches`: the server port, and RPCs to other servers
+//! * `server_core`, `reads`, `writes`: shared server state, and linearizable reads and writes
+//! * `membership`, `member_calls`, `ca`, `peering`, `snapshot`, `coordinates`, `observation_rounds`, `sealed_secrets`,
+//!   `token_secrets`, `upgrade`: components that build on the shared server state
+//! * `leader`, `operator`, `access`: leader tasks, operator requests, and access control for agents
+//! * `agents`, `rpc`: services for client agents and for other servers
+//! * `recover`, `simulation`: offline recovery after quorum loss, and the standalone state for the simulator
 //! * `server`, `start`, `primary_follower`: the public handle, its startup, and its methods for secondary datacenters
 
 #![forbid(unsafe_code)]

@@ -216,7 +216,7 @@ impl Server {
             // Also check the Raft membership, which is available before gossip after a restart.
             Box::new(move |ip| {
                 let status = raft.status();
-                transport.knows(ip)
+                transport.has_server_at(ip)
                     || status
                         .members
                         .iter()

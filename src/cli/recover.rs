@@ -393,7 +393,10 @@ impl RecoveryReport {
         let place = &self.place;
         let counts = &self.place.counts;
         let members = self.members.iter().map(|m| {
-            json!({"name": m.name, "id": m.id, "address": m.address, "voter": m.voter, "state": m.state, "detail": m.detail})
+            json!({
+                "name": m.name, "id": m.id, "address": m.address,
+                "voter": m.voter, "state": m.state, "detail": m.detail,
+            })
         });
         json!({
             "node": place.node, "data_dir": place.data_dir, "raft_id": place.raft_id,

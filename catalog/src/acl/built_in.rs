@@ -25,22 +25,27 @@ pub(crate) fn policy_name(id: &str) -> Option<&'static str> {
 
 /// Returns the built-in policies, with their create and modify indexes unset.
 pub(crate) fn policies() -> [AclPolicy; 2] {
-    let [management, read_only] = POLICIES;
+    let [
+        (management_id, management_name),
+        (read_only_id, read_only_name),
+    ] = POLICIES;
     [
         policy(
-            management,
+            management_id,
+            management_name,
             "Builtin Policy that grants unlimited access",
             AclRuleAccess::Write,
         ),
         policy(
-            read_only,
+            read_only_id,
+            read_only_name,
             "Builtin Policy that grants unlimited read-only access to all components",
             AclRuleAccess::Read,
         ),
     ]
 }
 
-fn policy((id, name): (&str, &str), description: &str, access: AclRuleAccess) -> AclPolicy {
+fn policy(id: &str, name: &str, description: &str, access: AclRuleAccess) -> AclPolicy {
     let parsed = rules_for_everything(access);
     AclPolicy {
         id: id.to_owned(),

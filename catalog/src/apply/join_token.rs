@@ -273,7 +273,7 @@ fn evict_obsolete_tokens(change: &mut StateChange<'_>, now: UnixMillis) -> usize
         return VERSION_5_TOKENS_MAX;
     }
     let tokens = &mut change.state.join_tokens;
-    let oldest = tokens.ended(now, 0).next();
+    let oldest = tokens.expired_or_used_up(now, 0).next();
     if let Some(id) = oldest.filter(|_| tokens.len() >= JOIN_TOKENS_MAX) {
         tokens.remove(&id);
     }

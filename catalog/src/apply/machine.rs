@@ -418,7 +418,7 @@ fn clean_up(change: &mut StateChange<'_>, now: UnixMillis, command: &v1::Machine
     let old = change
         .state
         .join_tokens
-        .ended(now, JoinTokenTable::RETENTION_MILLIS);
+        .expired_or_used_up(now, JoinTokenTable::RETENTION_MILLIS);
     for id in old.take(CLEANUP_BATCH_MAX).collect::<Vec<_>>() {
         change.state.join_tokens.remove(&id);
         change.bump_table(TableTopic::Operator);

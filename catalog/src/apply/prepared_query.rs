@@ -56,7 +56,7 @@ fn check_authorized_name(
     present: &v1::PreparedQuery,
 ) -> Result<(), v1::Refusal> {
     match &command.judged_name {
-        Some(judged) if *judged != present.name => Err(conflict(
+        Some(authorized) if *authorized != present.name => Err(conflict(
             QUERY_RENAMED_REASON,
             "the prepared query was renamed meanwhile",
         )),

@@ -71,8 +71,14 @@ pub fn change_canary(
             Ok(next)
         }
         CanaryChange::Abort => {
-            let why = ("canary.aborted", "requested by a user".to_owned());
-            Ok(rolled_back(canary, CanaryState::Aborted, why, now))
+            let message = "requested by a user".to_owned();
+            Ok(rolled_back(
+                canary,
+                CanaryState::Aborted,
+                "canary.aborted",
+                message,
+                now,
+            ))
         }
     }
 }
@@ -85,7 +91,7 @@ pub fn refuse_write(canary: &CanaryEntry, refusal: &v1::Refusal, now: UnixMillis
         refusal.message
     );
     if canary.is_active() {
-        rolled_back(canary, CanaryState::Failed, ("canary.refused", text), now)
+        rolled_back(canary, CanaryState::Failed, "canary.refused", text, now)
     } else {
         rollback_abandoned(canary, &text)
     }

@@ -96,7 +96,8 @@ impl<'a> CanaryFacts<'a> {
         service: &str,
         canary: &CanaryEntry,
         traffic: Option<&'a CanaryTraffic>,
-        (now, traffic_step): (UnixMillis, i64),
+        now: UnixMillis,
+        traffic_step: i64,
     ) -> Self {
         let instances = target_instances(reader, service, canary);
         Self {
@@ -163,7 +164,7 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
         };
     }
     let end = |reason, message| {
-        let entry = rolled_back(canary, CanaryState::Failed, (reason, message), facts.now);
+        let entry = rolled_back(canary, CanaryState::Failed, reason, message, facts.now);
         save(entry)
     };
     if facts.healthy_instances == 0 {
@@ -278,20 +279,22 @@ pub(super) fn advanced(
 pub(super) fn rolled_back(
     canary: &CanaryEntry,
     state: CanaryState,
-    (reason, message): (&str, String),
+    reason: &str,
+    message: String,
     now: UnixMillis,
 ) -> CanaryEntry {
     CanaryEntry {
         share: SplitWeight::default(),
         pending: true,
-        ..ended(canary, state, (reason, message), now)
+        ..ended(canary, state, reason, message, now)
     }
 }
 
 fn ended(
     canary: &CanaryEntry,
     state: CanaryState,
-    (reason, message): (&str, String),
+    reason: &str,
+    message: String,
     now: UnixMillis,
 ) -> CanaryEntry {
     CanaryEntry {
@@ -309,8 +312,14 @@ fn external_edit_message(service: &str) -> String {
 }
 
 fn stopped(service: &str, canary: &CanaryEntry, now: UnixMillis) -> CanaryEntry {
-    let why = ("canary.splitter_changed", external_edit_message(service));
-    ended(canary, CanaryState::Stopped, why, now)
+    let message = external_edit_message(service);
+    ended(
+        canary,
+        CanaryState::Stopped,
+        "canary.splitter_changed",
+        message,
+        now,
+    )
 }
 
 /// Returns the entry updated to abandon a rollback that cannot be applied. Appends `why` to its message.

@@ -146,8 +146,8 @@ impl CanaryFixture {
             let action = {
                 let trace = ReadTrace::off();
                 let reader = self.catalog.state().read(&trace);
-                let times = (self.now, step);
-                let facts = CanaryFacts::read(reader, "db", &canary, Some(&traffic), times);
+                let facts =
+                    CanaryFacts::read(reader, "db", &canary, Some(&traffic), self.now, step);
                 next_action("db", &canary, &facts)
             };
             match action {
@@ -274,8 +274,8 @@ fn version_without_requests_or_healthy_instances_is_not_promoted() {
         (Some(&traffic), CanaryWait::Requests),
     ] {
         // Pass an early traffic step. With the real step, the next action would be to persist the counts in the entry.
-        let times = (world.now, canary.counted_until + 1);
-        let facts = CanaryFacts::read(reader, "db", &canary, traffic, times);
+        let early_step = canary.counted_until + 1;
+        let facts = CanaryFacts::read(reader, "db", &canary, traffic, world.now, early_step);
         let action = next_action("db", &canary, &facts);
         assert_eq!(action, CanaryAction::Wait(expected));
     }
@@ -500,8 +500,8 @@ fn requests_are_not_counted_while_share_change_is_pending() {
         traffic.add("db", &canary, "db", &reported);
         let trace = ReadTrace::off();
         let reader = world.catalog.state().read(&trace);
-        let times = (world.now, CanaryTraffic::step_at(world.now));
-        CanaryFacts::read(reader, "db", &canary, Some(&traffic), times).counts(&canary)
+        let step = CanaryTraffic::step_at(world.now);
+        CanaryFacts::read(reader, "db", &canary, Some(&traffic), world.now, step).counts(&canary)
     };
     assert!(world.canary().pending);
     assert_eq!(counts(&world), CanaryCounts::default());

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::ConfigEntryError;
 use super::filters::{check_count, check_new_host, check_new_path, is_token, refuse};
 use super::form::{ConfigField, EntryReadContext, FieldPath, OpaqueMap, form};
 use super::quantity::GoDuration;
 use super::service::EnvoyExtension;
-use super::{ConfigEntryError, not_negative, one_of, regex};
+use super::value_checks::{not_negative, one_of, regex};
 
 /// Name of Consul's external authorization extension.
 pub const EXTENSION: &str = "builtin/ext-authz";

@@ -10,11 +10,12 @@ use weft_proto::clock::from_rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::json::JsonWriter;
 
+use super::ConfigEntryError;
 use super::form::{ConfigField as _, EntryReadContext, FieldPath, OpaqueMap, form};
 use super::quantity::{GoDuration, SplitWeight};
 use super::resolver::ServiceSubset;
 use super::routing::ServiceSplitter;
-use super::{ConfigEntryError, one_of};
+use super::value_checks::one_of;
 
 /// Maximum number of steps.
 pub const CANARY_STEPS_MAX: usize = 32;

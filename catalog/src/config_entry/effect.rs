@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::Kind;
 use super::form::same_name;
+use super::namespaces::STORED_NAMESPACE;
 
 /// Maximum number of ignored settings reported for one entry or registration.
 const NOTICES_MAX: usize = 16;
@@ -94,7 +95,7 @@ pub(super) fn entry_notices(kind: Kind, json: &Value) -> Vec<SettingNotice> {
     }
     found
         .notices
-        .retain(|notice| notice.field != super::STORED_NAMESPACE);
+        .retain(|notice| notice.field != STORED_NAMESPACE);
     found.notices
 }
 

@@ -9,9 +9,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::ConfigEntryError;
 use super::authorization::ExtAuthz;
 use super::form::{form, part_from_json, part_to_json};
-use super::{ConfigEntryError, one_of};
+use super::value_checks::one_of;
 
 /// Maximum number of items in any list of a filter. Proxies scan these lists for each request.
 pub(super) const ITEMS_MAX: usize = 64;

@@ -680,6 +680,21 @@ impl ConfigField for ComputedField {
     }
 }
 
+/// Removes the string field `name` from a JSON object and returns its value.
+pub(super) fn take_text(
+    members: &mut Map<String, Value>,
+    name: &str,
+) -> Result<Option<String>, ConfigEntryError> {
+    let Some(key) = members.keys().find(|key| same_name(key, name)).cloned() else {
+        return Ok(None);
+    };
+    match members.remove(&key) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(text)) => Ok(Some(text)),
+        Some(other) => Err(wrong_type(&FieldPath::Root.member(name), &other, "text")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

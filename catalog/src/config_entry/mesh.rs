@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::ConfigEntryError;
 use super::form::form;
 use super::quantity::GoDuration;
-use super::{ConfigEntryError, not_negative, one_of};
+use super::value_checks::{not_negative, one_of};
 
 /// TLS versions as spelled by Consul, oldest first. The first two values select the version automatically.
 pub(crate) const TLS_VERSIONS: [&str; 6] =

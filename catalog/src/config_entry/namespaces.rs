@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default, parse_namespace};
 
 use super::authorization::EXTENSION;
-use super::form::same_name;
+use super::form::{same_name, take_text};
 use super::{ConfigEntryError, Kind};
 
 /// JSON field that holds the namespace of a stored entry outside `default`. Its presence also indicates that the
@@ -225,7 +225,7 @@ fn member<'a>(members: &'a mut JsonMembers, name: &str) -> Option<&'a mut Value>
 
 /// Removes the `Namespace` field and returns its value, or `None` if it is absent or empty.
 fn take_namespace(members: &mut JsonMembers) -> Result<Option<String>, ConfigEntryError> {
-    Ok(super::take_text(members, NAMESPACE)?.filter(|text| !text.is_empty()))
+    Ok(take_text(members, NAMESPACE)?.filter(|text| !text.is_empty()))
 }
 
 fn checked_namespace(text: &str, may_be_all: bool) -> Result<String, ConfigEntryError> {

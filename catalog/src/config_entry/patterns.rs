@@ -8,7 +8,8 @@ use regex_automata::meta::Regex;
 use super::api_gateway::HttpRoute;
 use super::authorization::ExtAuthz;
 use super::routing::HeaderMatch;
-use super::{ConfigEntryBody, ConfigEntryError, PATTERN_BYTES_MAX};
+use super::value_checks::PATTERN_BYTES_MAX;
+use super::{ConfigEntryBody, ConfigEntryError};
 use crate::{filter, re2};
 
 /// Maximum size of all compiled patterns of an entry in bytes.

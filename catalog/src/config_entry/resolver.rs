@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use super::ConfigEntryError;
 use super::form::form;
 use super::quantity::GoDuration;
 use super::service::{FailoverPolicy, PrioritizeByLocality};
-use super::{ConfigEntryError, not_negative, one_of};
+use super::value_checks::{not_negative, one_of};
 use crate::filter;
 use crate::service_instance::InstanceHealth;
 

@@ -12,12 +12,13 @@ use weft_proto::clock::from_rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
 
+use super::ConfigEntryError;
 use super::filters::{CorsPolicy, RedirectFilter, check_new_host, check_new_path, refuse};
 use super::form::{DefaultScope, form, part_from_json, part_to_json};
 use super::grpc_status::grpc_error;
 use super::quantity::{GoDuration, SplitWeight};
 use super::resolver::HashPolicy;
-use super::{ConfigEntryError, not_negative, regex};
+use super::value_checks::{not_negative, regex};
 
 /// Limit on how far in the future an injected fault may expire, so that a forgotten fault does not stay active
 /// indefinitely.

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use super::ConfigEntryError;
 use super::authorization::EXTENSION;
 use super::filters::{check_count, refuse};
 use super::form::{ComputedField, OpaqueMap, form};
 use super::quantity::GoDuration;
-use super::{ConfigEntryError, not_negative, one_of};
+use super::value_checks::{not_negative, one_of};
 
 /// Protocols that allow routing individual requests.
 pub(crate) const L7: [&str; 3] = ["http", "http2", "grpc"];

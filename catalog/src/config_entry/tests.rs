@@ -3,8 +3,11 @@
 mod refusals;
 
 use proptest::prelude::*;
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use weft_proto::json::JsonWriter;
+use weft_proto::v1;
 
 use super::*;
 

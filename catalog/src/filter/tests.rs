@@ -24,6 +24,10 @@ fn service() -> Arc<Service> {
         address: "1.2.3.4".into(),
         port: 99,
     };
+    let proxy_json = concat!(
+        r#"{"DestinationServiceName":"api","#,
+        r#""Upstreams":[{"DestinationName":"db"},{"DestinationName":"mq"}]}"#
+    );
     Arc::new(Service {
         id: "web-1".into(),
         name: "web".into(),
@@ -31,7 +35,7 @@ fn service() -> Arc<Service> {
         port: 8080,
         meta: [("version".to_owned(), "2".to_owned())].into(),
         tagged_addresses: [("wan".to_owned(), wan)].into(),
-        proxy_json: r#"{"DestinationServiceName":"api","Upstreams":[{"DestinationName":"db"},{"DestinationName":"mq"}]}"#.into(),
+        proxy_json: proxy_json.into(),
         ..Service::default()
     })
 }

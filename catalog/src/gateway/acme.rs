@@ -7,7 +7,7 @@ use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-use super::GatewayCondition;
+use super::{ConditionResource, GatewayCondition};
 use crate::config_entry::api_gateway::ApiGateway;
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
@@ -15,18 +15,27 @@ use crate::config_entry::{Kind, ParsedConfigEntry};
 pub(super) fn conditions(entry: &ParsedConfigEntry) -> Vec<GatewayCondition> {
     let nothing = v1::AcmeState::default();
     let state = entry.acme.as_deref().unwrap_or(&nothing);
-    let issued = match &state.certificate {
+    let (is_issued, reason, message) = match &state.certificate {
         Some(certificate) => (
-            ("Issued", true, "Issued"),
+            true,
+            "Issued",
             format!("valid until {}", time(certificate.not_after_millis)),
         ),
         None if state.reason.is_empty() => (
-            ("Issued", false, "Pending"),
+            false,
+            "Pending",
             "the certificate is being ordered".to_owned(),
         ),
-        None => (("Issued", false, "Failed"), failure(state)),
+        None => (false, "Failed", failure(state)),
     };
-    let mut out = vec![GatewayCondition::new(issued.0, issued.1, ("", "", ""))];
+    let issued = GatewayCondition::new(
+        "Issued",
+        is_issued,
+        reason,
+        message,
+        ConditionResource::NONE,
+    );
+    let mut out = vec![issued];
     out.extend(renewal_failure(entry, "", ""));
     out
 }
@@ -64,8 +73,18 @@ fn renewal_failure(entry: &ParsedConfigEntry, kind: &str, name: &str) -> Option<
         failure(state),
         time(certificate.not_after_millis)
     );
-    let condition = ("Renewed", false, "RenewalFailed");
-    Some(GatewayCondition::new(condition, message, (kind, name, "")))
+    let resource = ConditionResource {
+        kind,
+        name,
+        section: "",
+    };
+    Some(GatewayCondition::new(
+        "Renewed",
+        false,
+        "RenewalFailed",
+        message,
+        resource,
+    ))
 }
 
 fn failure(state: &v1::AcmeState) -> String {

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::GatewayCondition;
 use super::bind::{CertificateState, GatewayFacts};
 use super::hostname::normalise;
 use super::route::GatewayRoute;
 use super::route::RouteBody;
+use super::{ConditionResource, GatewayCondition};
 use crate::config_entry::api_gateway::{
     ALL_CLIENTS, ApiGateway, ApiListener, ConfigEntryReference, NO_CLIENTS,
 };
@@ -207,46 +207,58 @@ impl<'a> ApiGatewayListeners<'a> {
         let broken: Vec<&str> = broken.map(|state| state.listener.name.as_str()).collect();
         let accepted = match broken[..] {
             [] => GatewayCondition::new(
-                ("Accepted", true, "Accepted"),
+                "Accepted",
+                true,
+                "Accepted",
                 "the gateway can be served",
-                ("", "", ""),
+                ConditionResource::NONE,
             ),
             _ => GatewayCondition::new(
-                ("Accepted", false, "InvalidCertificates"),
+                "Accepted",
+                false,
+                "InvalidCertificates",
                 format!(
                     "certificates of these listeners cannot be used: {}. The others are served",
                     broken.join(", ")
                 ),
-                ("", "", ""),
+                ConditionResource::NONE,
             ),
         };
         let mut out = vec![accepted];
         for state in &self.states {
-            let listener = (
-                Kind::ApiGateway.as_str(),
-                gateway,
-                state.listener.name.as_str(),
-            );
+            let listener = ConditionResource {
+                kind: Kind::ApiGateway.as_str(),
+                name: gateway,
+                section: &state.listener.name,
+            };
             out.push(match &state.certificate_problems[..] {
                 [] => GatewayCondition::new(
-                    ("ResolvedRefs", true, "ResolvedRefs"),
+                    "ResolvedRefs",
+                    true,
+                    "ResolvedRefs",
                     "all references can be used",
                     listener,
                 ),
                 problems => GatewayCondition::new(
-                    ("ResolvedRefs", false, "InvalidCertificateRef"),
+                    "ResolvedRefs",
+                    false,
+                    "InvalidCertificateRef",
                     problems.join("; "),
                     listener,
                 ),
             });
             out.push(match &state.conflict {
                 None => GatewayCondition::new(
-                    ("Conflicted", false, "NoConflict"),
+                    "Conflicted",
+                    false,
+                    "NoConflict",
                     "the listener has no conflict",
                     listener,
                 ),
                 Some(conflict) => GatewayCondition::new(
-                    ("Conflicted", true, "RouteConflict"),
+                    "Conflicted",
+                    true,
+                    "RouteConflict",
                     conflict.clone(),
                     listener,
                 ),

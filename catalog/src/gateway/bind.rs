@@ -14,8 +14,8 @@ use super::http_rules::{OrderedRule, RuleSettings, ignored_parts, ordered_rules}
 use super::limits::ServiceLimits;
 use super::route::{GatewayRoute, RouteBody, is_gateway};
 use super::{
-    BoundGateway, BoundHost, BoundListener, BoundRule, BoundService, BoundTls, GatewayCondition,
-    ingress,
+    BoundGateway, BoundHost, BoundListener, BoundRule, BoundService, BoundTls, ConditionResource,
+    GatewayCondition, ingress,
 };
 use crate::config_entry::api_gateway::PASSTHROUGH;
 use crate::config_entry::api_gateway::{ApiGateway, ApiListener, ListenerPolicy, TcpRoute};
@@ -119,19 +119,27 @@ pub fn route_status(
     let refusal = route.refusal(facts);
     let accepted = match &refusal {
         None => GatewayCondition::new(
-            ("Accepted", true, "Accepted"),
+            "Accepted",
+            true,
+            "Accepted",
             accepted_text(route),
-            ("", "", ""),
+            ConditionResource::NONE,
         ),
         Some(refusal) => GatewayCondition::new(
-            ("Accepted", false, refusal.reason),
+            "Accepted",
+            false,
+            refusal.reason,
             refusal.message.clone(),
-            ("", "", ""),
+            ConditionResource::NONE,
         ),
     };
     let mut out = vec![accepted];
     for parent in route.parents() {
-        let resource = (&*parent.kind, &*parent.name, &*parent.section_name);
+        let resource = ConditionResource {
+            kind: &parent.kind,
+            name: &parent.name,
+            section: &parent.section_name,
+        };
         let mut gateways = gateways.iter().filter_map(|entry| match &entry.body {
             ConfigEntryBody::ApiGateway(body) => Some((&**entry, body)),
             _ => None,
@@ -153,9 +161,7 @@ pub fn route_status(
         };
         let is_bound = reason == "Bound";
         out.push(GatewayCondition::new(
-            ("Bound", is_bound, reason),
-            message,
-            resource,
+            "Bound", is_bound, reason, message, resource,
         ));
         if is_bound {
             out.extend(denied_calls(resource, &route.services(), facts));
@@ -178,11 +184,11 @@ fn accepted_text(route: GatewayRoute<'_>) -> String {
 /// Returns an `IntentionDenied` condition if intentions deny traffic from the gateway to any of `services`. Consul has
 /// no such condition.
 pub(super) fn denied_calls(
-    resource: (&str, &str, &str),
+    resource: ConditionResource<'_>,
     services: &[&str],
     facts: &dyn GatewayFacts,
 ) -> Option<GatewayCondition> {
-    let (_, gateway, _) = resource;
+    let gateway = resource.name;
     let denied = services.iter();
     let mut denied: Vec<&str> = denied
         .copied()
@@ -194,12 +200,12 @@ pub(super) fn denied_calls(
         "no intention allows service {gateway:?} to call {}",
         denied.join(", ")
     );
-    let condition = ("Allowed", false, "IntentionDenied");
-    (!denied.is_empty()).then(|| GatewayCondition::new(condition, message, resource))
+    (!denied.is_empty())
+        .then(|| GatewayCondition::new("Allowed", false, "IntentionDenied", message, resource))
 }
 
 /// Returns `true` if the gateway entry enables redirects to HTTPS.
-pub(super) fn wants_https(entry: &ParsedConfigEntry) -> bool {
+pub(super) fn has_https_redirect(entry: &ParsedConfigEntry) -> bool {
     entry.body.meta().get(HTTPS_REDIRECT).map(String::as_str) == Some("true")
 }
 
@@ -252,7 +258,7 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
         port: u16::try_from(first.listener.port).ok()?,
         protocol: first.listener.protocol.clone(),
         hostname: first.hostname.clone(),
-        redirects_to_https: is_http && !has_tls && wants_https(listeners.entry),
+        redirects_to_https: is_http && !has_tls && has_https_redirect(listeners.entry),
         tls,
         hosts: bound_hosts(&first.hostname, &routes, &refused, &settings),
         max_request_headers_kb: sizes.max().unwrap_or_default(),

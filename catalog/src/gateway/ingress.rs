@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::service_name::ServiceName;
 
 use super::api_listeners::NO_SDS;
-use super::bind::{GatewayFacts, denied_calls, wants_https};
+use super::bind::{GatewayFacts, denied_calls, has_https_redirect};
 use super::hostname::{ANY_HOST, HostOrder, normalise};
 use super::limits::ServiceLimits;
 use super::{
-    BoundGateway, BoundHost, BoundListener, BoundRule, BoundService, BoundTls, GatewayCondition,
+    BoundGateway, BoundHost, BoundListener, BoundRule, BoundService, BoundTls, ConditionResource,
+    GatewayCondition,
 };
 use crate::config_entry::gateway::{IngressGateway, IngressListener, IngressService};
 use crate::config_entry::{Kind, ParsedConfigEntry};
@@ -41,18 +42,26 @@ pub(super) fn bind(
             problems.push(NO_SDS.to_owned());
         }
         let name = port.to_string();
-        let resource = (Kind::IngressGateway.as_str(), entry.name.as_str(), &*name);
+        let resource = ConditionResource {
+            kind: Kind::IngressGateway.as_str(),
+            name: &entry.name,
+            section: &name,
+        };
         out.conditions.push(match &problems[..] {
             [] => GatewayCondition::new(
-                ("ResolvedRefs", true, "ResolvedRefs"),
+                "ResolvedRefs",
+                true,
+                "ResolvedRefs",
                 "all services can be served",
                 resource,
             ),
             problems => GatewayCondition::new(
+                "ResolvedRefs",
+                false,
                 if has_sds {
-                    ("ResolvedRefs", false, "InvalidCertificateRef")
+                    "InvalidCertificateRef"
                 } else {
-                    ("ResolvedRefs", false, "InvalidDiscoveryChain")
+                    "InvalidDiscoveryChain"
                 },
                 problems.join("; "),
                 resource,
@@ -73,7 +82,7 @@ pub(super) fn bind(
             port,
             protocol: listener.protocol.clone(),
             hostname: ANY_HOST.to_owned(),
-            redirects_to_https: is_http && tls.is_none() && wants_https(entry),
+            redirects_to_https: is_http && tls.is_none() && has_https_redirect(entry),
             tls,
             hosts,
             max_request_headers_kb: 0,

@@ -156,20 +156,41 @@ pub struct GatewayCondition {
     pub resource: (String, String, String),
 }
 
+/// The listener, parent or certificate that a [`GatewayCondition`] refers to.
+#[derive(Clone, Copy)]
+struct ConditionResource<'a> {
+    kind: &'a str,
+    name: &'a str,
+    section: &'a str,
+}
+
+impl ConditionResource<'_> {
+    /// The resource of a condition that applies to the whole config entry.
+    const NONE: Self = Self {
+        kind: "",
+        name: "",
+        section: "",
+    };
+}
+
 impl GatewayCondition {
-    /// Creates a condition for `resource`, which is a tuple of kind, name and section.
     fn new(
-        (kind, status, reason): (&'static str, bool, &'static str),
+        kind: &'static str,
+        status: bool,
+        reason: &'static str,
         message: impl Into<String>,
-        resource: (&str, &str, &str),
+        resource: ConditionResource<'_>,
     ) -> Self {
-        let (of, name, section) = resource;
         Self {
             kind,
             status: if status { "True" } else { "False" },
             reason,
             message: message.into(),
-            resource: (of.to_owned(), name.to_owned(), section.to_owned()),
+            resource: (
+                resource.kind.to_owned(),
+                resource.name.to_owned(),
+                resource.section.to_owned(),
+            ),
         }
     }
 

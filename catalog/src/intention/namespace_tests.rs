@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::requests::RequestRules;
 use super::*;
 use crate::config_entry::ConfigEntryError;
+use crate::config_entry::Kind;
 use crate::config_entry::intentions::{HttpPermission, JwtProviderReference};
 use crate::request_conditions::RequestAttributes;
 

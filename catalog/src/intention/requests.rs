@@ -102,32 +102,32 @@ impl RequestRules {
         default: DefaultPolicy,
         floor: u64,
     ) -> RequestVerdict<'_> {
-        let by_default = match default {
+        let (default_allows, default_reason) = match default {
             DefaultPolicy::Allow => (true, "intention.default_allow"),
             DefaultPolicy::Deny => (false, "intention.default_deny"),
         };
         if caller.service.is_empty() {
-            return RequestVerdict::of((false, "intention.caller"), None, floor, [None, None]);
+            return RequestVerdict::of(false, "intention.caller", None, floor, [None, None]);
         }
         let Some(rule) = self.rules.iter().find(|rule| rule.applies_to(caller)) else {
             return match &self.unmatched {
-                Some(token) if by_default.0 => token.verdict(by_default),
-                _ => RequestVerdict::of(by_default, None, floor, [None, None]),
+                Some(token) if default_allows => token.verdict(default_reason),
+                _ => RequestVerdict::of(default_allows, default_reason, None, floor, [None, None]),
             };
         };
-        let (verdict, of_permission) = match &rule.verdict {
-            CompiledAction::Deny => ((false, "intention.deny"), None),
-            CompiledAction::Allow => ((true, "intention.allow"), None),
+        let (allowed, reason, permission_token) = match &rule.verdict {
+            CompiledAction::Deny => (false, "intention.deny", None),
+            CompiledAction::Allow => (true, "intention.allow", None),
             CompiledAction::Permissions(tests) => {
                 match tests.iter().find(|test| test.matches(request)) {
-                    None => (by_default, None),
-                    Some(test) if !test.allows => ((false, "intention.permission_deny"), None),
-                    Some(test) => ((true, "intention.permission_allow"), test.token.as_ref()),
+                    None => (default_allows, default_reason, None),
+                    Some(test) if !test.allows => (false, "intention.permission_deny", None),
+                    Some(test) => (true, "intention.permission_allow", test.token.as_ref()),
                 }
             }
         };
-        let tokens = [rule.token.as_ref(), of_permission];
-        RequestVerdict::of(verdict, Some(&rule.matched), rule.index, tokens)
+        let tokens = [rule.token.as_ref(), permission_token];
+        RequestVerdict::of(allowed, reason, Some(&rule.matched), rule.index, tokens)
     }
 }
 
@@ -157,11 +157,10 @@ impl CompiledIntention {
 impl PermissionMatcher {
     fn of(permission: &IntentionPermission) -> Self {
         let http = permission.http.clone().unwrap_or_default();
-        let paths = (&*http.path_exact, &*http.path_prefix, &*http.path_regex);
         Self {
             allows: permission.action == "allow",
             token: permission.jwt.clone(),
-            path: PathMatcher::new(paths, false),
+            path: PathMatcher::new(&http.path_exact, &http.path_prefix, &http.path_regex, false),
             fields: http.header.iter().map(HeaderMatcher::new).collect(),
             methods: http.methods,
         }

@@ -25,7 +25,8 @@ pub struct RequestVerdict<'a> {
 impl<'a> RequestVerdict<'a> {
     /// Builds a verdict based on the data at catalog index `index`. `tokens` is ignored if the request is denied.
     pub(super) fn of(
-        (allowed, reason): (bool, &'static str),
+        allowed: bool,
+        reason: &'static str,
         matched: Option<&MatchedIntention>,
         index: u64,
         tokens: [Option<&'a JwtRequirement>; 2],
@@ -68,9 +69,9 @@ pub(super) struct EntryToken {
 
 impl EntryToken {
     /// Returns the verdict for a caller that is allowed by the default policy.
-    pub(super) fn verdict(&self, by_default: (bool, &'static str)) -> RequestVerdict<'_> {
+    pub(super) fn verdict(&self, reason: &'static str) -> RequestVerdict<'_> {
         let tokens = [Some(&self.requirement), None];
-        RequestVerdict::of(by_default, Some(&self.matched), self.index, tokens)
+        RequestVerdict::of(true, reason, Some(&self.matched), self.index, tokens)
     }
 }
 

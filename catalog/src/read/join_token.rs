@@ -27,7 +27,11 @@ impl CatalogState {
     /// Returns the number of join tokens that are still usable. Only usable tokens count towards the token limit.
     #[must_use]
     pub fn open_join_tokens(&self) -> usize {
-        self.join_tokens.len() - self.join_tokens.ended(self.cluster_time(), 0).count()
+        self.join_tokens.len()
+            - self
+                .join_tokens
+                .expired_or_used_up(self.cluster_time(), 0)
+                .count()
     }
 }
 

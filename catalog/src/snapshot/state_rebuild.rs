@@ -240,8 +240,8 @@ impl StateRebuilder {
             IndexTable::KeyTombstone => drop(self.state.key_tombstones.insert(key, row.index)),
             IndexTable::TreeTombstone => drop(self.state.tree_tombstones.insert(key, row.index)),
             IndexTable::LockDelay => drop(self.state.lock_delays.insert(key, row.index)),
-            table @ (IndexTable::ExtinctNode
-            | IndexTable::ExtinctService
+            table @ (IndexTable::RemovedNode
+            | IndexTable::RemovedService
             | IndexTable::NodeScope
             | IndexTable::ServiceScope
             | IndexTable::ConfigKind
@@ -291,7 +291,7 @@ impl StateRebuilder {
                 IndexTable::Peerings => Arc::make_mut(&mut state.peerings).index = index,
                 IndexTable::NodeScope => drop(state.node_scopes.insert(name, index)),
                 IndexTable::ServiceScope => drop(state.service_scopes.insert(name, index)),
-                IndexTable::ExtinctNode => drop(state.removed_nodes.insert(name, index)),
+                IndexTable::RemovedNode => drop(state.removed_nodes.insert(name, index)),
                 IndexTable::ConfigKind => {
                     let table = &mut state.scalars.tables.config_entries;
                     *table = index.max(*table);

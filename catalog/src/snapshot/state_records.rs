@@ -208,8 +208,8 @@ impl CatalogState {
     fn index_records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
         by_key(IndexTable::KeyTombstone, &self.key_tombstones)
             .chain(by_key(IndexTable::TreeTombstone, &self.tree_tombstones))
-            .chain(by_name(IndexTable::ExtinctNode, &self.removed_nodes))
-            .chain(by_name(IndexTable::ExtinctService, &self.removed_services))
+            .chain(by_name(IndexTable::RemovedNode, &self.removed_nodes))
+            .chain(by_name(IndexTable::RemovedService, &self.removed_services))
             .chain(by_key(IndexTable::LockDelay, &self.lock_delays))
             .chain(by_name(IndexTable::NodeScope, &self.node_scopes))
             .chain(by_name(IndexTable::ServiceScope, &self.service_scopes))

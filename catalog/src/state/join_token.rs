@@ -47,7 +47,7 @@ impl JoinTokenTable {
     }
 
     /// Returns the IDs of the tokens that expired or were used up at least `age_millis` ago, oldest first.
-    pub(crate) fn ended(
+    pub(crate) fn expired_or_used_up(
         &self,
         now: UnixMillis,
         age_millis: u64,

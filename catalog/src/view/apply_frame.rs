@@ -246,7 +246,7 @@ impl CatalogState {
                 self.node_scopes.insert(name.clone(), index);
                 WatchTopic::Node(name)
             }
-            IndexTable::ExtinctNode => {
+            IndexTable::RemovedNode => {
                 self.removed_nodes.insert(name.clone(), index);
                 WatchTopic::Node(name)
             }
@@ -254,7 +254,7 @@ impl CatalogState {
                 self.service_scopes.insert(name.clone(), index);
                 WatchTopic::Service(name)
             }
-            IndexTable::ExtinctService => {
+            IndexTable::RemovedService => {
                 self.removed_services.insert(name.clone(), index);
                 WatchTopic::Service(name)
             }

@@ -271,7 +271,7 @@ impl ViewRowCollector<'_> {
                     name,
                 );
                 let gone = state.removed_services.get(name);
-                self.scope(IndexTable::ExtinctService, gone, name);
+                self.scope(IndexTable::RemovedService, gone, name);
             }
             WatchTopic::Node(name) => self.node_with_services(name),
             WatchTopic::Mesh(what, service) => self.mesh(what, service),
@@ -392,7 +392,7 @@ impl ViewRowCollector<'_> {
             self.put(RowKind::Check, name, &key.1, ViewRow::Check(check.clone()));
         }
         self.scope(IndexTable::NodeScope, state.node_scopes.get(name), name);
-        self.scope(IndexTable::ExtinctNode, state.removed_nodes.get(name), name);
+        self.scope(IndexTable::RemovedNode, state.removed_nodes.get(name), name);
     }
 
     fn mesh(&mut self, what: &FoldedName, service: &FoldedName) {

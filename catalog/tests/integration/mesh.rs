@@ -17,9 +17,8 @@ impl World {
         self.catalog.publish().1
     }
 
-    /// Registers a service on `node`. `what` is (name, kind, proxy destination), and the name is also used as the ID.
-    fn register(&mut self, node: &str, what: (&str, &str, &str)) -> TouchedTopics {
-        let (name, kind, destination) = what;
+    /// Registers a service on `node`. `name` is also used as the ID, and `destination` is the service behind a proxy.
+    fn register(&mut self, node: &str, name: &str, kind: &str, destination: &str) -> TouchedTopics {
         let native = kind == "native";
         let service = v1::Service {
             id: name.to_owned(),
@@ -89,11 +88,11 @@ fn wakes(state: &CatalogState, service: &str, touched: &TouchedTopics) -> bool {
 #[test]
 fn connect_query_returns_proxies_and_native_instances() {
     let mut world = World::default();
-    world.register("n1", ("web", "", ""));
-    world.register("n1", ("web-proxy", "connect-proxy", "Web"));
-    world.register("n2", ("other-name", "connect-proxy", "web"));
-    world.register("n3", ("web", "native", ""));
-    world.register("n1", ("db-proxy", "connect-proxy", "db"));
+    world.register("n1", "web", "", "");
+    world.register("n1", "web-proxy", "connect-proxy", "Web");
+    world.register("n2", "other-name", "connect-proxy", "web");
+    world.register("n3", "web", "native", "");
+    world.register("n1", "db-proxy", "connect-proxy", "db");
     let state = world.catalog.state();
     assert_eq!(
         connect(state, "WEB").0,
@@ -107,14 +106,14 @@ fn connect_query_returns_proxies_and_native_instances() {
 #[test]
 fn connect_query_wakes_only_on_mesh_changes_and_index_never_decreases() {
     let mut world = World::default();
-    world.register("n1", ("proxy", "connect-proxy", "web"));
+    world.register("n1", "proxy", "connect-proxy", "web");
     let before = connect(world.catalog.state(), "web");
-    let touched = world.register("n1", ("web", "", ""));
+    let touched = world.register("n1", "web", "", "");
     assert!(!wakes(world.catalog.state(), "web", &touched));
     assert_eq!(connect(world.catalog.state(), "web"), before);
 
     // Point the proxy at a different service. Both services change, and `web` is left without a proxy.
-    let touched = world.register("n1", ("proxy", "connect-proxy", "db"));
+    let touched = world.register("n1", "proxy", "connect-proxy", "db");
     let state = world.catalog.state();
     assert!(wakes(state, "web", &touched) && wakes(state, "db", &touched));
     let gone = connect(state, "web");
@@ -144,8 +143,8 @@ fn connect_query_wakes_only_on_mesh_changes_and_index_never_decreases() {
 #[test]
 fn connect_query_returns_terminating_gateway_for_linked_service() {
     let mut world = World::default();
-    world.register("n1", ("tgw", "terminating-gateway", ""));
-    world.register("n2", ("billing", "", ""));
+    world.register("n1", "tgw", "terminating-gateway", "");
+    world.register("n2", "billing", "", "");
     assert_eq!(connect(world.catalog.state(), "billing").0, "");
     let touched = world.write(
         r#"{"Kind":"terminating-gateway","Name":"tgw","Services":[{"Name":"Billing","SNI":"b"}]}"#,
@@ -158,7 +157,7 @@ fn connect_query_returns_terminating_gateway_for_linked_service() {
     world.write(r#"{"Kind":"terminating-gateway","Name":"tgw","Services":[{"Name":"*"}]}"#);
     let (rows, index) = connect(world.catalog.state(), "web");
     assert_eq!(rows, "");
-    let touched = world.register("n2", ("web", "", ""));
+    let touched = world.register("n2", "web", "", "");
     let state = world.catalog.state();
     assert!(wakes(state, "web", &touched));
     let (rows, later) = connect(state, "web");
@@ -173,7 +172,7 @@ fn connect_query_returns_terminating_gateway_for_linked_service() {
     assert_eq!(links, [("tgw", "billing", true), ("tgw", "web", true)]);
 
     // Once the service has a sidecar, traffic uses the sidecar instead of the gateway.
-    world.register("n2", ("web-proxy", "connect-proxy", "web"));
+    world.register("n2", "web-proxy", "connect-proxy", "web");
     let state = world.catalog.state();
     assert_eq!(connect(state, "web").0, "web-proxy@n2");
     let links = state.read(&trace).gateway_services("tgw").rows;
@@ -192,21 +191,21 @@ fn connect_query_returns_terminating_gateway_for_linked_service() {
 #[test]
 fn ingress_query_returns_gateways_linked_to_service() {
     let mut world = World::default();
-    world.register("n1", ("igw", "ingress-gateway", ""));
-    world.register("n1", ("web", "", ""));
+    world.register("n1", "igw", "ingress-gateway", "");
+    world.register("n1", "web", "", "");
     world.write(r#"{"Kind":"service-defaults","Name":"web","Protocol":"http"}"#);
     world.write(
         r#"{"Kind":"ingress-gateway","Name":"igw","Listeners":[
             {"Port":8080,"Protocol":"http","Services":[{"Name":"web","Hosts":["a.example"]}]},
             {"Port":9090,"Protocol":"http","Services":[{"Name":"*"}]}]}"#,
     );
-    world.register("n1", ("plain", "", ""));
+    world.register("n1", "plain", "", "");
     for service in ["web", "plain"] {
         let proxy = format!("{service}-proxy");
-        world.register("n1", (&proxy, "connect-proxy", service));
+        world.register("n1", &proxy, "connect-proxy", service);
     }
     world.write(r#"{"Kind":"service-defaults","Name":"outside","Protocol":"http"}"#);
-    world.register("n1", ("outside", "", ""));
+    world.register("n1", "outside", "", "");
     let state = world.catalog.state();
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
@@ -264,9 +263,10 @@ fn gateway_status_updates_when_dependencies_change() {
     let (bad, later, topics) = status(world.catalog.state(), Kind::ApiGateway, "edge");
     assert!(bad == 0 && later > index);
 
-    let touched = world.write(
-        r#"{"Kind":"http-route","Name":"r","Parents":[{"Name":"edge"}],"Rules":[{"Services":[{"Name":"web"}]}]}"#,
-    );
+    let touched = world.write(concat!(
+        r#"{"Kind":"http-route","Name":"r","Parents":[{"Name":"edge"}],"#,
+        r#""Rules":[{"Services":[{"Name":"web"}]}]}"#
+    ));
     assert!(wakes(&topics, &touched));
     let (bad, index, topics) = status(world.catalog.state(), Kind::HttpRoute, "r");
     assert_eq!(bad, 0);
@@ -334,7 +334,7 @@ fn destination_has_virtual_ip_only_while_linked_to_gateway() {
     let to_all = r#"{"Kind":"terminating-gateway","Name":"out","Services":[{"Name":"*"}]}"#;
     let to_bank = r#"{"Kind":"terminating-gateway","Name":"out","Services":[{"Name":"bank"}]}"#;
     let bank = r#"{"Kind":"service-defaults","Name":"Bank","Destination":{"Addresses":["api.bank.example"],"Port":443}}"#;
-    world.register("n1", ("out", "terminating-gateway", ""));
+    world.register("n1", "out", "terminating-gateway", "");
     world.apply(version(3));
     world.write(to_all);
     world.write(bank);
@@ -377,7 +377,7 @@ fn destination_has_virtual_ip_only_while_linked_to_gateway() {
 fn reregistered_service_regains_virtual_ip_unless_evicted() {
     /// Registers and deregisters a service, and returns the virtual IP that it was assigned.
     fn register_and_deregister(world: &mut World, name: &str) -> std::net::Ipv4Addr {
-        world.register("n1", (name, "native", ""));
+        world.register("n1", name, "native", "");
         let address = world
             .catalog
             .state()

@@ -130,7 +130,11 @@ pub(crate) fn validate(files: EntryFiles, format: OutputFormat, is_quiet: bool) 
     declared.warn_about_settings_without_effect();
     if format == OutputFormat::Json {
         let warnings = declared.warnings.iter().map(|warning| {
-            json!({"code": warning.code.id(), "message": warning.message, "position": warning.span.as_ref().map(problems::position)})
+            json!({
+                "code": warning.code.id(),
+                "message": warning.message,
+                "position": warning.span.as_ref().map(problems::position),
+            })
         });
         return output::json(
             &json!({"valid": true, "warnings": Vec::from_iter(warnings), "exposed": []}),

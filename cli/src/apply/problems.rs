@@ -137,8 +137,12 @@ fn named_field<'a>(message: &str, fields: &[SourceField<'a>]) -> Option<&'a HclE
     let scored = fields.iter().rev().filter_map(|field| {
         let has_path = words.contains(&&*field.path);
         let has_key = words.contains(&&*normalize_path(&field.entry.key));
-        let has_value = matches!(&field.entry.node.value, HclValue::Text(text) if message.contains(&format!("{text:?}")));
-        let score = 2 * u8::from(has_path) + 2 * u8::from(has_value) + u8::from(has_key && !has_path);
+        let has_value = matches!(
+            &field.entry.node.value,
+            HclValue::Text(text) if message.contains(&format!("{text:?}"))
+        );
+        let score =
+            2 * u8::from(has_path) + 2 * u8::from(has_value) + u8::from(has_key && !has_path);
         (score > 0).then_some(((score, field.path.matches('.').count()), field.entry))
     });
     scored

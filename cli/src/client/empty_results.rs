@@ -67,16 +67,17 @@ impl AgentResponse {
 mod tests {
     use super::*;
 
-    const DENY: (&str, &str) = ("x-consul-default-acl-policy", "deny");
-    const HIDDEN: (&str, &str) = ("x-consul-results-filtered-by-acls", "true");
+    const POLICY_HEADER: &str = "x-consul-default-acl-policy";
+    const FILTERED_HEADER: &str = "x-consul-results-filtered-by-acls";
 
     fn response(
         body: &'static str,
-        header: (&'static str, &'static str),
+        header: &'static str,
+        value: &'static str,
         sent_token: bool,
     ) -> AgentResponse {
         let mut headers = http::HeaderMap::new();
-        headers.insert(header.0, header.1.parse().unwrap());
+        headers.insert(header, value.parse().unwrap());
         AgentResponse {
             status: StatusCode::OK,
             headers,
@@ -96,17 +97,23 @@ mod tests {
     #[test]
     fn explains_empty_result_only_when_acls_may_be_the_cause() {
         assert_eq!(
-            explanation_of(&response("[]\n", DENY, false)),
+            explanation_of(&response("[]\n", POLICY_HEADER, "deny", false)),
             Some(WITHOUT_TOKEN)
         );
         assert_eq!(
-            explanation_of(&response("{}", HIDDEN, true)),
+            explanation_of(&response("{}", FILTERED_HEADER, "true", true)),
             Some(FILTERED)
         );
-        assert_eq!(explanation_of(&response("[]", DENY, true)), None);
-        assert_eq!(explanation_of(&response("[1]", DENY, false)), None);
         assert_eq!(
-            explanation_of(&response("[]", (DENY.0, "allow"), false)),
+            explanation_of(&response("[]", POLICY_HEADER, "deny", true)),
+            None
+        );
+        assert_eq!(
+            explanation_of(&response("[1]", POLICY_HEADER, "deny", false)),
+            None
+        );
+        assert_eq!(
+            explanation_of(&response("[]", POLICY_HEADER, "allow", false)),
             None
         );
     }
@@ -119,8 +126,16 @@ mod tests {
             (false, "/v1/agent/service/register", None),
         ] {
             let tracker = EmptyResultTracker::default();
-            tracker.record(is_read, path, &response("[1]", DENY, false));
-            tracker.record(true, "/v1/catalog/nodes", &response("[]", DENY, false));
+            tracker.record(
+                is_read,
+                path,
+                &response("[1]", POLICY_HEADER, "deny", false),
+            );
+            tracker.record(
+                true,
+                "/v1/catalog/nodes",
+                &response("[]", POLICY_HEADER, "deny", false),
+            );
             assert_eq!(tracker.explanation(), expected, "{path}");
         }
     }

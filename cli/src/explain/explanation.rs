@@ -65,7 +65,7 @@ pub(super) fn print(format: OutputFormat, explanation: &Value) -> CliResult {
 
 /// Maps the verdict to the command's result. Returns an error without a message unless the subject is confirmed to
 /// work.
-pub(super) fn conclude(explanation: &Value) -> CliResult {
+pub(super) fn result_of_verdict(explanation: &Value) -> CliResult {
     let explanation: ExplanationResponse = decode(explanation)?;
     let exit = match explanation.verdict.as_str() {
         "works" | "degraded" if !explanation.failing => return Ok(()),
@@ -183,7 +183,7 @@ Suggested fix:
     fn verdict_determines_exit_code() {
         let exit = |verdict: &str, cause: &str| {
             let explanation = json!({"Verdict": verdict, "Cause": cause});
-            conclude(&explanation)
+            result_of_verdict(&explanation)
                 .err()
                 .map(|error| format!("{error:?}"))
         };

@@ -293,7 +293,7 @@ async fn show(
 ) -> CliResult {
     let explanation = explanation::fetch(client, question, path, query).await?;
     explanation::print(client.format(), &explanation)?;
-    explanation::conclude(&explanation)
+    explanation::result_of_verdict(&explanation)
 }
 
 impl RequestLineArgs {

@@ -159,7 +159,7 @@ pub(super) fn index_of(response: &AgentResponse) -> u64 {
 
 /// Checks the client's permissions, and returns `true` if the cluster has ACLs enabled. Fails if the token is not a
 /// management token, because listings could then be incomplete.
-pub(super) async fn has_all_rights(
+pub(super) async fn require_management_token(
     client: &AgentHttpClient,
     cluster: &str,
 ) -> Result<bool, CliFailure> {

@@ -14,7 +14,7 @@ use weft_proto::clock::{Clock as _, SystemClock, from_rfc3339};
 use weft_proto::v1::migration_command::Step;
 use weft_proto::v1::{MigrationPhase, Unit};
 
-use super::api::{self, get, has_all_rights, refusal};
+use super::api::{self, get, refusal, require_management_token};
 use super::archive::{self, ConsulArchive};
 use super::import_ca::ArchivedCa;
 use super::import_report::ImportReport;
@@ -266,7 +266,7 @@ async fn check_target(
             "Consul's datacenter is {there:?} and weft's is {here:?}: start weft's servers with the same name"
         ));
     }
-    if !has_all_rights(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
+    if !require_management_token(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
         return refuse(
             "Consul has ACLs and weft has none, so all data would be unprotected: enable ACLs in \
              weft first"

@@ -24,7 +24,7 @@ pub(super) struct MigrateStatusArgs {
 pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
         // Require full permissions, because a node list filtered by ACLs could make the migration look complete.
-        api::has_all_rights(&weft, "weft").await?;
+        api::require_management_token(&weft, "weft").await?;
         let weft = weft.for_cluster(WEFT);
         let phase = state::read(&weft).await?.phase();
         if phase == MigrationPhase::Finished {

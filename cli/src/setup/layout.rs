@@ -75,7 +75,7 @@ pub(super) fn is_unedited(content: &[u8]) -> bool {
 }
 
 /// Resolves the absolute installation path `path` under the root directory `root`.
-pub(super) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
+pub(super) fn path_under_root(root: &Path, path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     root.join(path.strip_prefix("/").unwrap_or(path))
 }

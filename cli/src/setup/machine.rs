@@ -160,7 +160,7 @@ impl InstalledFiles {
             .map(PathBuf::from)
             .collect();
         for directory in [layout::CONFIG_DIRECTORY, layout::DROP_IN_DIRECTORY] {
-            let path = layout::below(root, directory);
+            let path = layout::path_under_root(root, directory);
             let entries = match std::fs::read_dir(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 entries => entries.map_err(|error| unreadable(&path, &error))?,
@@ -173,7 +173,7 @@ impl InstalledFiles {
 
         let mut files = BTreeMap::new();
         for path in paths {
-            let actual = layout::below(root, &path);
+            let actual = layout::path_under_root(root, &path);
             if actual.is_file() {
                 let content =
                     std::fs::read(&actual).map_err(|error| unreadable(&actual, &error))?;
@@ -238,7 +238,7 @@ pub(super) fn effective_config(
     }
     let mut files: BTreeMap<_, _> = installed
         .config_files()
-        .map(|path| (path, layout::below(root, path)))
+        .map(|path| (path, layout::path_under_root(root, path)))
         .collect();
     if let SetupSource::Server(server) = source {
         for path in server

@@ -87,7 +87,7 @@ pub fn run(args: SetupArgs) -> CliResult {
 
 fn write_files(root: &Path, files: &[PlannedFile]) -> CliResult {
     for file in files.iter().filter(|file| file.action.writes()) {
-        let path = layout::below(root, &file.path);
+        let path = layout::path_under_root(root, &file.path);
         let write = || {
             create_directories(path.parent().unwrap_or(root))?;
             durable_file::write_with_mode(&path, &file.content, file.mode())

@@ -61,7 +61,7 @@ impl TestMachine {
     }
 
     fn path(&self, path: &str) -> PathBuf {
-        layout::below(self.directory.path(), path)
+        layout::path_under_root(self.directory.path(), path)
     }
 
     fn read(&self, path: &str) -> String {

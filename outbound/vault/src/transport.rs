@@ -51,7 +51,11 @@ impl VaultTlsFiles {
     fn client_config(&self) -> Result<ClientConfig, String> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let insecure = InsecureVerifier::new(&provider);
-        let identity = self.identity.as_ref().map(read_identity).transpose()?;
+        let identity = self
+            .identity
+            .as_ref()
+            .map(|(certificate, key)| read_identity(certificate, key))
+            .transpose()?;
         let config = client_config(provider, Arc::new(self.roots()?), identity);
         let mut config = config.map_err(|why| format!("cert_file and key_file: {why}"))?;
         if self.skips_verification {
@@ -86,7 +90,7 @@ impl VaultTlsFiles {
     }
 }
 
-fn read_identity((certificate, key): &(PathBuf, PathBuf)) -> Result<ClientIdentity, String> {
+fn read_identity(certificate: &Path, key: &Path) -> Result<ClientIdentity, String> {
     let chain = read(certificate)?;
     let chain = CertificateDer::pem_slice_iter(&chain).flatten().collect();
     let pem = Secret::new(read(key)?);

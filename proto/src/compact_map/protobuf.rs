@@ -136,7 +136,8 @@ mod tests {
     proptest! {
         #[test]
         fn encoding_matches_btree_map(maps in maps()) {
-            let (expected, service) = (maps.encode_to_vec(), service(maps));
+            let expected = maps.encode_to_vec();
+            let service = service(maps);
             prop_assert_eq!(service.encoded_len(), expected.len());
             prop_assert_eq!(service.encode_to_vec(), expected);
         }

@@ -182,7 +182,9 @@ pub(crate) async fn serve(
             Ok(tokio::select! {
                 biased;
                 answer = answer => answer,
-                () = attached.isolation.until_isolated(), if sleeps => refused("raft.no_leader", "No cluster leader"),
+                () = attached.isolation.until_isolated(), if sleeps => {
+                    refused("raft.no_leader", "No cluster leader")
+                }
             })
         })
     });

@@ -5,7 +5,7 @@ use weft_identity::ca::{SpiffeId, verify_client_chain};
 use weft_proto::v1::ca_reply::Result as Reply;
 use weft_proto::v1::ca_request::Op;
 
-use super::tests::{ask, leaf, started, started_as, until};
+use super::tests::{call_ca, leaf, started, started_as, until};
 use super::*;
 use crate::config::{ServerConfig, for_tests};
 use crate::server::Server;
@@ -23,7 +23,7 @@ async fn follow(primary: &Server, secondary: &Server) -> bool {
             datacenter: "dc2".into(),
             csr: request.csr().to_vec().into(),
         });
-        let Ok(Reply::Intermediate(certificate)) = ask(primary, op).await else {
+        let Ok(Reply::Intermediate(certificate)) = call_ca(primary, op).await else {
             panic!("the primary datacenter signs nothing");
         };
         signed = Some((request, certificate));
@@ -79,12 +79,12 @@ async fn secondary_datacenter_renews_intermediate_at_half_lifetime() {
     check_leaf(&secondary, &first.roots[0].certificate, 2).await;
 
     // Services that do not trust the new root yet need the cross-signed certificate from the old root.
-    ask(&primary, Op::Rotate(v1::CaRotate::default()))
+    call_ca(&primary, Op::Rotate(v1::CaRotate::default()))
         .await
         .unwrap();
     assert!(follow(&primary, &secondary).await);
     check_leaf(&secondary, &first.roots[0].certificate, 3).await;
-    let refused = ask(&secondary, Op::Rotate(v1::CaRotate::default())).await;
+    let refused = call_ca(&secondary, Op::Rotate(v1::CaRotate::default())).await;
     assert_eq!(refused, Err("ca.secondary".into()));
     secondary.shutdown().await;
     primary.shutdown().await;

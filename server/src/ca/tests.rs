@@ -66,7 +66,7 @@ pub(super) async fn until(
     panic!("waited in vain for {what}: {:?}", server.parts.ca.row());
 }
 
-pub(super) async fn ask(server: &Server, op: Op) -> Result<Reply, String> {
+pub(super) async fn call_ca(server: &Server, op: Op) -> Result<Reply, String> {
     match server.ca(op).await.result.unwrap() {
         Reply::Refusal(why) => Err(why.reason),
         done => Ok(done),
@@ -80,7 +80,7 @@ pub(super) async fn leaf(server: &Server) -> v1::CaLeaf {
         caller: "test".into(),
         dns_domains: Vec::new(),
     };
-    match ask(server, Op::Sign(sign)).await {
+    match call_ca(server, Op::Sign(sign)).await {
         Ok(Reply::Leaf(leaf)) => leaf,
         other => panic!("{other:?}"),
     }
@@ -91,7 +91,7 @@ async fn configure(server: &Server, config: serde_json::Value) -> Result<Reply, 
         config_json: config.to_string(),
         ..v1::CaConfigure::default()
     };
-    ask(server, Op::Configure(configure)).await
+    call_ca(server, Op::Configure(configure)).await
 }
 
 fn certificates(row: &v1::MeshCa) -> Vec<&str> {
@@ -114,7 +114,7 @@ async fn root_rotates_before_expiry_and_retires_after_leaves_expire() {
         service: "db".into(),
         ..v1::CaCutOff::default()
     };
-    ask(&server, Op::CutOff(cut_off)).await.unwrap();
+    call_ca(&server, Op::CutOff(cut_off)).await.unwrap();
 
     clock.advance(DAY * (365 * 9 + 10));
     let row = until(&server, "a second root", |row| row.roots.len() == 2).await;
@@ -180,12 +180,12 @@ async fn supplied_root_is_installed_once_and_kept_until_near_expiry() {
             root_id: root_id.into(),
         })
     };
-    let refused = ask(&server, retire(&row.roots[0].id)).await;
+    let refused = call_ca(&server, retire(&row.roots[0].id)).await;
     assert_eq!(refused, Err("ca.root.active".into()));
-    ask(&server, retire(&old)).await.unwrap();
+    call_ca(&server, retire(&old)).await.unwrap();
     assert_eq!(server.parts.ca.row().unwrap().roots.len(), 1);
     assert_eq!(
-        ask(&server, retire(&old)).await,
+        call_ca(&server, retire(&old)).await,
         Err("ca.root.unknown".into())
     );
     server.shutdown().await;

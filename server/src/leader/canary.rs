@@ -98,7 +98,7 @@ async fn advance(
         let action = {
             let trace = ReadTrace::off();
             let reader = state.read(&trace);
-            let facts = CanaryFacts::read(reader, service, canary, traffic.as_ref(), (now, step));
+            let facts = CanaryFacts::read(reader, service, canary, traffic.as_ref(), now, step);
             next_action(service, canary, &facts)
         };
         let (kind, body) = match action {
@@ -117,7 +117,7 @@ async fn advance(
         let known = find(&state, kind, service);
         let name = known.as_ref().map_or(service, |known| &known.name);
         let modify_index = known.as_ref().map_or(0, |known| known.modify_index);
-        if let Err(refusal) = write(server, (kind, name), body, modify_index).await {
+        if let Err(refusal) = write(server, kind, name, body, modify_index).await {
             save(server, &entry, refuse_write(canary, &refusal, now)).await;
         }
     }
@@ -152,8 +152,7 @@ async fn observe(
 async fn save(server: &ServerCore, entry: &ParsedConfigEntry, next: CanaryEntry) {
     let before = canary_of(entry).cloned().unwrap_or_default();
     let body = ConfigEntryBody::Canary(Box::new(next.clone()));
-    let name = (Kind::Canary, entry.name.as_str());
-    match write(server, name, body, entry.modify_index).await {
+    match write(server, Kind::Canary, &entry.name, body, entry.modify_index).await {
         Ok(true) => {}
         Ok(false) => return,
         Err(refusal) => {
@@ -181,7 +180,8 @@ async fn save(server: &ServerCore, entry: &ParsedConfigEntry, next: CanaryEntry)
 /// which case the next round decides again. Returns an error if the entry was rejected as invalid.
 async fn write(
     server: &ServerCore,
-    (kind, name): (Kind, &str),
+    kind: Kind,
+    name: &str,
     body: ConfigEntryBody,
     modify_index: u64,
 ) -> Result<bool, v1::Refusal> {

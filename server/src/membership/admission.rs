@@ -220,7 +220,8 @@ mod tests {
     }
 
     fn evaluate(
-        (id, request): &(RaftId, v1::JoinRequest),
+        id: RaftId,
+        request: &v1::JoinRequest,
         alive: &[u128],
         leading_for: Duration,
     ) -> Result<AdmissionDecision, String> {
@@ -237,7 +238,7 @@ mod tests {
             leading_for,
             silent_after: SILENT_AFTER,
         };
-        decide_admission(request, *id, &cluster_view)
+        decide_admission(request, id, &cluster_view)
     }
 
     #[test]
@@ -266,7 +267,8 @@ mod tests {
             ),
             ("s4", &[], Duration::ZERO, Err("a moment ago")),
         ] {
-            let found = evaluate(&join_request(9, name), alive, leading_for);
+            let (id, request) = join_request(9, name);
+            let found = evaluate(id, &request, alive, leading_for);
             match expected {
                 Ok(expected) => assert_eq!(found, Ok(expected), "{name} {alive:?}"),
                 Err(text) => {
@@ -288,7 +290,7 @@ mod tests {
             request.last_log_index = 7;
             request.recoveries = 1;
             request.cluster_id = cluster.into();
-            evaluate(&(id, request), &[], SILENT)
+            evaluate(id, &request, &[], SILENT)
         };
         let refused = |found: Result<AdmissionDecision, String>| found.unwrap_err();
         assert!(refused(with_log(9, "s9", "")).contains("join.log_of_unknown_cluster"));
@@ -298,11 +300,11 @@ mod tests {
         let (id, mut before) = join_request(9, "s9");
         before.last_log_index = 7;
         before.cluster_id = "ours".into();
-        let error_text = refused(evaluate(&(id, before.clone()), &[], SILENT));
+        let error_text = refused(evaluate(id, &before, &[], SILENT));
         assert!(error_text.contains("join.before_recovery"), "{error_text}");
         before.last_log_index = 0;
         assert!(
-            evaluate(&(id, before), &[], SILENT).is_ok(),
+            evaluate(id, &before, &[], SILENT).is_ok(),
             "an empty log is of no history"
         );
         let returned = with_log(9, "s9", "ours");
@@ -323,7 +325,7 @@ mod tests {
         let (id, mut request) = join_request(9, "s9");
         for (announced, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
             request.cluster_version_max = announced;
-            let found = evaluate(&(id, request.clone()), &[], SILENT);
+            let found = evaluate(id, &request, &[], SILENT);
             assert_eq!(found.is_ok(), let_in, "{announced}: {found:?}");
         }
     }
@@ -333,15 +335,15 @@ mod tests {
         let (id, mut request) = join_request(2, "s2");
         request.address = "127.0.0.77:8300".into();
         assert_eq!(
-            evaluate(&(id, request.clone()), &[2], SILENT),
+            evaluate(id, &request, &[2], SILENT),
             Ok(AdmissionDecision::NewAddress)
         );
         request.public_key = Bytes::from_static(b"another");
-        let error_text = evaluate(&(id, request.clone()), &[2], SILENT).unwrap_err();
+        let error_text = evaluate(id, &request, &[2], SILENT).unwrap_err();
         assert!(error_text.contains("join.other_key"), "{error_text}");
         request.public_key = Bytes::new();
         assert!(
-            evaluate(&(id, request), &[2], SILENT).is_ok(),
+            evaluate(id, &request, &[2], SILENT).is_ok(),
             "keyless: -dev"
         );
     }

@@ -61,8 +61,13 @@ impl Membership {
         }
         let pool = pool_servers(&gossip.servers(), &server.config.datacenter);
         let hellos = self.hello_all(&pool).await;
-        let me = (server.raft.status().id, server.config.node_name.as_str());
-        Ok(next_bootstrap_step(me, &pool, &hellos))
+        let me = server.raft.status().id;
+        Ok(next_bootstrap_step(
+            me,
+            &server.config.node_name,
+            &pool,
+            &hellos,
+        ))
     }
 
     /// Reserves this server and the other servers in the pool, so that they cannot form another cluster concurrently
@@ -105,7 +110,8 @@ fn unanswered_join(result: &JoinOutcome) -> Option<String> {
 }
 
 fn next_bootstrap_step(
-    (me, name): (RaftId, &str),
+    me: RaftId,
+    name: &str,
     pool: &[PoolServer],
     hellos: &BTreeMap<RaftId, v1::HelloReply>,
 ) -> BootstrapStep {
@@ -177,9 +183,8 @@ mod tests {
     fn cluster_is_formed_only_when_all_peers_report_no_cluster() {
         let pool = [server(1), server(2), server(3)];
         let address = |n| format!("127.0.0.{n}:8300");
-        let step = |hellos: Vec<_>| {
-            next_bootstrap_step((id(2), "s2"), &pool, &hellos.into_iter().collect())
-        };
+        let step =
+            |hellos: Vec<_>| next_bootstrap_step(id(2), "s2", &pool, &hellos.into_iter().collect());
         assert_eq!(
             step(vec![hello(1, false, 0), hello(3, true, 0)]),
             BootstrapStep::Join(address(3))
@@ -210,7 +215,7 @@ mod tests {
                 ..server(n)
             }]
         };
-        let step = |pool: &[PoolServer]| next_bootstrap_step((id(7), "s2"), pool, &BTreeMap::new());
+        let step = |pool: &[PoolServer]| next_bootstrap_step(id(7), "s2", pool, &BTreeMap::new());
         let BootstrapStep::Wait(why) = step(&pool(false, false, 3)) else {
             panic!("it formed a second cluster");
         };

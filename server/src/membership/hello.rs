@@ -53,17 +53,33 @@ impl Membership {
     pub(crate) async fn hello_all(&self, pool: &[PoolServer]) -> BTreeMap<RaftId, v1::HelloReply> {
         let server = &self.server;
         let me = server.raft.status().id;
-        let calls = pool.iter().filter(|s| s.alive && s.raft_id != me).map(|s| async move {
-            let request = v1::HelloRequest { datacenter: server.config.datacenter.clone(), raft_id: me.to_string() };
-            let answer = server.forwarder.call(&s.address, HELLO_TIMEOUT, async move |mut client| client.hello(request).await).await;
-            match answer {
-                Ok(hello) => Some((s.raft_id, hello)),
-                Err(cause) => {
-                    tracing::debug!(server.name = %s.name, server.addr = %s.address, error = ?cause, "no hello");
-                    None
+        let calls = pool
+            .iter()
+            .filter(|s| s.alive && s.raft_id != me)
+            .map(|s| async move {
+                let request = v1::HelloRequest {
+                    datacenter: server.config.datacenter.clone(),
+                    raft_id: me.to_string(),
+                };
+                let answer = server
+                    .forwarder
+                    .call(&s.address, HELLO_TIMEOUT, async move |mut client| {
+                        client.hello(request).await
+                    })
+                    .await;
+                match answer {
+                    Ok(hello) => Some((s.raft_id, hello)),
+                    Err(cause) => {
+                        tracing::debug!(
+                            server.name = %s.name,
+                            server.addr = %s.address,
+                            error = ?cause,
+                            "no hello"
+                        );
+                        None
+                    }
                 }
-            }
-        });
+            });
         futures::future::join_all(calls)
             .await
             .into_iter()

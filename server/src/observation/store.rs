@@ -139,7 +139,7 @@ impl ObservationStore {
         let nodes = stored.nodes.values().map(|node| SelectedNode {
             report: node.report.clone(),
             steps: selected_steps(node, query.traffic.as_ref()),
-            tapped: after.map_or_else(Vec::new, |after| selected_requests(node, after)),
+            tapped: after.map_or_else(Vec::new, |(tap, first)| selected_requests(node, tap, first)),
         });
         Ok(SelectedReports {
             now_millis: self.clock.wall().get(),
@@ -173,10 +173,7 @@ fn selected_steps(node: &StoredReport, query: Option<&v1::TrafficQuery>) -> Vec<
 }
 
 /// Returns the node's requests captured by `tap`, starting at sequence number `first`.
-fn selected_requests(
-    node: &StoredReport,
-    (tap, first): (&str, u64),
-) -> Vec<Arc<v1::ObservedRequest>> {
+fn selected_requests(node: &StoredReport, tap: &str, first: u64) -> Vec<Arc<v1::ObservedRequest>> {
     let requests = node.tapped.iter();
     requests
         .filter(|tapped| tapped.sequence >= first && tapped.request.tap == tap)

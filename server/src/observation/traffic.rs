@@ -234,9 +234,14 @@ fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
 mod tests {
     use super::*;
 
-    /// Builds the counts for a `(source, destination, proxy)` call. The proxy `-` marks outbound traffic.
-    fn counts(call: (&str, &str, &str), requests: u64, failures: u64) -> v1::CallCounts {
-        let (source, destination, instance) = call;
+    /// Builds the counts for a call that the proxy `instance` reports. The instance `-` marks outbound traffic.
+    fn counts(
+        source: &str,
+        destination: &str,
+        instance: &str,
+        requests: u64,
+        failures: u64,
+    ) -> v1::CallCounts {
         v1::CallCounts {
             outbound: instance == "-",
             source: source.to_owned(),
@@ -283,13 +288,13 @@ mod tests {
     fn series_are_split_by_direction_and_inbound_subset() {
         let mut sum = TrafficSum::default();
         let calls = vec![
-            counts(("web", "db", "-"), 10, 1),
-            counts(("web", "db", "db-1"), 8, 0),
-            counts(("web", "db", "db-2"), 3, 2),
+            counts("web", "db", "-", 10, 1),
+            counts("web", "db", "db-1", 8, 0),
+            counts("web", "db", "db-2", 3, 2),
         ];
         sum.add_step(step(7, calls), "", subset);
-        sum.add_step(step(7, vec![counts(("web", "db", "-"), 5, 1)]), "", subset);
-        sum.add_step(step(8, vec![counts(("web", "db", "-"), 1, 0)]), "", subset);
+        sum.add_step(step(7, vec![counts("web", "db", "-", 5, 1)]), "", subset);
+        sum.add_step(step(8, vec![counts("web", "db", "-", 1, 0)]), "", subset);
         let series = sum.into_series(CALLS_MAX, usize::MAX);
         assert_eq!(
             lines(&series),
@@ -309,7 +314,7 @@ mod tests {
     fn traffic_can_be_filtered_by_service() {
         let mut sum = TrafficSum::default();
         let pairs = [("web", "db"), ("api", "web"), ("api", "db")];
-        let calls = pairs.map(|(source, destination)| counts((source, destination, "-"), 1, 0));
+        let calls = pairs.map(|(source, destination)| counts(source, destination, "-", 1, 0));
         sum.add_step(step(1, calls.to_vec()), "Web", subset);
         assert_eq!(
             lines(&sum.into_series(CALLS_MAX, usize::MAX)),
@@ -321,14 +326,14 @@ mod tests {
     fn least_busy_pairs_are_merged_into_overflow_series() {
         let mut sum = TrafficSum::default();
         let calls = vec![
-            counts(("a", "failing", "-"), 1, 1),
-            counts(("a", "busy", "-"), 100, 0),
-            counts(("a", "busy", "busy-1"), 90, 0),
-            counts(("a", "quiet", "-"), 2, 0),
-            counts(("b", "quiet", "-"), 3, 0),
-            counts(("b", "quiet", "quiet-1"), 3, 0),
+            counts("a", "failing", "-", 1, 1),
+            counts("a", "busy", "-", 100, 0),
+            counts("a", "busy", "busy-1", 90, 0),
+            counts("a", "quiet", "-", 2, 0),
+            counts("b", "quiet", "-", 3, 0),
+            counts("b", "quiet", "quiet-1", 3, 0),
             // This is a proxy's own overflow series.
-            counts(("", "", "-"), 900, 0),
+            counts("", "", "-", 900, 0),
         ];
         sum.add_step(step(1, calls), "", subset);
         let series = sum.into_series(2, usize::MAX);

@@ -22,7 +22,7 @@ use weft_proto::v1::peering_command::Change;
 
 use super::ServerPeerings;
 use super::dial::{PeerClient, PeerServers};
-use super::gateway_trade::is_preliminary;
+use super::gateway_exchange::is_preliminary;
 use super::records::{PeeringWriteError, all_peerings, imported_names, is_usable, peering_by_id};
 use super::session::{OUTGOING_MAX, SessionEnd, message};
 

@@ -18,7 +18,7 @@ mod frozen_services;
 #[cfg(any(test, fuzzing))]
 #[path = "../../../fuzz/checks/peers.rs"]
 pub mod fuzz_checks;
-mod gateway_trade;
+mod gateway_exchange;
 mod import_check;
 mod import_size;
 mod imports;

@@ -137,7 +137,8 @@ impl PeeringOperator for ServerPeerings {
             roots: token.ca.clone(),
             addresses: record.server_addresses.clone(),
         };
-        self.trade_token(&record, &servers, &token, &secret).await?;
+        self.exchange_token(&record, &servers, &token, &secret)
+            .await?;
         // Write unconditionally. The exchange has invalidated the previous secret, so this record contains the only
         // valid secret.
         let written = self.write(Change::Put(record), None).await;
@@ -221,7 +222,11 @@ impl ServerPeerings {
             });
         let reply = call.await.unwrap_or_else(|cause| {
             let (PeerCallError::NotSent(why) | PeerCallError::Unknown(why)) = cause;
-            tracing::debug!(node.name = %server, error = %why, "a server did not report its connections to peers");
+            tracing::debug!(
+                node.name = %server,
+                error = %why,
+                "a server did not report its connections to peers"
+            );
             v1::PeeringStreamsReply::default()
         });
         (server, reply)
@@ -283,7 +288,7 @@ impl ServerPeerings {
     }
 
     /// Exchanges the token's secret for `secret` at the first reachable server.
-    pub(super) async fn trade(
+    pub(super) async fn request_secret_exchange(
         &self,
         servers: &PeerServers,
         token: &PeeringToken,

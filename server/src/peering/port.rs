@@ -202,9 +202,9 @@ async fn accept_all(
                 continue;
             }
         };
-        let of_address = AddressPermit::take(&counts, from.ip(), ADDRESS_CONNECTIONS_MAX);
-        let permit = permits.clone().try_acquire_owned().ok();
-        let Some(permit) = permit.zip(of_address) else {
+        let address_permit = AddressPermit::take(&counts, from.ip(), ADDRESS_CONNECTIONS_MAX);
+        let port_permit = permits.clone().try_acquire_owned().ok();
+        let Some((port_permit, address_permit)) = port_permit.zip(address_permit) else {
             let now = peerings.core.clock.monotonic();
             if refused_at.is_none_or(|last| now.saturating_sub(last) >= REFUSAL_LOG_INTERVAL) {
                 refused_at = Some(now);
@@ -216,7 +216,7 @@ async fn accept_all(
         let accepted = accepted.clone();
         tokio::spawn(async move {
             let limit = peerings.core.config.rpc_handshake_timeout;
-            let opening = open(&peerings, tcp, permit, &accepted);
+            let opening = open(&peerings, tcp, port_permit, address_permit, &accepted);
             let opened = tokio::time::timeout(limit, opening).await;
             let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             if let Err(cause) = opened {
@@ -246,7 +246,8 @@ async fn listen(address: SocketAddr) -> TcpListener {
 async fn open(
     peerings: &ServerPeerings,
     tcp: TcpStream,
-    (of_port, of_address): PeerPermit,
+    port_permit: OwnedSemaphorePermit,
+    address_permit: AddressPermit,
     accepted: &AcceptedPeers,
 ) -> io::Result<()> {
     tcp.set_nodelay(true)?;
@@ -264,8 +265,8 @@ async fn open(
         let connection = PermittedConnection::new(
             Box::new(handshake.finish(tls).await?),
             from,
-            of_address,
-            Some(of_port),
+            address_permit,
+            Some(port_permit),
         );
         // Sending fails only if the server is shutting down.
         let _ = accepted.send(Ok(connection)).await;
@@ -280,7 +281,8 @@ async fn open(
     let stream = finished.inspect_err(|error| (envoys.on_failed_handshake)(from, error))?;
     let chain = stream.get_ref().1.peer_certificates();
     let certificate = chain.and_then(<[_]>::first).cloned();
-    let connection = PermittedConnection::new(Box::new(stream), from, of_address, Some(of_port));
+    let connection =
+        PermittedConnection::new(Box::new(stream), from, address_permit, Some(port_permit));
     let _ = envoys
         .accepted
         .send((Box::new(connection), certificate))
@@ -364,6 +366,3 @@ async fn request_certificate(
     };
     Ok((tls, certificate))
 }
-
-/// A connection's permits for the global limit and the per-address limit.
-type PeerPermit = (OwnedSemaphorePermit, AddressPermit);

@@ -87,7 +87,10 @@ impl ServerPeerings {
     }
 
     /// Exchanges a token's one-time secret for the connection secret.
-    async fn trade_secret(&self, request: &v1::PeerEstablishRequest) -> Result<(), PeeringRefusal> {
+    async fn exchange_secret(
+        &self,
+        request: &v1::PeerEstablishRequest,
+    ) -> Result<(), PeeringRefusal> {
         let [token, connection] = [&request.token_secret, &request.connection_secret]
             .map(|secret| secret_hash(secret.as_bytes()));
         let current = peering_by_id(&self.core.state(), &request.peer_id);
@@ -166,7 +169,7 @@ impl v1::peers_server::Peers for PeerRpcService {
     ) -> Result<Response<v1::PeerEstablishReply>, Status> {
         let request = request.into_inner();
         self.0.newest_state().await?;
-        self.0.trade_secret(&request).await?;
+        self.0.exchange_secret(&request).await?;
         tracing::info!(peering.id = %request.peer_id, peer.trust_domain = %request.trust_domain, "a peer has used its token");
         Ok(Response::new(v1::PeerEstablishReply {}))
     }

@@ -119,8 +119,15 @@ mod tests {
         servers: Vec<(u64, ClusterTime)>,
         leader: usize,
         term: u64,
-        /// Term, cluster time and real time of each entry.
-        log: Vec<(u64, u64, u64)>,
+        log: Vec<TimedEntry>,
+    }
+
+    /// A log entry, with the cluster time and the real time at which it was written.
+    #[derive(Clone, Copy, Debug)]
+    struct TimedEntry {
+        term: u64,
+        cluster: u64,
+        real: u64,
     }
 
     impl Cluster {
@@ -141,17 +148,25 @@ mod tests {
         fn write(&mut self) {
             let now = self.monotonic(self.leader);
             let stamp = self.servers[self.leader].1.now(now, UnixMillis(1_000));
-            let before = self.log.last().map_or(0, |(_, cluster, _)| *cluster);
-            let entry = (self.term, stamp.get().max(before), self.real);
+            let before = self.log.last().map_or(0, |entry| entry.cluster);
+            let entry = TimedEntry {
+                term: self.term,
+                cluster: stamp.get().max(before),
+                real: self.real,
+            };
             self.log.push(entry);
             for server in 0..self.servers.len() {
                 self.apply(server, entry);
             }
         }
 
-        fn apply(&self, server: usize, (term, cluster, _): (u64, u64, u64)) {
+        fn apply(&self, server: usize, entry: TimedEntry) {
             let time = &self.servers[server].1;
-            time.record_applied(term, UnixMillis(cluster), self.monotonic(server));
+            time.record_applied(
+                entry.term,
+                UnixMillis(entry.cluster),
+                self.monotonic(server),
+            );
         }
 
         fn restart(&mut self, server: usize) {
@@ -202,8 +217,8 @@ mod tests {
                 }
             }
             for pair in cluster.log.windows(2) {
-                let passed = pair[1].2 - pair[0].2;
-                let counted = pair[1].1 - pair[0].1;
+                let passed = pair[1].real - pair[0].real;
+                let counted = pair[1].cluster - pair[0].cluster;
                 assert!(counted <= passed, "seed {seed}: {pair:?}");
             }
         }
@@ -220,6 +235,6 @@ mod tests {
         }
         let first = cluster.log[0];
         let last = cluster.log[cluster.log.len() - 1];
-        assert_eq!(last.1 - first.1, last.2 - first.2);
+        assert_eq!(last.cluster - first.cluster, last.real - first.real);
     }
 }

@@ -151,7 +151,8 @@ impl ServerPortAcceptor {
                     Ok(Ok((kind, stream))) => {
                         // Re-register the socket on its next use, because the service may run on a different runtime.
                         moves.request();
-                        let permitted = PermittedConnection::new(stream, from, address_permit, None);
+                        let permitted =
+                            PermittedConnection::new(stream, from, address_permit, None);
                         match kind {
                             ConnectionKind::Raft => raft(Box::new(permitted)),
                             // If the RPC service has stopped, the connection is dropped and closed.
@@ -164,8 +165,11 @@ impl ServerPortAcceptor {
                                 agents(permitted, greeting, Box::pin(std::future::pending()));
                             }
                             ConnectionKind::Datacenter(mut greeting, credential) => {
-                                greeting.delegated_token = admission.delegated_token(&greeting, &credential);
-                                let outdated = admission.clone().until_delegation_changes(greeting.clone(), credential.clone());
+                                greeting.delegated_token =
+                                    admission.delegated_token(&greeting, &credential);
+                                let outdated = admission
+                                    .clone()
+                                    .until_delegation_changes(greeting.clone(), credential.clone());
                                 tokio::select! {
                                     () = admission.until_refused(greeting.clone(), credential) => {}
                                     () = outdated => {}
@@ -180,7 +184,10 @@ impl ServerPortAcceptor {
                     }
                     // This is not a rejection. The client found another route or was only probing the port.
                     Ok(Err(cause)) if cause.kind() == io::ErrorKind::UnexpectedEof => {
-                        tracing::debug!(peer.addr = %from, "a client closed its connection to the server port without a request");
+                        tracing::debug!(
+                            peer.addr = %from,
+                            "a client closed its connection to the server port without a request"
+                        );
                     }
                     Ok(Err(cause)) => refusal_log.refused(from, &cause.to_string()),
                     Err(_) => refusal_log.refused(

@@ -123,7 +123,7 @@ impl ServerTransport {
     }
 
     /// Returns `true` if gossip lists a server at `ip`.
-    pub(crate) fn knows(&self, ip: IpAddr) -> bool {
+    pub(crate) fn has_server_at(&self, ip: IpAddr) -> bool {
         self.directory.load().values().any(|at| is_at(at, ip))
     }
 

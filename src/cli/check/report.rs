@@ -105,11 +105,21 @@ pub(super) fn as_json(reports: &[CheckGroupReport]) -> Value {
         let outcomes = report.outcomes.iter();
         outcomes.map(move |found| {
             let problems = found.verdict.problems();
-            let hint = problems.first().map_or(found.hint, |problem| found.remedy(problem));
-            let problems: Vec<_> = problems.iter().map(|problem| json!({"Detail": problem.text, "Hint": found.remedy(problem)})).collect();
+            let hint = problems
+                .first()
+                .map_or(found.hint, |problem| found.remedy(problem));
+            let problems: Vec<_> = problems
+                .iter()
+                .map(|problem| json!({"Detail": problem.text, "Hint": found.remedy(problem)}))
+                .collect();
             json!({
-                "ID": found.id, "Group": report.group, "What": found.condition, "Status": found.verdict.status(),
-                "Detail": found.verdict.detail(), "Hint": hint, "Problems": problems,
+                "ID": found.id,
+                "Group": report.group,
+                "What": found.condition,
+                "Status": found.verdict.status(),
+                "Detail": found.verdict.detail(),
+                "Hint": hint,
+                "Problems": problems,
             })
         })
     });

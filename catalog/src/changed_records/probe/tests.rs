@@ -35,8 +35,8 @@ impl ProbeFixture {
         changes.unwrap_or_default().iter().map(line).collect()
     }
 
-    fn register(&mut self, node: (&str, &str), service: &str, checks: &[&str]) -> Vec<String> {
-        self.changes(registration(node, service, checks))
+    fn register(&mut self, node: &str, id: &str, service: &str, checks: &[&str]) -> Vec<String> {
+        self.changes(registration(node, id, service, checks))
     }
 }
 
@@ -71,7 +71,7 @@ fn line(change: &RecordChange) -> String {
 }
 
 /// Builds a command that registers a node, a service, and one check for each status in `checks`.
-fn registration((name, id): (&str, &str), service: &str, checks: &[&str]) -> Command {
+fn registration(name: &str, id: &str, service: &str, checks: &[&str]) -> Command {
     let checks = checks.iter().enumerate().map(|(at, status)| v1::Check {
         id: format!("c{at}"),
         status: (*status).to_owned(),
@@ -98,16 +98,16 @@ fn registration((name, id): (&str, &str), service: &str, checks: &[&str]) -> Com
 fn reregistration_reports_only_modified_records() {
     let mut world = ProbeFixture::new();
     assert_eq!(
-        world.register(("N1", "a"), "web", &["passing", "critical"]),
+        world.register("N1", "a", "web", &["passing", "critical"]),
         [
             "node - -> address-a",
             "service on N1 - -> web",
             "check - -> critical"
         ]
     );
-    let again = world.register(("N1", "a"), "web", &["passing", "critical"]);
+    let again = world.register("N1", "a", "web", &["passing", "critical"]);
     assert_eq!(again, [""; 0], "registered periodically");
-    let worse = world.register(("N1", "a"), "web", &["warning", "critical"]);
+    let worse = world.register("N1", "a", "web", &["warning", "critical"]);
     assert_eq!(worse, ["check passing -> warning"]);
     let kv = Command::Kv(v1::KvCommand::default());
     assert!(RecordProbe::new(world.catalog.state(), &kv).is_none());
@@ -116,11 +116,11 @@ fn reregistration_reports_only_modified_records() {
 #[test]
 fn removing_or_renaming_node_reports_its_services_as_removed() {
     let mut world = ProbeFixture::new();
-    world.register(("n1", "a"), "web", &["critical"]);
-    world.register(("n1", "a"), "db", &[]);
+    world.register("n1", "a", "web", &["critical"]);
+    world.register("n1", "a", "db", &[]);
     // Register the same node id under a new name, with one service.
     assert_eq!(
-        world.register(("n2", "a"), "web", &[]),
+        world.register("n2", "a", "web", &[]),
         [
             "node address-a -> -",
             "node - -> address-a",
@@ -143,7 +143,7 @@ fn removing_or_renaming_node_reports_its_services_as_removed() {
 #[test]
 fn transaction_reports_changes_only_when_committed() {
     let mut world = ProbeFixture::new();
-    world.register(("n1", "a"), "web", &["passing"]);
+    world.register("n1", "a", "web", &["passing"]);
     let check = |status: &str| {
         txn_op::Op::Check(v1::CheckOp {
             verb: CatalogVerb::Set.into(),

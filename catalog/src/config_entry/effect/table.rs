@@ -78,11 +78,19 @@ pub(super) fn of(kind: Kind) -> &'static [SettingRow] {
 
 /// Fields of the `canary` entry, which only the servers write.
 const CANARY: &[SettingRow] = &[
-    applied("Steps Every MaxErrors MaxLatency MinRequests Before Subsets.*.Filter Subsets.*.OnlyPassing Meta"),
+    applied(
+        "Steps Every MaxErrors MaxLatency MinRequests Before Subsets.*.Filter \
+         Subsets.*.OnlyPassing Meta",
+    ),
     applied("Service ServiceSubset").within("Target Baseline"),
-    applied("State Step Share Pending StartedAt Since EndedAt Reason Message CountedUntil Checks.Share"),
-    applied("Requests Errors Durations")
-        .within("Counted.Target Counted.Baseline Counted.Callers Checks.Counts.Target Checks.Counts.Baseline Checks.Counts.Callers"),
+    applied(
+        "State Step Share Pending StartedAt Since EndedAt Reason Message CountedUntil \
+         Checks.Share",
+    ),
+    applied("Requests Errors Durations").within(
+        "Counted.Target Counted.Baseline Counted.Callers Checks.Counts.Target \
+             Checks.Counts.Baseline Checks.Counts.Callers",
+    ),
 ];
 
 const JWT_PROVIDER: &[SettingRow] = &[
@@ -186,7 +194,9 @@ const CORS: SettingRow =
 const REDIRECT: SettingRow = applied("Scheme Hostname Port Path FullPath StatusCode");
 
 const PASSIVE: SettingRow = applied(
-    "Interval MaxFailures Consecutive5xx EnforcingConsecutive5xx ConsecutiveGatewayFailure EnforcingConsecutiveGatewayFailure MaxEjectionPercent BaseEjectionTime",
+    "Interval MaxFailures Consecutive5xx EnforcingConsecutive5xx \
+     ConsecutiveGatewayFailure EnforcingConsecutiveGatewayFailure MaxEjectionPercent \
+     BaseEjectionTime",
 );
 
 const PROXY_DEFAULTS: &[SettingRow] = &[
@@ -227,16 +237,26 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
 
 /// Keys of a proxy's `Config`. Keys without a row are reported as unknown.
 const PROXY_CONFIG: SettingRow = applied(
-    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms local_keep_alive_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers tracing_ca outage_timeout_ms",
+    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms \
+     local_request_timeout_ms local_idle_timeout_ms local_keep_alive_timeout_ms \
+     handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy \
+     access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers \
+     tracing_ca outage_timeout_ms",
 );
 /// Proxy `Config` keys for gateways that serve clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(
-    "connect_timeout_ms trusted_proxies proxy_protocol envoy_gateway_bind_addresses envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
+    "connect_timeout_ms trusted_proxies proxy_protocol envoy_gateway_bind_addresses \
+     envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
 );
 /// Settings for Envoy's bootstrap configuration. weft's built-in proxy provides metrics and traces without them.
 const ENVOY_BOOTSTRAP: SettingRow = ignored(
-    "envoy_statsd_url envoy_dogstatsd_url envoy_stats_tags envoy_stats_flush_interval envoy_prometheus_bind_addr envoy_stats_bind_addr envoy_ready_bind_addr envoy_tracing_json envoy_stats_config_json envoy_extra_stats_sinks_json envoy_extra_static_clusters_json envoy_extra_static_listeners_json",
-    super::ENVOY_BOOTSTRAP_ONLY).reason("proxy.envoy_setting");
+    "envoy_statsd_url envoy_dogstatsd_url envoy_stats_tags envoy_stats_flush_interval \
+     envoy_prometheus_bind_addr envoy_stats_bind_addr envoy_ready_bind_addr \
+     envoy_tracing_json envoy_stats_config_json envoy_extra_stats_sinks_json \
+     envoy_extra_static_clusters_json envoy_extra_static_listeners_json",
+    super::ENVOY_BOOTSTRAP_ONLY,
+)
+.reason("proxy.envoy_setting");
 
 const PROXY_BALANCE: SettingRow = ignored("balance_inbound_connections", BALANCE);
 const PROXY_ENVOY: SettingRow = ignored(
@@ -257,17 +277,24 @@ const ROUTER: &[SettingRow] = &[
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Routes.Match.HTTP.Header"),
     applied("Name Present Exact Regex").within("Routes.Match.HTTP.QueryParam"),
-    applied("Service ServiceSubset Namespace Partition PrefixRewrite PathRewrite HostRewrite RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn RetryOnStatusCodes")
-        .within("Routes.Destination"),
+    applied(
+        "Service ServiceSubset Namespace Partition PrefixRewrite PathRewrite HostRewrite \
+         RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn \
+         RetryOnStatusCodes",
+    )
+    .within("Routes.Destination"),
     applied("Add Set Remove")
         .within("Routes.Destination.RequestHeaders Routes.Destination.ResponseHeaders"),
-    applied("Until Delay.FixedDelay Delay.Percentage Abort.HTTPStatus Abort.GRPCStatus Abort.Percentage")
-        .within("Routes.Destination.Fault"),
+    applied(
+        "Until Delay.FixedDelay Delay.Percentage Abort.HTTPStatus Abort.GRPCStatus \
+         Abort.Percentage",
+    )
+    .within("Routes.Destination.Fault"),
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Routes.Destination.Fault.Header"),
     applied("Service ServiceSubset Percent").within("Routes.Destination.Mirror"),
-CORS.within("Routes.Destination.CORS"),
-REDIRECT.within("Routes.Destination.Redirect"),
+    CORS.within("Routes.Destination.CORS"),
+    REDIRECT.within("Routes.Destination.Redirect"),
 ];
 
 const SPLITTER: &[SettingRow] = &[
@@ -307,8 +334,11 @@ const INTENTIONS: &[SettingRow] = &[
     applied("Meta"),
     applied("Name VerifyClaims.Path VerifyClaims.Value")
         .within("JWT.Providers Sources.Permissions.JWT.Providers"),
-    applied("Name Peer Action Precedence Type Description LegacyID LegacyMeta LegacyCreateTime LegacyUpdateTime Permissions.Action")
-        .within("Sources"),
+    applied(
+        "Name Peer Action Precedence Type Description LegacyID LegacyMeta LegacyCreateTime \
+         LegacyUpdateTime Permissions.Action",
+    )
+    .within("Sources"),
     applied("PathExact PathPrefix PathRegex Methods").within("Sources.Permissions.HTTP"),
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Sources.Permissions.HTTP.Header"),
@@ -317,8 +347,11 @@ const INTENTIONS: &[SettingRow] = &[
 const MESH: &[SettingRow] = &[
     applied("AllowEnablingPermissiveMutualTLS HTTP.SanitizeXForwardedClientCert Meta"),
     applied("TransparentProxy.MeshDestinationsOnly"),
-    applied("InsecureDisablePathNormalization MergeSlashes PathWithEscapedSlashesAction HeadersWithUnderscoresAction")
-        .within("HTTP.Incoming.RequestNormalization"),
+    applied(
+        "InsecureDisablePathNormalization MergeSlashes PathWithEscapedSlashesAction \
+         HeadersWithUnderscoresAction",
+    )
+    .within("HTTP.Incoming.RequestNormalization"),
     ignored("ValidateClusters", ENVOY),
     ignored("TLSMinVersion", MESH_TLS)
         .within("TLS.Incoming TLS.Outgoing")
@@ -389,16 +422,26 @@ const HTTP_ROUTE: &[SettingRow] = &[
     ignored("URLRewrite RetryFilter TimeoutFilter", SEVERAL_SERVICES)
         .within("Rules.Services.Filters")
         .when("in a rule with several services", |_, _| false),
-    applied("URLRewrite.Path URLRewrite.FullPath URLRewrite.Hostname TimeoutFilter.RequestTimeout TimeoutFilter.IdleTimeout TimeoutFilter.PerTryTimeout")
-        .within("Rules.Filters Rules.Services.Filters"),
+    applied(
+        "URLRewrite.Path URLRewrite.FullPath URLRewrite.Hostname TimeoutFilter.RequestTimeout \
+         TimeoutFilter.IdleTimeout TimeoutFilter.PerTryTimeout",
+    )
+    .within("Rules.Filters Rules.Services.Filters"),
     CORS.within("Rules.Filters.CORS Rules.Services.Filters.CORS"),
     REDIRECT.within("Rules.Filters.RequestRedirect Rules.Services.Filters.RequestRedirect"),
-    applied("Service ServiceSubset Percent").within("Rules.Filters.RequestMirrors Rules.Services.Filters.RequestMirrors"),
-    applied("RequestsPerSecond RequestsPerMinute RequestsMaxBurst ByClientAddress ByHeader ByClaim Shared")
-        .within("Rules.Filters.RateLimits Rules.Services.Filters.RateLimits"),
+    applied("Service ServiceSubset Percent")
+        .within("Rules.Filters.RequestMirrors Rules.Services.Filters.RequestMirrors"),
+    applied(
+        "RequestsPerSecond RequestsPerMinute RequestsMaxBurst ByClientAddress ByHeader \
+         ByClaim Shared",
+    )
+    .within("Rules.Filters.RateLimits Rules.Services.Filters.RateLimits"),
     applied("AllowedClientNetworks").within("Rules.Filters Rules.Services.Filters"),
-    applied("ExtAuthz").whole().within("Rules.Filters Rules.Services.Filters"),
-    applied("MinLength ContentTypes").within("Rules.ResponseFilters.Compression Rules.Services.ResponseFilters.Compression"),
+    applied("ExtAuthz")
+        .whole()
+        .within("Rules.Filters Rules.Services.Filters"),
+    applied("MinLength ContentTypes")
+        .within("Rules.ResponseFilters.Compression Rules.Services.ResponseFilters.Compression"),
     applied("NumRetries RetryOn RetryOnStatusCodes RetryOnConnectFailure")
         .within("Rules.Filters.RetryFilter Rules.Services.Filters.RetryFilter"),
     applied("Filters.Headers.Add Filters.Headers.Set Filters.Headers.Remove")
@@ -429,20 +472,30 @@ const ACME_CERTIFICATE: &[SettingRow] = &[
 
 /// Fields of a service registration, named as in API requests.
 pub(super) const REGISTRATION: &[SettingRow] = &[
-    applied("ID Name Tags Address Port Meta TaggedAddresses EnableTagOverride SocketPath Check Checks"),
+    applied(
+        "ID Name Tags Address Port Meta TaggedAddresses EnableTagOverride SocketPath Check \
+         Checks",
+    ),
     // The ACL token used for the registration.
     applied("Token"),
-    applied("Locality.Region Locality.Zone Weights.Passing Weights.Warning Ports.Name Ports.Port Ports.Default"),
+    applied(
+        "Locality.Region Locality.Zone Weights.Passing Weights.Warning Ports.Name Ports.Port \
+         Ports.Default",
+    ),
     applied("Connect.Native Connect.SidecarService"),
     applied("Kind"),
-    ignored("Partition", "there is only the default one")
-        .when("other than default", |value, _| is_other(value, &["", "default"])),
+    ignored("Partition", "there is only the default one").when("other than default", |value, _| {
+        is_other(value, &["", "default"])
+    }),
     applied("Namespace Partition EnterpriseMeta"),
-    applied("DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort LocalServiceSocketPath Mode MeshGateway.Mode TransparentProxy.OutboundListenerPort")
-        .within("Proxy"),
+    applied(
+        "DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort \
+         LocalServiceSocketPath Mode MeshGateway.Mode TransparentProxy.OutboundListenerPort",
+    )
+    .within("Proxy"),
     ignored("Proxy.TransparentProxy.DialedDirectly", DIALED).reason("proxy.dialed_directly"),
     ignored("Proxy.Expose.Checks", EXPOSE).reason("proxy.expose"),
-EXPOSED_PATHS.within("Proxy.Expose.Paths"),
+    EXPOSED_PATHS.within("Proxy.Expose.Paths"),
     ignored("Proxy.MutualTLSMode Proxy.AccessLogs", ONLY_IN_DEFAULTS),
     refused(
         "Proxy.EnvoyExtensions",
@@ -457,21 +510,32 @@ EXPOSED_PATHS.within("Proxy.Expose.Paths"),
     GATEWAY_CONFIG.within("Proxy.Config"),
     PROXY_BALANCE.within("Proxy.Config"),
     ENVOY_BOOTSTRAP.within("Proxy.Config"),
-PROXY_ENVOY.within("Proxy.Config"),
+    PROXY_ENVOY.within("Proxy.Config"),
     ignored("DestinationType", "only services can be called")
         .within("Proxy.Upstreams")
-        .when("other than service", |value, _| is_other(value, &["", "service"]))
+        .when("other than service", |value, _| {
+            is_other(value, &["", "service"])
+        })
         .found_by_proxy(),
     ignored("DestinationPartition", "there is only the default one")
         .within("Proxy.Upstreams")
-        .when("other than default", |value, _| is_other(value, &["", "default"])),
-    applied("DestinationType DestinationPeer DestinationName DestinationNamespace DestinationPartition DestinationPort Datacenter LocalBindAddress LocalBindPort LocalBindSocketPath LocalBindSocketMode MeshGateway.Mode CentrallyConfigured")
-        .within("Proxy.Upstreams"),
+        .when("other than default", |value, _| {
+            is_other(value, &["", "default"])
+        }),
+    applied(
+        "DestinationType DestinationPeer DestinationName DestinationNamespace \
+         DestinationPartition DestinationPort Datacenter LocalBindAddress LocalBindPort \
+         LocalBindSocketPath LocalBindSocketMode MeshGateway.Mode CentrallyConfigured",
+    )
+    .within("Proxy.Upstreams"),
     ignored("protocol", PROTOCOL)
         .within("Proxy.Upstreams.Config")
         .when("other than tcp, http, http2, grpc", unknown_protocol),
-    applied("protocol instance connect_timeout_ms idle_timeout_ms load_balancer limits.max_connections limits.max_pending_requests limits.max_concurrent_requests")
-        .within("Proxy.Upstreams.Config"),
+    applied(
+        "protocol instance connect_timeout_ms idle_timeout_ms load_balancer \
+         limits.max_connections limits.max_pending_requests limits.max_concurrent_requests",
+    )
+    .within("Proxy.Upstreams.Config"),
     ignored("balance_outbound_connections", BALANCE).within("Proxy.Upstreams.Config"),
     PROXY_ENVOY.within("Proxy.Upstreams.Config"),
     PASSIVE.within("Proxy.Upstreams.Config.passive_health_check"),

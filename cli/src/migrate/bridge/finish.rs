@@ -15,7 +15,7 @@ use super::{ClusterBridge, MigrateBridgeArgs, STOP_TIMEOUT, forwarding};
 use crate::child::ForwardedSignals;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::migrate::api::{get, has_all_rights, refusal, require_none, write};
+use crate::migrate::api::{get, refusal, require_management_token, require_none, write};
 use crate::migrate::nodes::{self, CatalogNode};
 use crate::migrate::responses::ListedMember;
 use crate::migrate::state::{self, INTERNAL_KEY_PREFIX, take_step};
@@ -23,7 +23,7 @@ use crate::output;
 
 pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> CliResult {
     let weft = &agent.for_cluster(WEFT);
-    has_all_rights(weft, "weft").await?;
+    require_management_token(weft, "weft").await?;
     let seen = lease::observe(weft).await?;
     if let Some(seen) = seen.as_ref().filter(|seen| seen.is_running) {
         return Err(CliFailure::new(

@@ -9,7 +9,7 @@ use super::ClusterBridge;
 use super::keys::KeyListing;
 use crate::client::AgentAddress;
 use crate::failure::{CliFailure, CliResult};
-use crate::migrate::api::{get, has_all_rights, refusal, require_none};
+use crate::migrate::api::{get, refusal, require_management_token, require_none};
 use crate::migrate::responses::{AgentDescription, ListedMember};
 use crate::migrate::state::{self, PhaseNotice, take_step};
 
@@ -136,6 +136,6 @@ async fn consul_servers(
         connections_max: limit
             .filter(|limit| (1..CONNECTIONS_MAX).contains(limit))
             .unwrap_or(CONNECTIONS_MAX),
-        has_acls: has_all_rights(&bridge.consul, "Consul").await?,
+        has_acls: require_management_token(&bridge.consul, "Consul").await?,
     })
 }

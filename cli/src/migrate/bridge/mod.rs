@@ -22,7 +22,7 @@ use serde_json::json;
 use weft_config::stderr::note;
 use weft_proto::migration::WEFT;
 
-use super::api::{get, has_all_rights, shortened};
+use super::api::{get, require_management_token, shortened};
 use super::responses::AgentDescription;
 use super::{ConsulSourceArgs, gossip_keys};
 use crate::child::ForwardedSignals;
@@ -121,8 +121,8 @@ impl ClusterBridge {
     /// Called before anything is deleted.
     async fn verify_clusters(&self) -> CliResult {
         let refuse = |why: &str| Err(CliFailure::new(CliExit::Negative, why));
-        let consul_has_acls = has_all_rights(&self.consul, "Consul").await?;
-        let weft_has_acls = has_all_rights(&self.weft, "weft").await?;
+        let consul_has_acls = require_management_token(&self.consul, "Consul").await?;
+        let weft_has_acls = require_management_token(&self.weft, "weft").await?;
         let theirs: AgentDescription = get(&self.consul, AgentDescription::PATH, &[]).await?;
         let ours: AgentDescription = get(&self.weft, AgentDescription::PATH, &[]).await?;
         if theirs.is_weft() || !theirs.config.server || !ours.is_weft() {

@@ -13,7 +13,7 @@ use super::process::ProcessLaunch;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::migrate::api::{
-    get, has_all_rights, json_key, parse, refusal, require_none, send, shortened,
+    get, json_key, parse, refusal, require_management_token, require_none, send, shortened,
 };
 use crate::migrate::gossip_keys::fingerprint;
 use crate::migrate::responses::{ListedKey, ListedMember, ListedSession};
@@ -73,7 +73,7 @@ pub(super) async fn target(
         if notice.is_none() && !args.force {
             let keys: Vec<String> =
                 get(agent, "/v1/kv/", &[("keys", ""), ("separator", "/")]).await?;
-            if !keys.is_empty() || has_all_rights(agent, "Consul").await.is_err() {
+            if !keys.is_empty() || require_management_token(agent, "Consul").await.is_err() {
                 return Err(refusal(
                     "no bridge has run, so this host would get keys and locks that are separate \
                      from Consul's",
@@ -216,7 +216,7 @@ pub(super) async fn check_sessions(
     if sessions.is_empty() {
         return Ok(());
     }
-    let sees_all_keys = has_all_rights(agent, "the agent").await.is_ok();
+    let sees_all_keys = require_management_token(agent, "the agent").await.is_ok();
     let keys: Vec<ListedKey> = if sees_all_keys {
         get(agent, "/v1/kv/", &[("recurse", "")]).await?
     } else {

@@ -39,7 +39,7 @@ pub(super) enum KeptProgress {
     /// A local precondition is not met. All progress is kept, and the attempt does not count as failed.
     Waiting,
     /// The state was modified concurrently, or this server is no longer the leader. The failure is not recorded.
-    Elsewhere,
+    Superseded,
 }
 
 impl AcmeFailure {

@@ -36,7 +36,7 @@ impl<'a> CertificateRecord<'a> {
     /// Stores the state, unless it was changed since it was read.
     pub(super) async fn save(&mut self) -> Result<(), AcmeFailure> {
         let elsewhere =
-            |why: String| AcmeFailure::new("acme.changed", why, KeptProgress::Elsewhere);
+            |why: String| AcmeFailure::new("acme.changed", why, KeptProgress::Superseded);
         let command = v1::AcmeCommand {
             name: self.name.clone(),
             expect_modify_index: self.state.modify_index,
@@ -86,7 +86,7 @@ impl<'a> CertificateRecord<'a> {
     pub(super) async fn fail(&mut self, failure: &AcmeFailure) -> Result<bool, AcmeFailure> {
         let state = &mut self.state;
         match failure.kept {
-            KeptProgress::Elsewhere => return Ok(false),
+            KeptProgress::Superseded => return Ok(false),
             KeptProgress::Waiting if state.reason == failure.reason => return Ok(false),
             KeptProgress::Waiting | KeptProgress::Order => {}
             KeptProgress::Account => state.order = None,

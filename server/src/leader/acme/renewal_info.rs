@@ -82,9 +82,13 @@ impl CertificateOrders<'_> {
         };
         let client = client.ok();
         let outcome = result.unwrap_or_else(|failure| {
-            tracing::debug!(acme.certificate = %record.name, error = %failure.message, "no renewal information");
+            tracing::debug!(
+                acme.certificate = %record.name,
+                error = %failure.message,
+                "no renewal information"
+            );
             let status = client.as_ref().and_then(DirectoryClient::last_status);
-            let was_not_saved = failure.kept == KeptProgress::Elsewhere;
+            let was_not_saved = failure.kept == KeptProgress::Superseded;
             if was_not_saved || status.is_none_or(|status| status.is_server_error()) {
                 RenewalInfoOutcome::TemporaryError
             } else {

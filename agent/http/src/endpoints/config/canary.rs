@@ -190,9 +190,9 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     let now = call.api.deps.backend.cluster_time();
     let progress = {
         let trace = ReadTrace::off();
-        let times = (now, CanaryTraffic::step_at(wall));
+        let step = CanaryTraffic::step_at(wall);
         let reader = state.read(&trace);
-        let facts = CanaryFacts::read(reader, &entry.name, canary, Some(&traffic), times);
+        let facts = CanaryFacts::read(reader, &entry.name, canary, Some(&traffic), now, step);
         CanaryProgress {
             counts: facts.counts(canary),
             wait: match next_action(&entry.name, canary, &facts) {

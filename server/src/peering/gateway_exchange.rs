@@ -48,8 +48,8 @@ impl ServerPeerings {
     /// Exchanges the secret of `token` for `secret` at one of `servers`, the servers of `wanted`. When connecting
     /// through mesh gateways, retries until the gateways have a route.
     ///
-    /// Returns the same errors as [`Self::trade`]. On error, the peering record is rolled back.
-    pub(super) async fn trade_token(
+    /// Returns the same errors as [`Self::request_secret_exchange`]. On error, the peering record is rolled back.
+    pub(super) async fn exchange_token(
         &self,
         wanted: &v1::Peering,
         servers: &PeerServers,
@@ -57,16 +57,20 @@ impl ServerPeerings {
         secret: &Secret<String>,
     ) -> Result<(), PeeringError> {
         if !is_through_gateways(&self.core.state()) {
-            return self.trade(servers, token, &wanted.id, secret).await;
+            return self
+                .request_secret_exchange(servers, token, &wanted.id, secret)
+                .await;
         }
         let before = peering_by_name(&self.core.state(), &wanted.name);
         let record = preliminary(wanted, before.as_deref());
         self.write(Change::Put(record), None).await?;
         let deadline = self.core.clock.monotonic() + LOOKUP_TIMEOUT;
         loop {
-            let traded = self.trade(servers, token, &wanted.id, secret).await;
+            let result = self
+                .request_secret_exchange(servers, token, &wanted.id, secret)
+                .await;
             let is_late = self.core.clock.monotonic() >= deadline;
-            match traded {
+            match result {
                 Ok(()) => return Ok(()),
                 Err(PeeringError::Unreachable(_)) if !is_late => {
                     tokio::time::sleep(RETRY_PAUSE).await;
