@@ -89,7 +89,7 @@ const CANARY: &[SettingRow] = &[
     ),
     applied("Requests Errors Durations").within(
         "Counted.Target Counted.Baseline Counted.Callers Checks.Counts.Target \
-             Checks.Counts.Baseline Checks.Counts.Callers",
+         Checks.Counts.Baseline Checks.Counts.Callers",
     ),
 ];
 
