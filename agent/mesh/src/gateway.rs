@@ -26,7 +26,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
 use tokio::sync::Notify;
 use weft_base::ShellCommand;
 use weft_catalog::config_entry::Kind;
@@ -50,6 +49,7 @@ pub(super) use self::terminating::{LinkInputs, TerminatingGateway, TerminatingGa
 use super::problem::{ProblemSeverity, ProxyProblem};
 use crate::chain::cluster_place::ClusterPlace;
 use crate::compile::jwt_providers;
+use crate::compile::opaque_settings::proxy_config;
 use crate::compile::proxy::{NodeContext, OpaqueSettings};
 use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
@@ -113,15 +113,9 @@ pub(super) fn terminating_ports(
     ports.map(|ip| SocketAddr::new(ip, port_at(ip))).collect()
 }
 
-/// Returns the `Config` object of a gateway's registration.
-pub(super) fn config(service: &v1::Service) -> Map<String, Value> {
-    let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
-    proxy["Config"].as_object().cloned().unwrap_or_default()
-}
-
 /// Returns the gateway's `connect_timeout_ms`. Nomad always sets this value.
 pub(super) fn connect_timeout(service: &v1::Service) -> Option<Duration> {
-    OpaqueSettings(&config(service))
+    OpaqueSettings(&proxy_config(service))
         .time("connect_timeout_ms")
         .filter(|time| !time.is_zero())
 }

@@ -40,6 +40,7 @@ use super::problem::ProxyProblem;
 use super::state::{NodeMeshState, ProxyRequests};
 use crate::chain::locality::located;
 use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::opaque_settings::proxy_config;
 use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
@@ -639,7 +640,7 @@ impl MeshReconciler {
         let mut gateways = Vec::new();
         for service in served {
             let merged = self.inputs.merged_gateway(service);
-            let config = gateway::config(&merged);
+            let config = proxy_config(&merged);
             let default = self.inputs.config.builtin_proxy;
             match requests.claims.external_proxy(service, &config, default) {
                 Some(elsewhere) => {

@@ -24,9 +24,10 @@ use super::entries::{
     ChainEntryReader, FollowedTarget, LINKS_MAX, PROXY_DEFAULTS_ENTRY, SHARES_MAX, TargetFault,
     TargetLocation, follow, is_http, nested_weight, service_protocol,
 };
+use super::remote_cluster::server_name;
 use super::resolver;
 use super::resolver::DiscoveryTarget;
-use crate::compile::proxy::{CONNECT_TIMEOUT, server_name};
+use crate::compile::proxy::CONNECT_TIMEOUT;
 use crate::compile::route_fault::time;
 use crate::problem::ProxyProblem;
 

@@ -7,14 +7,13 @@
 
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::RegisteredUpstream;
-use weft_catalog::mesh::server_name::external_server_name;
-use weft_identity::ca::{SpiffeError, SpiffeId};
+use weft_catalog::mesh::server_name::{external_server_name, internal_server_name};
+use weft_identity::ca::{SpiffeError, SpiffeId, TrustDomain};
 
 use super::cluster_place::{ClusterGateways, ClusterPlace, GatewayMode};
 use super::locality::KnownEndpoints;
 use super::located_endpoints::EndpointRoute;
 use super::resolver::{DiscoveryChain, DiscoveryTarget};
-use crate::compile::proxy::{NodeContext, server_name};
 use crate::problem::ProxyProblem;
 
 /// Returns the name of an upstream's service as used in metrics, logs and plans. Services in other clusters get a
@@ -45,11 +44,12 @@ impl TargetIdentity {
     pub(crate) fn of(
         target: &DiscoveryTarget,
         known: &KnownEndpoints,
-        node: &NodeContext,
+        local_datacenter: &str,
+        local_domain: Option<&TrustDomain>,
     ) -> Result<Option<Self>, SpiffeError> {
         let service = target.service.as_str();
         let datacenter = match &target.place {
-            ClusterPlace::Local => &node.datacenter,
+            ClusterPlace::Local => local_datacenter,
             ClusterPlace::Datacenter(datacenter) => datacenter,
             ClusterPlace::Peer(_) => {
                 let Some(peer) = &known.peer else {
@@ -69,7 +69,7 @@ impl TargetIdentity {
                 }));
             }
         };
-        let Some(domain) = &node.domain else {
+        let Some(domain) = local_domain else {
             return Ok(None);
         };
         Ok(Some(Self {
@@ -92,4 +92,13 @@ pub(crate) fn endpoint_routes(
         (_, GatewayMode::Direct) => vec![EndpointRoute::Direct],
         (_, GatewayMode::Local) => vec![EndpointRoute::Gateways(gateways.own), remote],
     }
+}
+
+/// Returns the server name (SNI) for the TLS handshake, in Consul's format.
+pub(crate) fn server_name(
+    target: &DiscoveryTarget,
+    datacenter: &str,
+    domain: &TrustDomain,
+) -> String {
+    internal_server_name(&target.service, &target.subset, datacenter, domain)
 }

@@ -7,7 +7,7 @@ pub(crate) mod egress;
 mod endpoints;
 mod exposed;
 pub(crate) mod jwt_providers;
-mod opaque_settings;
+pub(crate) mod opaque_settings;
 pub(crate) mod path_normalization;
 pub(crate) mod plan_json;
 pub(crate) mod proxy;

@@ -4,11 +4,18 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::same_name;
+use weft_proto::v1;
 
 use crate::problem::ProxyProblem;
 
 /// Upper bound for duration settings (7 days).
 const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// Returns the `Config` object of a proxy's or gateway's registration.
+pub(crate) fn proxy_config(service: &v1::Service) -> Map<String, Value> {
+    let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
+    proxy["Config"].as_object().cloned().unwrap_or_default()
+}
 
 /// Free-form settings of a registration. A value of the wrong type is treated as absent.
 #[derive(Clone, Copy)]

@@ -15,7 +15,6 @@ use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
 use weft_catalog::mesh::default_port;
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
-use weft_catalog::mesh::server_name::internal_server_name;
 use weft_config::definition::CONTAINER_META;
 use weft_identity::ca::TrustDomain;
 use weft_pod_records::PortProtocol;
@@ -550,19 +549,20 @@ pub(crate) fn branch_of(
         for fault in &known.faults {
             name(fault.reason, fault.detail.clone());
         }
-        let identity = match TargetIdentity::of(target, &known, place) {
-            Ok(Some(identity)) if is_server_name(&identity.server_name) => identity,
-            Ok(Some(identity)) => {
-                let why = format!("{} is not a valid server name", identity.server_name);
-                name("proxy.upstream_name", why);
-                continue;
-            }
-            Ok(None) => continue,
-            Err(why) => {
-                name("proxy.upstream_name", why.to_string());
-                continue;
-            }
-        };
+        let identity =
+            match TargetIdentity::of(target, &known, &place.datacenter, place.domain.as_ref()) {
+                Ok(Some(identity)) if is_server_name(&identity.server_name) => identity,
+                Ok(Some(identity)) => {
+                    let why = format!("{} is not a valid server name", identity.server_name);
+                    name("proxy.upstream_name", why);
+                    continue;
+                }
+                Ok(None) => continue,
+                Err(why) => {
+                    name("proxy.upstream_name", why.to_string());
+                    continue;
+                }
+            };
         let KnownEndpoints {
             endpoints: known,
             is_outside_mesh,
@@ -655,15 +655,6 @@ pub(crate) fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
 /// default.
 pub(crate) fn streams_max(settings: OpaqueSettings<'_>) -> u32 {
     clamped(settings.number("http2_max_streams").unwrap_or_default()).min(CONNECTIONS_MAX)
-}
-
-/// Returns the server name (SNI) for the TLS handshake, in Consul's format.
-pub(crate) fn server_name(
-    target: &DiscoveryTarget,
-    datacenter: &str,
-    domain: &TrustDomain,
-) -> String {
-    internal_server_name(&target.service, &target.subset, datacenter, domain)
 }
 
 fn policy(settings: OpaqueSettings<'_>) -> Option<BalancingPolicy> {

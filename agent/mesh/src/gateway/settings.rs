@@ -13,6 +13,7 @@ use weft_proto::v1;
 use weft_proxy::plan::gateway::ClientAddressPlan;
 
 use crate::chain::cluster_place::GatewayMode;
+use crate::compile::opaque_settings::proxy_config;
 use crate::compile::proxy::OpaqueSettings;
 use crate::problem::ProxyProblem;
 
@@ -40,7 +41,7 @@ impl GatewaySettings {
         bind: IpAddr,
         problems: &mut Vec<ProxyProblem>,
     ) -> Self {
-        let config = super::config(service);
+        let config = proxy_config(service);
         let settings = OpaqueSettings(&config);
         let mut report = |reason, what| problems.push(ProxyProblem::new(reason, what));
         let addresses = addresses(service, settings, bind, &mut report);

@@ -6,7 +6,7 @@ mod terminating;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use serde_json::{Value, json};
 use weft_catalog::Catalog;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_identity::ca::TrustDomain;

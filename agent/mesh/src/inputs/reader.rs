@@ -46,6 +46,7 @@ use crate::chain::locality::KnownEndpoints;
 use crate::chain::resolver;
 use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
 use crate::compile::authorizers::{self, NO_LISTENER};
+use crate::compile::opaque_settings::proxy_config;
 use crate::compile::proxy::{ChainKey, DiscoveryChains, NodeContext, TargetEndpoints};
 use crate::compile::{path_normalization, proxy, settings};
 use crate::config::MeshConfig;
@@ -239,7 +240,7 @@ impl CatalogInputReader {
         gateway: &v1::Service,
         services: &BTreeSet<String>,
     ) -> v1::Service {
-        let proxy = json!({"DestinationServiceName": gateway.name, "Mode": "direct", "Config": crate::gateway::config(gateway), "Upstreams": own_upstreams(services)});
+        let proxy = json!({"DestinationServiceName": gateway.name, "Mode": "direct", "Config": proxy_config(gateway), "Upstreams": own_upstreams(services)});
         let service = v1::Service {
             kind: CONNECT_PROXY.to_owned(),
             proxy_json: proxy.to_string(),

@@ -10,7 +10,7 @@ use weft_proxy::plan::{PeerTrustPlan, ServicePlan, TargetPlan};
 
 use super::{CatalogInputs, CompiledMesh, MeshReconciler};
 use crate::chain::cluster_place::ClusterPlace;
-use crate::compile::proxy::server_name;
+use crate::chain::remote_cluster::server_name;
 use crate::problem::ProxyProblem;
 use crate::runtime::external_proxy::ExternalProxy;
 

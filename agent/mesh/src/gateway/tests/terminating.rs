@@ -118,7 +118,7 @@ async fn linked_services_inherit_timeouts_from_gateway_registration() {
         ..v1::Service::default()
     };
     let linked = input_reader(&mut cluster.catalog, "n1").linked_service(&gateway, "orders");
-    let config = crate::gateway::config(&linked);
+    let config = crate::compile::opaque_settings::proxy_config(&linked);
     assert_eq!(config["local_idle_timeout_ms"], 3_000);
     assert_eq!(
         (config["protocol"].as_str(), config.get("bind_port")),
