@@ -7,6 +7,7 @@ use weft_base::{ShellCommand, counted};
 use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
 use weft_dns::{MeshLookup, QueriedName};
 
+use crate::dns_subject::DnsSubject;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault;
@@ -30,34 +31,6 @@ pub struct DnsFacts<'a> {
     pub datacenters: &'a [String],
     /// Value of `dns_config.only_passing`. If true, instances with a warning are omitted.
     pub only_passing: bool,
-}
-
-/// The resource that a DNS name refers to, used for permission checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DnsSubject {
-    Service(String),
-    Node(String),
-    /// A prepared query, an address, or an invalid name.
-    Other,
-}
-
-impl DnsSubject {
-    /// Parses a name in one of the agents' `domains`.
-    #[must_use]
-    pub fn of_name(name: &str, domains: &[String]) -> Self {
-        Self::of_target(QueriedName::parse(name, domains))
-    }
-
-    fn of_target(target: QueriedName) -> Self {
-        match target {
-            QueriedName::Service { name, .. }
-            | QueriedName::Mesh { name, .. }
-            | QueriedName::Virtual { name, .. } => Self::Service(name),
-            QueriedName::Node { name, .. } => Self::Node(name),
-            QueriedName::Imported { target, .. } => Self::of_target(*target),
-            _ => Self::Other,
-        }
-    }
 }
 
 /// Explains what an agent returns for a DNS name.

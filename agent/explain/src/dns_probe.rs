@@ -3,7 +3,7 @@
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
-use crate::dns::DnsSubject;
+use crate::dns_subject::DnsSubject;
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::remedy::on_node;

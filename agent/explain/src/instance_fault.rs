@@ -8,6 +8,7 @@ use weft_catalog::InstanceHealth;
 use weft_proto::{duration, v1};
 
 use crate::facts::ClusterFacts;
+use crate::fault::InstanceFault;
 use crate::presence::{RegisteredProxy, ServicePresence};
 use crate::remedy::{agent_url, nomad_allocation, on_node};
 
@@ -23,23 +24,6 @@ const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 const DRAINING: &str = "weft run is stopping the program";
 /// Name of the check that verifies that a sidecar is listening.
 const LISTENING: &str = "Connect Sidecar Listening";
-
-/// The reason why an instance receives no calls, with a remedy.
-pub(crate) struct InstanceFault {
-    pub(crate) text: String,
-    pub(crate) reason: &'static str,
-    pub(crate) remedy: String,
-}
-
-impl InstanceFault {
-    pub(crate) fn new(reason: &'static str, text: String, remedy: String) -> Self {
-        Self {
-            text,
-            reason,
-            remedy,
-        }
-    }
-}
 
 /// Returns the root cause of an instance's critical checks, or `None` if no check is critical.
 pub(crate) fn of_instance(

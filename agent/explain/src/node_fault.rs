@@ -3,7 +3,7 @@
 //! Never claims that an agent has stopped, because other nodes cannot distinguish a stopped agent from a network fault.
 
 use crate::facts::ClusterFacts;
-use crate::instance_fault::InstanceFault;
+use crate::fault::InstanceFault;
 use crate::remedy::on_node;
 
 const NODE_FAILED: &str = "instance.node_failed";
