@@ -4,7 +4,9 @@
 //! status and metrics after a snapshot is applied. The catalog is read by [`crate::inputs::reader`], and the proxies
 //! are run by [`crate::runtime::proxy_runtime`].
 
+mod compilation;
 mod gateways;
+mod inheritance;
 mod other_clusters;
 pub(crate) mod pod_calls;
 mod problem_log;
@@ -12,7 +14,7 @@ mod sidecar;
 mod terminating;
 mod warming;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,46 +22,32 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use weft_catalog::exported_routes::ROUTING_GATEWAY;
-use weft_catalog::mesh::CONNECT_PROXY;
-use weft_catalog::mesh::registration::ProxyRegistration;
-use weft_local::{LocalService, LocalState};
+use weft_local::LocalState;
 use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::Clock;
-use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::plan::ServicePlan;
-use weft_proxy::process::InheritedState;
 
 use super::config::{MeshConfig, MeshDeps};
-use super::gateway::{
-    self, GatewayCompiler, GatewayInputs, MeshGatewayCompiler, TerminatingGatewayCompiler,
-};
+use super::gateway::{self, GatewayCompiler, MeshGatewayCompiler, TerminatingGatewayCompiler};
 use super::leaf_follower::LeafFollower;
-use super::problem::ProxyProblem;
-use super::state::{NodeMeshState, ProxyRequests};
+use super::state::NodeMeshState;
 use crate::chain::locality::located;
 use crate::compile::compiled_mesh::CompiledMesh;
-use crate::compile::opaque_settings::proxy_config;
-use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::pending_data::PendingData;
-use crate::inputs::pod_addresses::{CallerPlace, PodRoutes};
-use crate::inputs::port_names::{PortNames, close_waiting_ports};
-use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
+use crate::inputs::pod_addresses::PodRoutes;
+use crate::inputs::port_names::PortNames;
+use crate::inputs::reader::CatalogInputReader;
 use crate::observe::{access_log, history, status};
-use crate::runtime::proxy_process::SnapshotMetadata;
 use crate::runtime::proxy_runtime::{ProxyRuntime, start_runtime};
-use crate::runtime::registration_fingerprint;
 use crate::token_keys::keys::KeyFetcher;
 
 /// Delay after a change, so that a burst of changes triggers only one reconciliation.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Maximum interval between reconciliations. Periodic runs keep views from expiring and retry failed operations.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay before a gateway re-requests private keys that were not delivered with its mesh certificate.
-const KEYS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Polling interval while a proxy's port is in use or an inherited plan awaits confirmation. Polling is needed because
 /// no event signals a freed port or the confirmation of unchanged data.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -248,30 +236,6 @@ impl MeshReconciler {
         }
     }
 
-    /// Resumes from the snapshot that the proxy process is still running.
-    fn resume_from(&mut self, held: InheritedState) {
-        self.inputs.catalog.set_confirmed_from(held.snapshot.index);
-        self.inherited = registration_fingerprint::decode(&held.memo);
-        self.state.requests.token_keys.inherit(&held.snapshot);
-        self.state.requests.server_names.inherit(&held.snapshot);
-        self.state
-            .requests
-            .virtual_addresses
-            .inherit(&held.snapshot);
-        let made = CompiledMesh {
-            snapshot: held.snapshot,
-            ..CompiledMesh::default()
-        };
-        // Record a synthetic fault, so that this agent's first snapshot is always applied.
-        let reason = "proxy.taken_over";
-        let fault = SnapshotFault {
-            service: String::new(),
-            reason,
-            detail: String::new(),
-        };
-        self.applied = Some((made, vec![fault]));
-    }
-
     async fn fetch_telemetry(&mut self) {
         if let Some(mut counted) = self.runtime.telemetry().await {
             let mut telemetry = self.state.observed.telemetry.lock();
@@ -412,344 +376,6 @@ impl MeshReconciler {
         }
     }
 
-    /// Compiles a new snapshot. Returns `None` if the current snapshot is up to date and has no faults.
-    fn compile_if_changed(
-        &mut self,
-        registered: &BTreeMap<String, Arc<LocalService>>,
-        requests: &ProxyRequests,
-    ) -> Option<CompiledMesh> {
-        let proxies: BTreeMap<&str, &v1::Service> = registered
-            .iter()
-            .filter(|(_, local)| local.service.kind == CONNECT_PROXY)
-            .map(|(id, local)| (id.as_str(), &local.service))
-            .collect();
-        let has_gateway = registered
-            .values()
-            .any(|local| gateway::is_served_gateway(&local.service.kind));
-        let mut made = if proxies.is_empty() && !has_gateway {
-            self.leaf_follower.follow_services(&BTreeMap::new());
-            CompiledMesh::default()
-        } else {
-            self.compile(proxies, registered, requests)
-        };
-        made.leaves_expire_at = self.leaf_expiry_times(made.plans());
-        requests.token_keys.end_round();
-        self.inputs.instances.end_round();
-        let topics = self.inputs.catalog.take_topics();
-        self.topics_changed = topics != self.topics;
-        self.topics = topics;
-        let before = self.applied.as_ref();
-        let same = match before {
-            None => made == CompiledMesh::default(),
-            // Reapply the snapshot after a fault, because the cause may have been resolved.
-            Some((was, faults)) => faults.is_empty() && *was == made,
-        };
-        (!same).then_some(made)
-    }
-
-    fn compile(
-        &mut self,
-        mut proxies: BTreeMap<&str, &v1::Service>,
-        services: &BTreeMap<String, Arc<LocalService>>,
-        requests: &ProxyRequests,
-    ) -> CompiledMesh {
-        let mut made = CompiledMesh::default();
-        made.snapshot.taps = requests.taps.lock().clone();
-        self.inputs.pods.follow(&self.local.pods());
-        self.inputs.port_names = PortNames::of(services);
-        let (read, unconfirmed) = self.read_registrations(&mut proxies, requests, &mut made);
-        let proxies = &proxies;
-        let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
-        let gateways = self.merged_gateways(services, requests, &mut made, has_entry);
-        let terminating = self.terminating_gateways(services, requests, &mut made);
-        let names = read
-            .iter()
-            .map(|(_, registration)| registration.destination_name.clone());
-        let names = names.chain(gateways.iter().map(|gateway| gateway.name.clone()));
-        let linked = terminating.iter().flat_map(|gateway| {
-            let links = gateway.links.iter().flatten();
-            links.map(move |link| (link.name.clone(), gateway.service.name.clone()))
-        });
-        // Local proxies are added last, so that a service with its own proxy uses the token of its own registration.
-        let routing = self
-            .routing_gateway
-            .clone()
-            .map(|name| (ROUTING_GATEWAY.to_owned(), name));
-        let followed = linked
-            .chain(routing)
-            .chain(names.map(|name| (name.clone(), name)));
-        self.leaf_follower.follow_services(&followed.collect());
-        let seen = self.inputs.read_catalog(&read, proxies);
-        made.snapshot.index = seen.index;
-        made.snapshot.trust = seen.trust.clone();
-        let before = self.applied.as_ref().map(|(was, _)| was.snapshot.clone());
-        let before = before.unwrap_or_default();
-        if seen.is_trust_unconfirmed && !self.inherited.is_empty() {
-            made.snapshot.trust = before.trust.clone().or(made.snapshot.trust);
-        }
-        let is_older = seen.is_trust_unconfirmed && !self.inherited.is_empty();
-        let egress = seen.egress.clone().filter(|_| !is_older);
-        // Keep the previous egress policy until the current policy has been loaded.
-        made.snapshot.egress = egress.or_else(|| {
-            let has_transparent = read.iter().any(|(_, proxy)| proxy.is_transparent);
-            before.egress.clone().filter(|_| has_transparent)
-        });
-        made.snapshot.egress = made
-            .snapshot
-            .egress
-            .take()
-            .map(|plan| self.inputs.pods.with_mesh_addresses(plan));
-        for (service, registration) in &read {
-            let registered = proxies.get(service.id.as_str()).copied().unwrap_or(service);
-            // If the optional `destination_id` is not set, find the application by service name.
-            let by_name = || {
-                let of_service = |local: &&Arc<LocalService>| {
-                    registration.destination_id.is_empty()
-                        && local.service.name == registration.destination_name
-                };
-                services.values().find(of_service)
-            };
-            let application = services.get(&registration.destination_id);
-            let application = application.or_else(by_name);
-            let ports = application.map_or(&[][..], |local| &local.service.ports);
-            let known = (service, registration, ports);
-            let (mut plan, mut problems) = self.plan(known, &seen, &mut made.snapshot.index);
-            let datacenter = &self.inputs.config.datacenter;
-            problems.extend(settings::registration_problems(registered, datacenter));
-            let upstreams = registration.upstreams.iter();
-            let is_unconfirmed = self.inputs.catalog.take_unconfirmed()
-                || seen.is_trust_unconfirmed
-                || unconfirmed.contains(&service.id)
-                || upstreams
-                    .map(|upstream| upstream.name.to_ascii_lowercase())
-                    .any(|name| seen.unconfirmed_upstreams.contains(&name));
-            let was = before.services.iter().find(|was| was.id == service.id);
-            if let Some(was) = was.filter(|_| self.keeps_inherited(registered, is_unconfirmed)) {
-                plan = inherited_plan(was, &plan);
-                made.snapshot.index = made.snapshot.index.max(before.index);
-                problems.clear();
-            }
-            if !problems.is_empty() {
-                made.problems.insert(service.id.clone(), problems);
-            }
-            made.add_plans(&service.id, vec![plan], !is_unconfirmed);
-        }
-        self.keep_previous_plans(proxies, &mut made);
-        close_waiting_ports(&mut made.snapshot.services, &self.local.pods().services);
-        self.compile_mesh_gateways(services, requests, &seen, &mut made);
-        for gateway in &gateways {
-            let registered = services.get(&gateway.id).map(|local| &local.service);
-            let both = (registered.unwrap_or(gateway), gateway);
-            self.compile_gateway(both, proxies, &seen, &mut made);
-        }
-        for gateway in &terminating {
-            let registered = services.get(&gateway.service.id);
-            let registered = registered.map_or(&gateway.service, |local| &local.service);
-            self.compile_terminating(registered, gateway, &seen, &mut made);
-        }
-        self.trust_peers(&seen, &mut made);
-        self.add_envoy_problems(&mut made);
-        made
-    }
-
-    /// Returns the registrations that need a plan, merged with config entries, and the IDs of the registrations that
-    /// depend on unconfirmed data. Removes externally configured proxies from `proxies`.
-    fn read_registrations(
-        &self,
-        proxies: &mut BTreeMap<&str, &v1::Service>,
-        requests: &ProxyRequests,
-        made: &mut CompiledMesh,
-    ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
-        let mut read = Vec::new();
-        let mut unconfirmed = BTreeSet::new();
-        let pods = self.local.pods();
-        proxies.retain(|id, service| {
-            self.inputs.catalog.take_unconfirmed();
-            let merged = self.inputs.with_requested_upstreams(
-                service,
-                (!requests.claims.needs_all_addresses(id)).then_some(&*requests.virtual_addresses),
-                match pods.services.contains_key(*id) {
-                    true => CallerPlace::Pod,
-                    false
-                        if self
-                            .local
-                            .registration(id)
-                            .is_some_and(|local| local.container.is_some()) =>
-                    {
-                        CallerPlace::Container
-                    }
-                    false => CallerPlace::Host,
-                },
-            );
-            let is_unconfirmed = self.inputs.catalog.take_unconfirmed();
-            match ProxyRegistration::from_service(&merged) {
-                Ok(registration) => {
-                    let default = self.inputs.config.builtin_proxy;
-                    let elsewhere =
-                        requests
-                            .claims
-                            .external_proxy(service, &registration.config, default);
-                    if let Some(elsewhere) = elsewhere {
-                        let has_plan = elsewhere.needs_plan();
-                        let other = (registration.destination_name.clone(), elsewhere);
-                        made.external_proxies.insert((*id).to_owned(), other);
-                        if !has_plan {
-                            return false;
-                        }
-                    }
-                    if is_unconfirmed {
-                        unconfirmed.insert((*id).to_owned());
-                    }
-                    read.push((merged, registration));
-                }
-                Err(why) => {
-                    let problem = ProxyProblem::new("proxy.registration", why.to_string());
-                    made.problems.insert((*id).to_owned(), vec![problem]);
-                }
-            }
-            true
-        });
-        (read, unconfirmed)
-    }
-
-    /// Keeps the previous plan for each proxy that could not be compiled in this reconciliation.
-    fn keep_previous_plans(&self, proxies: &BTreeMap<&str, &v1::Service>, made: &mut CompiledMesh) {
-        for id in proxies.keys() {
-            let has_new_plan = made.snapshot.services.iter().any(|plan| plan.id == *id);
-            let before = self.applied.as_ref();
-            let before =
-                before.and_then(|(was, _)| was.snapshot.services.iter().find(|p| p.id == *id));
-            let is_external = made.external_proxies.contains_key(*id);
-            if let (false, false, Some(plan)) = (has_new_plan, is_external, before) {
-                made.snapshot.services.push(plan.clone());
-            }
-        }
-    }
-
-    /// Returns the merged registrations of the gateways that this agent runs or configures. `is_wanted` filters by
-    /// service kind.
-    fn merged_gateways(
-        &self,
-        services: &BTreeMap<String, Arc<LocalService>>,
-        requests: &ProxyRequests,
-        made: &mut CompiledMesh,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Vec<v1::Service> {
-        let registered = services.values().map(|local| &local.service);
-        let served = registered.filter(|service| is_wanted(&service.kind));
-        let mut gateways = Vec::new();
-        for service in served {
-            let merged = self.inputs.merged_gateway(service);
-            let config = proxy_config(&merged);
-            let default = self.inputs.config.builtin_proxy;
-            match requests.claims.external_proxy(service, &config, default) {
-                Some(elsewhere) => {
-                    gateways.extend(elsewhere.needs_plan().then_some(merged));
-                    let other = (service.name.clone(), elsewhere);
-                    made.external_proxies.insert(service.id.clone(), other);
-                }
-                None => gateways.push(merged),
-            }
-        }
-        gateways
-    }
-
-    /// Compiles the plan of a gateway and adds it to the snapshot. `merged` is the registration merged with config
-    /// entries.
-    fn compile_gateway(
-        &mut self,
-        (registered, merged): (&v1::Service, &v1::Service),
-        proxies: &BTreeMap<&str, &v1::Service>,
-        seen: &CatalogInputs,
-        made: &mut CompiledMesh,
-    ) {
-        let before = self.active_plan(&registered.id);
-        let (leaf, late) = self.leaf_follower.leaf_plan(registered.service_name());
-        let signed = self.leaf_follower.latest(&registered.name);
-        let signed = signed.and_then(Result::ok);
-        self.inputs.catalog.take_unconfirmed();
-        let reserved_ports = &self.reserved_ports(&registered.id, &registered.name);
-        let compiled = self.gateways.compile(GatewayInputs {
-            reserved_ports,
-            service: merged,
-            leaf,
-            signed: signed.as_deref(),
-            before: before.as_ref(),
-            catalog: &self.inputs,
-            node: &seen.node,
-            proxies,
-            clock: &*self.clock,
-            keys: (&*self.state.requests.token_keys, &self.key_fetcher),
-        });
-        if let Some(index) = compiled.needs_leaf_since {
-            self.leaf_follower.renew_if_older(&registered.name, index);
-        }
-        if compiled.lacks_keys {
-            let age = KEYS_RETRY_INTERVAL;
-            self.leaf_follower.renew_if_aged(&registered.name, age);
-        }
-        if compiled.is_waiting {
-            made.waiting_gateways.insert(registered.id.clone());
-        }
-        let mut problems = compiled.problems;
-        problems.extend(late);
-        made.snapshot.index = made.snapshot.index.max(compiled.index);
-        let mut plan = compiled.plan;
-        self.add_container(&mut plan, &mut problems);
-        let plan = (plan, problems);
-        self.add_gateway(registered, before, plan, seen, made);
-    }
-
-    /// Returns `true` if the plan inherited from a previous agent should remain active. This is the case while the
-    /// registration is unchanged and this agent's data may be stale.
-    fn keeps_inherited(&mut self, service: &v1::Service, is_unconfirmed: bool) -> bool {
-        let Some(mark) = self.inherited.get(&service.id) else {
-            return false;
-        };
-        let holds = is_unconfirmed && *mark == registration_fingerprint::fingerprint(service);
-        if !holds {
-            self.inherited.remove(&service.id);
-        }
-        holds
-    }
-
-    /// Returns the metadata that the proxy process stores with the snapshot.
-    fn snapshot_metadata(&self, made: &CompiledMesh) -> SnapshotMetadata {
-        let registered = self.local.services_with_pods();
-        let plans = made.snapshot.services.iter();
-        let marks = plans.filter_map(|plan| {
-            let local = registered.get(plan.registration())?;
-            Some((
-                plan.registration().to_owned(),
-                registration_fingerprint::fingerprint(&local.service),
-            ))
-        });
-        let plans = made.snapshot.services.iter();
-        // Mesh gateways need no certificate, so they can run without an agent indefinitely.
-        let ends = plans.filter_map(|plan| {
-            if plan.passthrough.is_some() {
-                Some(i64::MAX)
-            } else {
-                made.leaves_expire_at.get(&plan.id).copied()
-            }
-        });
-        SnapshotMetadata {
-            registration_fingerprints: registration_fingerprint::encode(marks),
-            leaves_expire_at: ends.max().unwrap_or_default(),
-        }
-    }
-
-    fn leaf_expiry_times<'a>(
-        &self,
-        plans: impl Iterator<Item = &'a Arc<ServicePlan>>,
-    ) -> BTreeMap<String, i64> {
-        let held = plans.filter_map(|plan| {
-            let leaf = self.leaf_follower.latest(&plan.name)?.ok()?;
-            Some((plan.id.clone(), leaf.not_after))
-        });
-        held.collect()
-    }
-
     /// Returns `true` if a proxy's port is in use by another program.
     fn has_port_conflict(&self) -> bool {
         let faults = self.applied.iter().flat_map(|(_, faults)| faults);
@@ -788,21 +414,5 @@ impl MeshReconciler {
                 self.local.rerun_critical_checks(plan.registration());
             }
         }
-    }
-}
-
-/// Returns the plan inherited from a previous agent, updated with the latest leaf certificate and this agent's access
-/// log and tracing settings.
-fn inherited_plan(was: &Arc<ServicePlan>, now: &ServicePlan) -> Arc<ServicePlan> {
-    let plan = ServicePlan {
-        leaf: now.leaf.clone().or_else(|| was.leaf.clone()),
-        log: now.log.clone(),
-        tracing: now.tracing.clone(),
-        ..(**was).clone()
-    };
-    if plan == **was {
-        was.clone()
-    } else {
-        Arc::new(plan)
     }
 }

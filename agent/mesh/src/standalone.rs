@@ -8,14 +8,14 @@
 //! See the Consul HTTP API, "Agent - Connect", "Health" and "Intentions - Connect". All of these endpoints have existed
 //! since Consul 1.8.
 
+mod plan_response;
+mod records;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
 use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::{DefaultPolicy, entry_names};
@@ -28,10 +28,11 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::service_name::{ServiceName, key_in, parse_namespace};
 use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, HttpSettings};
-use weft_proxy::observe::access_log::line_queue::LineQueue;
 
 use weft_proxy::plan::{LeafPlan, MeshTrust, ProxySnapshot};
 
+pub use self::plan_response::{compiled_plan, plan_answer};
+pub use self::records::StandaloneRecords;
 use super::problem::ProxyProblem;
 use crate::chain::locality::KnownEndpoints;
 use crate::chain::remote_cluster::unreachable_chain;
@@ -40,9 +41,6 @@ use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
 use crate::compile::jwt_providers;
 use crate::compile::proxy;
 use crate::compile::proxy::{DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
-use crate::observe::access_log::{AllowedLogPaths, ProxyRecordReceivers, process_records};
-use crate::runtime::visible_plan::{ProxyRights, visible_plan};
-use crate::token_keys::keys::ProviderKeys;
 
 /// Bind address used if neither the registration nor the agent sets an address. Matches the default of Consul's
 /// built-in proxy.
@@ -482,76 +480,6 @@ impl StandaloneProxy {
 
 /// Stable reason ids, each with an explanation for the user.
 pub type PlanProblems = Vec<(&'static str, String)>;
-
-/// Returns the agent's JSON plan response for a proxy with the permissions `rights`, and a hash of the response.
-#[must_use]
-pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (String, String) {
-    let (snapshot, hidden) = visible_plan(snapshot, rights);
-    let problems: Vec<Value> = hidden
-        .iter()
-        .map(|one| json!({"Reason": one.reason, "Detail": one.detail}))
-        .collect();
-    let answer =
-        json!({"Plan": STANDARD.encode(snapshot.encode()), "Problems": problems}).to_string();
-    let hash = hex::encode(&Sha256::digest(&answer)[..16]);
-    (answer, hash)
-}
-
-/// Decodes the plan compiled by a weft agent, along with problems for the parts omitted because of missing permissions.
-///
-/// # Errors
-///
-/// Returns an error if the response has no valid plan.
-pub fn compiled_plan(answer: &Value) -> Result<(ProxySnapshot, PlanProblems), AgentResponseError> {
-    let bytes = STANDARD
-        .decode(text(answer, "Plan"))
-        .map_err(|why| AgentResponseError::form("plan", &why))?;
-    let snapshot =
-        ProxySnapshot::decode(&bytes).map_err(|why| AgentResponseError::form("plan", &why))?;
-    let problems = items(&answer["Problems"])
-        .map(|problem| ("proxy.upstream_denied", text(problem, "Detail")));
-    Ok((snapshot, problems.collect()))
-}
-
-/// Writes access logs and exports spans for a proxy that runs outside an agent.
-pub struct StandaloneRecords {
-    /// The queue to which the proxy's data plane writes its records.
-    pub queue: Arc<LineQueue>,
-    paths: Arc<AllowedLogPaths>,
-}
-
-impl StandaloneRecords {
-    /// Spawns a task that processes the records until the runtime shuts down.
-    #[must_use]
-    pub fn start() -> Self {
-        let records = Self {
-            queue: Arc::default(),
-            paths: Arc::default(),
-        };
-        let changed = Arc::<tokio::sync::Notify>::default();
-        let receivers = ProxyRecordReceivers {
-            written: Default::default(),
-            collector: Default::default(),
-            paths: records.paths.clone(),
-            wanted: Arc::default(),
-            server_names: Arc::default(),
-            observed: Arc::default(),
-            token_keys: Arc::new(ProviderKeys::new(changed.clone())),
-            changed,
-        };
-        tokio::spawn(process_records(
-            records.queue.clone(),
-            receivers,
-            Default::default(),
-        ));
-        records
-    }
-
-    /// Allows writing to the log files configured in `snapshot`.
-    pub fn follow(&self, snapshot: &ProxySnapshot) {
-        self.paths.update(snapshot);
-    }
-}
 
 /// Returns a discovery target that selects all instances of a service.
 fn whole_service(service: &str) -> DiscoveryTarget {

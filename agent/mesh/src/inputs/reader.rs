@@ -3,50 +3,36 @@
 //!
 //! Also tracks which inputs have not been confirmed by a server. Plans are compiled elsewhere.
 
+mod authorization;
 mod pods;
+pub(crate) mod registrations;
 mod remote;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
-use weft_catalog::config_entry::authorization::{ExtAuthz, SIDECARS};
-use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
-use weft_catalog::intention::{entry_names, is_in_audit_mode};
-use weft_catalog::mesh::is_imported_address;
+use weft_catalog::intention::entry_names;
 use weft_catalog::mesh::registration::ProxyRegistration;
-use weft_catalog::mesh::{CONNECT_PROXY, is_transparent};
 use weft_catalog::view::ViewTopic;
-use weft_client::views::{intentions_before_namespaces, is_migration_placeholder};
 use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
-use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
-use weft_proxy::config::DestinationIntentions;
-use weft_proxy::egress::{EgressPlan, is_virtual};
+use weft_proxy::egress::EgressPlan;
 use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
-use super::container_upstreams;
 use super::followed_instances::{EndpointUse, EvaluationContext, FollowedInstances, PortSource};
-use super::pod_addresses::{CallerPlace, PodRoutes};
+use super::pod_addresses::PodRoutes;
 use super::port_names::PortNames;
-use super::virtual_upstreams::ADDRESSES_MAX;
-use super::virtual_upstreams::RequestedVirtualAddresses;
-use crate::central_config::CentralConfig;
 use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
 use crate::chain::endpoint_budget::read_service_endpoints;
 use crate::chain::entries::{ChainEntryReader, PROXY_DEFAULTS_ENTRY};
 use crate::chain::locality::KnownEndpoints;
 use crate::chain::resolver;
 use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
-use crate::compile::authorizers::{self, NO_LISTENER};
-use crate::compile::opaque_settings::proxy_config;
 use crate::compile::proxy::{ChainKey, DiscoveryChains, NodeContext, TargetEndpoints};
 use crate::compile::{path_normalization, proxy, settings};
 use crate::config::MeshConfig;
@@ -54,24 +40,6 @@ use crate::problem::ProxyProblem;
 
 /// Name of the singleton `mesh` config entry.
 const MESH_ENTRY: &str = "mesh";
-/// Settings in a terminating gateway's registration that are inherited by each linked service.
-const LINKED_SERVICE_SETTINGS: [&str; 15] = [
-    "access_log_percent",
-    "handshake_timeout_ms",
-    "http2_max_streams",
-    "local_connect_timeout_ms",
-    "local_idle_timeout_ms",
-    "local_keep_alive_timeout_ms",
-    "local_request_timeout_ms",
-    "max_inbound_connections",
-    "max_request_headers_kb",
-    "outage_timeout_ms",
-    "tracing_ca",
-    "tracing_endpoint",
-    "tracing_headers",
-    "tracing_percent",
-    "tracing_protocol",
-];
 
 /// Catalog data for one reconciliation.
 pub(crate) struct CatalogInputs {
@@ -104,242 +72,6 @@ pub(crate) struct CatalogInputReader {
 }
 
 impl CatalogInputReader {
-    /// Returns the registration merged with config entries.
-    ///
-    /// A transparent proxy also gets an upstream for each virtual address that its application has connected to.
-    /// External proxies cannot report those addresses (`wanted` is `None`), so they get upstreams for all virtual
-    /// addresses. For containers and pods, the destination port is preserved and an address remains mapped to its
-    /// service.
-    pub(crate) fn with_requested_upstreams(
-        &self,
-        service: &v1::Service,
-        wanted: Option<&RequestedVirtualAddresses>,
-        place: CallerPlace,
-    ) -> v1::Service {
-        let is_container = !matches!(place, CallerPlace::Host);
-        let merged = self.with_central(service);
-        if !is_transparent(&merged) {
-            return merged;
-        }
-        let Some(wanted) = wanted else {
-            return self.with_central(&with_upstreams(service, self.all_virtual_upstreams()));
-        };
-        let mut more = Vec::new();
-        let mut imported = None;
-        for (address, name) in wanted.addresses(&service.id) {
-            if matches!(place, CallerPlace::Pod) && !is_virtual(address) {
-                match self.pods.upstreams(address) {
-                    Some(upstreams) => more.extend(upstreams),
-                    None => wanted.set_service(&service.id, address, None),
-                }
-                continue;
-            }
-            if is_imported_address(address) {
-                match imported
-                    .get_or_insert_with(|| self.imported_upstreams())
-                    .as_mut()
-                    .map(|all| all.remove(&address))
-                {
-                    Some(None) => wanted.set_service(&service.id, address, None),
-                    upstream => more.extend(upstream.flatten()),
-                }
-                continue;
-            }
-            let found = match &name {
-                None => self.catalog.read(&ViewTopic::Address(address), |reader| {
-                    reader.virtual_service(address).rows.map(str::to_owned)
-                }),
-                // Keep the existing mapping. Before cluster version 6, a service gets a new address when its last
-                // instance is replaced, but applications keep using the address that they resolved earlier.
-                Some(name) if is_container => Some(Some(name.clone())),
-                // The name was resolved in an earlier reconciliation, so read only that service's view instead of the
-                // view of all addresses.
-                Some(name) => self.catalog.read(&ViewTopic::connect(name), |reader| {
-                    let is_its = reader.virtual_address(name).rows.map(IpAddr::from);
-                    (is_its == Some(address)).then(|| name.clone())
-                }),
-            };
-            if let Some(found) = &found {
-                wanted.set_service(&service.id, address, found.as_deref());
-            }
-            if let Some(name) = found.unwrap_or(name) {
-                if is_container {
-                    more.extend(self.container_upstreams(&name, address));
-                } else {
-                    more.push(json!({"DestinationName": name, "LocalBindAddress": address}));
-                }
-            }
-        }
-        if more.is_empty() {
-            return merged;
-        }
-        self.with_central(&with_upstreams(service, more))
-    }
-
-    fn container_upstreams(&self, service: &str, address: IpAddr) -> Vec<Value> {
-        let known = self.catalog.read(&ViewTopic::connect(service), |reader| {
-            let instances =
-                self.instances
-                    .distinct_ports(&reader, service, PortSource::Applications);
-            let instances: Vec<_> = instances.iter().map(Arc::as_ref).collect();
-            container_upstreams::upstreams(service, address, &instances)
-        });
-        known.unwrap_or_else(|| container_upstreams::upstreams(service, address, &[]))
-    }
-
-    /// Returns an upstream for each service that has a virtual address.
-    fn all_virtual_upstreams(&self) -> Vec<Value> {
-        let names = self.catalog.read(&ViewTopic::Services, |reader| {
-            [reader.mesh_services().rows, reader.outside_services().rows].concat()
-        });
-        let upstreams = names
-            .into_iter()
-            .flatten()
-            .take(ADDRESSES_MAX)
-            .filter_map(|name| {
-                let address = self.catalog.read(&ViewTopic::connect(&name), |reader| {
-                    reader.virtual_address(&name).rows
-                })??;
-                Some(json!({"DestinationName": name, "LocalBindAddress": IpAddr::from(address)}))
-            });
-        upstreams
-            .chain(
-                self.imported_upstreams()
-                    .unwrap_or_default()
-                    .into_values()
-                    .take(ADDRESSES_MAX),
-            )
-            .collect()
-    }
-
-    /// Returns the external authorizers for requests to `service`, or `None` if they have not been loaded yet.
-    pub(crate) fn authorizers(
-        &self,
-        service: &str,
-        problems: &mut Vec<ProxyProblem>,
-    ) -> Option<Vec<ExtAuthz>> {
-        let mut fetch = |kind: Kind, name: &str| Some(self.entry(kind, name)?.1);
-        let mut found = authorizers::of_service(service, SIDECARS, &mut fetch, problems)?;
-        // A port that inherits its Service's intentions also inherits its authorizers, because the intentions alone
-        // might be too permissive.
-        if let Some(owner) = self.port_names.service_of(service) {
-            let inherited = authorizers::of_service(owner, SIDECARS, &mut fetch, &mut Vec::new());
-            if fetch(Kind::ServiceIntentions, service)?.is_none() {
-                let mut inherited = inherited?;
-                inherited.retain(|authorizer| !found.contains(authorizer));
-                found.append(&mut inherited);
-            }
-        }
-        Some(found)
-    }
-
-    /// Builds a synthetic sidecar registration with upstreams to `services`, which a mesh gateway uses to route
-    /// requests.
-    pub(crate) fn routing_gateway(
-        &self,
-        gateway: &v1::Service,
-        services: &BTreeSet<String>,
-    ) -> v1::Service {
-        let proxy = json!({"DestinationServiceName": gateway.name, "Mode": "direct", "Config": proxy_config(gateway), "Upstreams": own_upstreams(services)});
-        let service = v1::Service {
-            kind: CONNECT_PROXY.to_owned(),
-            proxy_json: proxy.to_string(),
-            port: 0,
-            ..gateway.clone()
-        };
-        self.merged(&service)
-    }
-
-    /// Returns the registration merged with config entries, with added upstreams for its authorization services.
-    fn with_central(&self, service: &v1::Service) -> v1::Service {
-        let name = weft_catalog::mesh::destination(service).unwrap_or_default();
-        let authorizer_services =
-            authorizers::services(&self.authorizers(&name, &mut Vec::new()).unwrap_or_default());
-        if authorizer_services.is_empty() {
-            self.merged(service)
-        } else {
-            self.merged(&with_upstreams(
-                service,
-                own_upstreams(&authorizer_services),
-            ))
-        }
-    }
-
-    fn merged(&self, service: &v1::Service) -> v1::Service {
-        let mut fetch = |kind: Kind, name: &str| self.entry(kind, name).unwrap_or_default();
-        let service = without_operator_settings(service);
-        let central = CentralConfig::read(std::iter::once(&*service), &mut fetch);
-        let merged = central.merged(&service);
-        self.with_peer_protocols(merged.unwrap_or_else(|| service.into_owned()))
-    }
-
-    /// Returns a gateway's registration merged with config entries, treating the gateway as the sidecar of a service
-    /// with the same name.
-    pub(crate) fn merged_gateway(&self, gateway: &v1::Service) -> v1::Service {
-        let proxy = serde_json::from_str(&gateway.proxy_json);
-        let mut proxy: Map<String, Value> = proxy.unwrap_or_default();
-        let registered = proxy
-            .get("MeshGateway")
-            .and_then(|gateways| gateways["Mode"].as_str());
-        let mode = registered
-            .filter(|mode| !mode.is_empty())
-            .map(str::to_owned)
-            .or_else(|| self.gateway_mode(Kind::ServiceDefaults, &gateway.name));
-        let name = json!(gateway.name);
-        proxy.insert("DestinationServiceName".to_owned(), name);
-        let merged = self.merged(&v1::Service {
-            kind: CONNECT_PROXY.to_owned(),
-            proxy_json: Value::Object(proxy).to_string(),
-            ..gateway.clone()
-        });
-        // Discard the mode merged in from `proxy-defaults`, because each destination service's mode takes precedence
-        // over it.
-        let mut proxy: Map<String, Value> =
-            serde_json::from_str(&merged.proxy_json).unwrap_or_default();
-        proxy.insert(
-            "MeshGateway".to_owned(),
-            json!({"Mode": mode.unwrap_or_default()}),
-        );
-        v1::Service {
-            kind: gateway.kind.clone(),
-            proxy_json: Value::Object(proxy).to_string(),
-            ..merged
-        }
-    }
-
-    /// Builds a synthetic sidecar registration for a service linked to a terminating gateway, and merges it with config
-    /// entries.
-    pub(crate) fn linked_service(&self, gateway: &v1::Service, service: &str) -> v1::Service {
-        let registered: Value = serde_json::from_str(&gateway.proxy_json).unwrap_or_default();
-        let mut config = registered["Config"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
-        config.retain(|key, _| {
-            LINKED_SERVICE_SETTINGS
-                .iter()
-                .any(|name| same_name(key, name))
-        });
-        let proxy = json!({
-            "Config": config,
-            "DestinationServiceName": service,
-            // The port is a placeholder, because a linked service has external instances instead of a local
-            // application.
-            "LocalServicePort": 1,
-            "Mode": "direct", });
-        self.with_central(&v1::Service {
-            // Replace slashes in the service key, because a second slash in the ID denotes a subset.
-            id: format!("{}/{}", gateway.id, service.replace('/', ":")),
-            name: gateway.name.clone(),
-            namespace: ServiceName::parse(service).namespace().to_owned(),
-            kind: CONNECT_PROXY.to_owned(),
-            address: gateway.address.clone(),
-            port: gateway.port,
-            proxy_json: proxy.to_string(),
-            ..v1::Service::default()
-        })
-    }
-
     /// Reads the catalog data for the proxies in `read`. `proxies` contains all proxies that this agent runs, by ID.
     pub(crate) fn read_catalog(
         &self,
@@ -565,53 +297,6 @@ impl CatalogInputReader {
         })
     }
 
-    /// Returns the intentions for `destination`. A service that represents a port inherits the intentions of its
-    /// Kubernetes Service, unless it has its own entry.
-    pub(crate) fn intentions(&self, destination: &str) -> DestinationIntentions {
-        let own = self.written_intentions(destination);
-        let Some(service) = self.port_names.service_of(destination) else {
-            return own;
-        };
-        // Always read the inherited intentions, so that they are already loaded if the port's own entry is deleted.
-        let inherited = self.written_intentions(service);
-        if own.entries[0].is_some() {
-            return own;
-        }
-        DestinationIntentions {
-            index: (own.index.zip(inherited.index)).map(|(own, other)| own.max(other)),
-            ..inherited
-        }
-    }
-
-    fn written_intentions(&self, destination: &str) -> DestinationIntentions {
-        let found = entry_names(destination).map(|name| self.entry(Kind::ServiceIntentions, &name));
-        // The index is `None` until all entries have been loaded.
-        let index = found
-            .iter()
-            .try_fold(0, |index, entry| Some(entry.as_ref()?.0.max(index)));
-        let [own, of_namespace, of_all] = found.map(|entry| entry?.1);
-        let of_all = of_all.and_then(|entry| self.without_placeholder(entry));
-        DestinationIntentions {
-            entries: [own, of_namespace, of_all],
-            default: self.config.default_policy,
-            index,
-            audits_all: self.audits_all(),
-        }
-    }
-
-    /// Returns the intentions to enforce for the stored wildcard entry that covers all namespaces. A migration
-    /// placeholder is replaced using the current default policy. The stored placeholder denies every caller, because
-    /// the default policy may change after it is written.
-    fn without_placeholder(&self, entry: Arc<ParsedConfigEntry>) -> Option<Arc<ParsedConfigEntry>> {
-        if !is_migration_placeholder(&entry) {
-            return Some(entry);
-        }
-        let peerings = self.peerings().unwrap_or_default();
-        let peers = peerings.iter().map(|row| row.name.as_str());
-        intentions_before_namespaces(self.config.default_policy, peers)
-            .map_or(Some(entry), |found| found.map(Arc::new))
-    }
-
     /// Returns a problem for each view that a proxy needs but that the servers have denied.
     pub(crate) fn refused_views(&self, proxy: &ProxyRegistration) -> Vec<ProxyProblem> {
         let intentions = entry_names(&proxy.destination_name).into_iter();
@@ -639,33 +324,6 @@ impl CatalogInputReader {
         });
         refused.collect()
     }
-
-    /// Returns `true` if the `mesh` entry enables audit mode. Intentions are enforced until the entry has been loaded.
-    fn audits_all(&self) -> bool {
-        let mesh = self.entry(Kind::Mesh, MESH_ENTRY);
-        let mesh = mesh.and_then(|(_, entry)| entry);
-        mesh.is_some_and(|entry| is_in_audit_mode(&entry))
-    }
-}
-
-fn with_upstreams(service: &v1::Service, more: Vec<Value>) -> v1::Service {
-    let mut proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
-    match &mut proxy["Upstreams"] {
-        Value::Array(upstreams) => upstreams.extend(more),
-        none => *none = Value::Array(more),
-    }
-    v1::Service {
-        proxy_json: proxy.to_string(),
-        ..service.clone()
-    }
-}
-
-/// Builds upstreams without listeners, for use by the proxy itself.
-fn own_upstreams(services: &BTreeSet<String>) -> Vec<Value> {
-    services
-        .iter()
-        .map(|name| json!({"DestinationName": name, "LocalBindAddress": NO_LISTENER}))
-        .collect()
 }
 
 /// Runs `resolve`, and adds the problems of every config entry that it reads to the resulting chain.
@@ -686,23 +344,6 @@ pub(crate) fn with_entry_problems(
     });
     chain.problems.extend(ignored.into_values().flatten());
     chain
-}
-
-/// Removes the settings that only config entries may set from a registration: the access log destination and the mutual
-/// TLS mode.
-pub(crate) fn without_operator_settings(service: &v1::Service) -> Cow<'_, v1::Service> {
-    let proxy = serde_json::from_str(&service.proxy_json);
-    let Ok(Value::Object(mut proxy)) = proxy else {
-        return Cow::Borrowed(service);
-    };
-    let taken = ["AccessLogs", "MutualTLSMode"].map(|name| proxy.remove(name));
-    if taken.iter().all(Option::is_none) {
-        return Cow::Borrowed(service);
-    }
-    Cow::Owned(v1::Service {
-        proxy_json: Value::Object(proxy).to_string(),
-        ..service.clone()
-    })
 }
 
 /// Returns `true` if traffic would reach any of `targets`. A failover target is not reached if an earlier target has

@@ -2,9 +2,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use http_body_util::BodyExt as _;
 use prost::Message as _;
+use weft_catalog::CatalogState;
 use weft_cluster::RelayCall;
 use weft_identity::{SealingKey, Secret};
 
+use super::leaf::cut_off_millis;
+use super::renewal::early_renewal_at;
 use super::*;
 
 fn leaf(not_before: i64, not_after: i64) -> LeafWithKey {

@@ -373,7 +373,7 @@ mod tests {
             ..v1::Service::default()
         };
         assert_eq!(
-            crate::inputs::reader::without_operator_settings(&service).proxy_json,
+            crate::inputs::reader::registrations::without_operator_settings(&service).proxy_json,
             r#"{"Mode":"direct"}"#
         );
         let paths = AllowedLogPaths::default();

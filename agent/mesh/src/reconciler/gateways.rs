@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::ProxyRegistration;
@@ -15,16 +16,95 @@ use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 
-use super::{MeshReconciler, inherited_plan};
+use super::MeshReconciler;
+use super::inheritance::inherited_plan;
 use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::opaque_settings::proxy_config;
 use crate::compile::proxy::{self, ProxyInputs};
 use crate::compile::settings;
-use crate::gateway::{self, MeshGatewayInputs};
+use crate::gateway::{self, GatewayInputs, MeshGatewayInputs};
 use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
 use crate::state::ProxyRequests;
 
+/// Delay before a gateway re-requests private keys that were not delivered with its mesh certificate.
+const KEYS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
 impl MeshReconciler {
+    /// Returns the merged registrations of the gateways that this agent runs or configures. `is_wanted` filters by
+    /// service kind.
+    pub(super) fn merged_gateways(
+        &self,
+        services: &BTreeMap<String, Arc<LocalService>>,
+        requests: &ProxyRequests,
+        made: &mut CompiledMesh,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Vec<v1::Service> {
+        let registered = services.values().map(|local| &local.service);
+        let served = registered.filter(|service| is_wanted(&service.kind));
+        let mut gateways = Vec::new();
+        for service in served {
+            let merged = self.inputs.merged_gateway(service);
+            let config = proxy_config(&merged);
+            let default = self.inputs.config.builtin_proxy;
+            match requests.claims.external_proxy(service, &config, default) {
+                Some(elsewhere) => {
+                    gateways.extend(elsewhere.needs_plan().then_some(merged));
+                    let other = (service.name.clone(), elsewhere);
+                    made.external_proxies.insert(service.id.clone(), other);
+                }
+                None => gateways.push(merged),
+            }
+        }
+        gateways
+    }
+
+    /// Compiles the plan of a gateway and adds it to the snapshot. `merged` is the registration merged with config
+    /// entries.
+    pub(super) fn compile_gateway(
+        &mut self,
+        (registered, merged): (&v1::Service, &v1::Service),
+        proxies: &BTreeMap<&str, &v1::Service>,
+        seen: &CatalogInputs,
+        made: &mut CompiledMesh,
+    ) {
+        let before = self.active_plan(&registered.id);
+        let (leaf, late) = self.leaf_follower.leaf_plan(registered.service_name());
+        let signed = self.leaf_follower.latest(&registered.name);
+        let signed = signed.and_then(Result::ok);
+        self.inputs.catalog.take_unconfirmed();
+        let reserved_ports = &self.reserved_ports(&registered.id, &registered.name);
+        let compiled = self.gateways.compile(GatewayInputs {
+            reserved_ports,
+            service: merged,
+            leaf,
+            signed: signed.as_deref(),
+            before: before.as_ref(),
+            catalog: &self.inputs,
+            node: &seen.node,
+            proxies,
+            clock: &*self.clock,
+            keys: (&*self.state.requests.token_keys, &self.key_fetcher),
+        });
+        if let Some(index) = compiled.needs_leaf_since {
+            self.leaf_follower.renew_if_older(&registered.name, index);
+        }
+        if compiled.lacks_keys {
+            let age = KEYS_RETRY_INTERVAL;
+            self.leaf_follower.renew_if_aged(&registered.name, age);
+        }
+        if compiled.is_waiting {
+            made.waiting_gateways.insert(registered.id.clone());
+        }
+        let mut problems = compiled.problems;
+        problems.extend(late);
+        made.snapshot.index = made.snapshot.index.max(compiled.index);
+        let mut plan = compiled.plan;
+        self.add_container(&mut plan, &mut problems);
+        let plan = (plan, problems);
+        self.add_gateway(registered, before, plan, seen, made);
+    }
+
     /// Compiles the plans of the mesh gateways that this agent runs, and adds them to the snapshot.
     pub(super) fn compile_mesh_gateways(
         &mut self,

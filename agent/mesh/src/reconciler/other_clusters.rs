@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use weft_proxy::plan::{PeerTrustPlan, ServicePlan, TargetPlan};
 
-use super::{CatalogInputs, CompiledMesh, MeshReconciler};
+use super::MeshReconciler;
 use crate::chain::cluster_place::ClusterPlace;
 use crate::chain::remote_cluster::server_name;
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
 use crate::runtime::external_proxy::ExternalProxy;
 

@@ -19,7 +19,8 @@ use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::plan::external::ExternalServicePlan;
 
-use super::{MeshReconciler, inherited_plan};
+use super::MeshReconciler;
+use super::inheritance::inherited_plan;
 use crate::chain::resolver::{hashed, policy};
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::compile::settings;

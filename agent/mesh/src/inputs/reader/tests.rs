@@ -1,7 +1,9 @@
 //! Tests for plans with peered upstreams. Cluster east exports `db`, and cluster west also has a local service named
 //! `db`.
 
+use serde_json::{Value, json};
 use weft_catalog::Catalog;
+use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::peering::exported_service;
 use weft_proto::v1::peering_command::Change;
 use weft_proto::v1::stamped::Command;
