@@ -136,7 +136,8 @@ pub(super) struct GatewayInputs<'a> {
     pub(super) proxies: &'a BTreeMap<&'a str, &'a v1::Service>,
     pub(super) clock: &'a dyn Clock,
     /// Keys for verifying the JWTs in requests.
-    pub(super) keys: (&'a ProviderKeys, &'a KeyFetcher),
+    pub(super) token_keys: &'a ProviderKeys,
+    pub(super) key_fetcher: &'a KeyFetcher,
     /// Local ports that the gateway's `service-defaults` must not point to.
     pub(super) reserved_ports: &'a BTreeSet<u16>,
 }
@@ -244,7 +245,13 @@ impl GatewayCompiler {
         let mut problems = ports.problems;
         problems.extend(reader.certificate_problems());
         problems.extend(refusing_services(&known, &reader));
-        let providers = token_providers(&upstreams, &reader, known.keys, &mut problems);
+        let providers = token_providers(
+            &upstreams,
+            &reader,
+            known.token_keys,
+            known.key_fetcher,
+            &mut problems,
+        );
         for port in gateway_ports.iter_mut().filter(|port| port.http.is_some()) {
             port.jwt_providers.clone_from(&providers);
         }
@@ -324,7 +331,8 @@ fn condition_problem(condition: &GatewayCondition) -> Option<ProxyProblem> {
 fn token_providers(
     upstreams: &[UpstreamPlan],
     reader: &GatewayReader<'_>,
-    keys: (&ProviderKeys, &KeyFetcher),
+    keys: &ProviderKeys,
+    fetcher: &KeyFetcher,
     problems: &mut Vec<ProxyProblem>,
 ) -> Vec<JwtProviderPlan> {
     let routes = upstreams.iter().flat_map(|upstream| &upstream.routes);
@@ -342,7 +350,7 @@ fn token_providers(
         }
         entry
     };
-    let plans = jwt_providers::plans_of(names.collect(), entry, keys, problems);
+    let plans = jwt_providers::plans_of(names.collect(), entry, keys, fetcher, problems);
     problems.extend(missing);
     plans
 }

@@ -146,8 +146,7 @@ async fn follow(
         let got = if owner == service {
             leaves.get(&service, after, WAIT).await
         } else {
-            let both = (service.as_str(), owner.as_str());
-            leaves.get_for_gateway(both, after, WAIT).await
+            leaves.get_for_gateway(&service, &owner, after, WAIT).await
         };
         let got = got.map(|(leaf, _)| leaf);
         let delay = match &got {

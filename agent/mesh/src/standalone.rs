@@ -332,7 +332,7 @@ impl StandaloneProxy {
     pub fn endpoints(&mut self, upstream: &str, answer: &Value, index: u64) {
         let records: Vec<_> = items(answer).map(InstanceRecord::of).collect();
         let rows: Vec<InstanceHealth<'_>> = records.iter().map(InstanceRecord::row).collect();
-        let found = proxy::endpoints(&whole_service(upstream), &rows, ("", &|_| false));
+        let found = proxy::endpoints(&whole_service(upstream), &rows, proxy::LocalProxies::NONE);
         let found = KnownEndpoints {
             endpoints: found.into_iter().collect(),
             is_outside_mesh: !rows.is_empty() && rows.iter().all(proxy::is_gateway),

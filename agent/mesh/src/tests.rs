@@ -80,7 +80,14 @@ fn endpoints(target: &resolver::DiscoveryTarget) -> Vec<LocatedEndpoint> {
             checks: vec![check],
         })
         .collect();
-    proxy::endpoints(target, &rows, ("near", &|_| false))
+    proxy::endpoints(
+        target,
+        &rows,
+        proxy::LocalProxies {
+            node: "near",
+            contains: &|_| false,
+        },
+    )
 }
 
 /// Resolves the chain of an upstream. The test setup has the datacenters dc1 and dc2, and a peer east with no config
@@ -98,7 +105,7 @@ fn upstream_chain(
             resolver::resolve_at(name, protocol, at, "dc1", fetch)
         }
         ClusterPlace::Peer(peer) if peer == "east" => {
-            resolve_in_peer(name, protocol, (peer, "dc1"), &mut |_, _| Some(None))
+            resolve_in_peer(name, protocol, peer, "dc1", &mut |_, _| Some(None))
         }
         unknown => unreachable_chain(unknown.unknown_problem().expect("another cluster")),
     }

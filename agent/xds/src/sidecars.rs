@@ -209,13 +209,16 @@ impl SidecarSession<'_> {
         })
     }
 
-    fn begin_probe(&mut self, (request, result): RequestedProbe) -> v1::SidecarUpdate {
+    fn begin_probe(&mut self, probe: RequestedProbe) -> v1::SidecarUpdate {
         self.probes.retain(|_, result| !result.is_closed());
         self.last_number += 1;
         let id = self.last_number.to_string();
-        self.probes.insert(id.clone(), result);
+        self.probes.insert(id.clone(), probe.result);
         v1::SidecarUpdate {
-            probe: Some(v1::ProbeRequest { id, ..request }),
+            probe: Some(v1::ProbeRequest {
+                id,
+                ..probe.request
+            }),
             ..v1::SidecarUpdate::default()
         }
     }

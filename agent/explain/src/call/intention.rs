@@ -51,7 +51,7 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
             // No specific request was queried, so L7 and JWT rules can only be summarized.
             "intention.l7" if is_http(case) => some_requests(case, service, &decision),
             "intention.jwt" if is_http(case) => with_token(case, &decision),
-            _ => decision_step(case, service, &decision, (case.facts.method, path)),
+            _ => decision_step(case, service, &decision, case.facts.method, path),
         }
     });
     combined(steps.collect()).unwrap_or_else(|| INTENTION.skipped("there is no service to call"))
@@ -206,7 +206,8 @@ fn decision_step(
     case: &CallCase<'_>,
     service: &str,
     decision: &IntentionDecision,
-    (method, path): (&str, &str),
+    method: &str,
+    path: &str,
 ) -> ExplainStep {
     let caller = &case.caller.name;
     let rule = rule_name(decision);
@@ -487,8 +488,13 @@ pub(super) fn observed_denial(
         return needs_token.then_some(step);
     }
     if !decision.allowed {
-        let sent_request = (request.method.as_str(), request.path.as_str());
-        return Some(decision_step(case, service, &decision, sent_request));
+        return Some(decision_step(
+            case,
+            service,
+            &decision,
+            &request.method,
+            &request.path,
+        ));
     }
     let called = super::failure::called_node(case, failure);
     let node = cluster.node_name(called.unwrap_or(failure.node));

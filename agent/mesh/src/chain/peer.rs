@@ -15,7 +15,8 @@ use crate::problem::ProxyProblem;
 pub(crate) fn resolve_in_peer(
     service: &str,
     protocol: &str,
-    (peer, datacenter): (&str, &str),
+    peer: &str,
+    datacenter: &str,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
     let mut chain = resolver::resolve(service, protocol, datacenter, fetch);

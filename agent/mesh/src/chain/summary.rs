@@ -218,10 +218,13 @@ fn chain_in_peer(reader: StateReader<'_>, peer: &str, service: &str) -> Option<D
     let import = reader.imported(peer);
     let trace = ReadTrace::off();
     let imported = import.read(&trace);
-    let at = (peer, row.peer_datacenter.as_str());
-    let chain = resolve_in_peer(service, "tcp", at, &mut |kind, name| {
-        Some(imported.config_entry(kind, name).rows.cloned())
-    });
+    let chain = resolve_in_peer(
+        service,
+        "tcp",
+        peer,
+        &row.peer_datacenter,
+        &mut |kind, name| Some(imported.config_entry(kind, name).rows.cloned()),
+    );
     Some(chain)
 }
 
@@ -388,7 +391,7 @@ fn selected_instances(target: &DiscoveryTarget, rows: &[InstanceHealth<'_>]) -> 
 
 fn chain_instance(target: &DiscoveryTarget, row: &InstanceHealth<'_>) -> ChainInstance {
     let endpoint =
-        proxy::endpoints(target, std::slice::from_ref(row), ("", &|_: &str| false)).pop();
+        proxy::endpoints(target, std::slice::from_ref(row), proxy::LocalProxies::NONE).pop();
     let proxy = ProxyRegistration::from_service(row.service).ok();
     let represented = proxy.map(|proxy| proxy.destination_id);
     let represented = represented.filter(|id| !id.is_empty());

@@ -22,18 +22,34 @@ pub(crate) struct EndpointCandidate {
     pub(crate) is_last_resort: bool,
 }
 
-/// Selects the endpoints of `target` from a service's instances, excluding instances with critical checks. `here` holds
-/// the local node name and a predicate that returns `true` for the service IDs of local proxies.
+/// Identifies the proxies that run on the local node.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalProxies<'a> {
+    /// Name of the local node.
+    pub(crate) node: &'a str,
+    /// Returns `true` for the service IDs of local proxies.
+    pub(crate) contains: &'a dyn Fn(&str) -> bool,
+}
+
+impl LocalProxies<'_> {
+    /// Treats every instance as remote.
+    pub(crate) const NONE: Self = Self {
+        node: "",
+        contains: &|_| false,
+    };
+}
+
+/// Selects the endpoints of `target` from a service's instances, excluding instances with critical checks.
 pub(crate) fn endpoints(
     target: &DiscoveryTarget,
     rows: &[InstanceHealth<'_>],
-    here: (&str, &dyn Fn(&str) -> bool),
+    local: LocalProxies<'_>,
 ) -> Vec<LocatedEndpoint> {
     // Prefer sidecars if the service has any, even if it is also linked to a terminating gateway.
     let is_in_mesh = is_in_mesh(rows);
     let rows = rows.iter().filter(|row| !is_in_mesh || !is_gateway(row));
     let (last_resort, preferred): (Vec<_>, Vec<_>) = rows
-        .filter_map(candidates(target, here))
+        .filter_map(candidates(target, local))
         .partition(|one| one.is_last_resort);
     let found = if preferred.is_empty() {
         last_resort
@@ -46,11 +62,10 @@ pub(crate) fn endpoints(
     found
 }
 
-/// Returns a function that evaluates a single instance as an endpoint candidate. The second argument is the same as
-/// `here` in [`endpoints`].
+/// Returns a function that evaluates a single instance as an endpoint candidate.
 pub(crate) fn candidates(
     target: &DiscoveryTarget,
-    (node, is_ours): (&str, &dyn Fn(&str) -> bool),
+    local: LocalProxies<'_>,
 ) -> impl Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate> {
     let is_in_subset = LazyCell::new(|| subset_filter(&target.filter, target.only_passing));
     move |row| {
@@ -66,7 +81,7 @@ pub(crate) fn candidates(
             return None;
         }
         Some(EndpointCandidate {
-            endpoint: endpoint(row, &target.port, node, is_ours)?,
+            endpoint: endpoint(row, &target.port, local.node, local.contains)?,
             is_last_resort: row.service.meta.contains_key(CONTAINER_META) && is("warning"),
         })
     }

@@ -26,7 +26,8 @@ use crate::token_keys::keys::{KeyFetcher, ProviderKeys};
 pub(crate) fn plans(
     inbound: &InboundPlan,
     inputs: &CatalogInputReader,
-    (keys, fetcher): (&ProviderKeys, &KeyFetcher),
+    keys: &ProviderKeys,
+    fetcher: &KeyFetcher,
     problems: &mut Vec<ProxyProblem>,
 ) -> Vec<JwtProviderPlan> {
     if inbound.http.is_none() {
@@ -35,7 +36,7 @@ pub(crate) fn plans(
     }
     let entry = |name: &str| inputs.entry(Kind::JwtProvider, name)?.1;
     let names = names(&inbound.intentions);
-    plans_of(names, entry, (keys, fetcher), problems)
+    plans_of(names, entry, keys, fetcher, problems)
 }
 
 /// Returns the providers listed in `names`, with their keys. `entry` reads a `jwt-provider` entry. Providers without an
@@ -43,7 +44,8 @@ pub(crate) fn plans(
 pub(crate) fn plans_of(
     names: BTreeSet<String>,
     mut entry: impl FnMut(&str) -> Option<Arc<ParsedConfigEntry>>,
-    (keys, fetcher): (&ProviderKeys, &KeyFetcher),
+    keys: &ProviderKeys,
+    fetcher: &KeyFetcher,
     problems: &mut Vec<ProxyProblem>,
 ) -> Vec<JwtProviderPlan> {
     let mut plans = Vec::new();

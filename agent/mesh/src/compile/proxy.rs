@@ -26,11 +26,11 @@ use weft_proxy::plan::{LeafPlan, ServicePlan, UpstreamPlan};
 pub(crate) use self::http::{head_bytes_max, http_of_protocol, streams_max, upstream_http};
 use self::inbound::inbound;
 pub(crate) use self::inbound::{named_ports, rates};
-pub(crate) use self::upstream::branch_of;
 use self::upstream::upstream;
+pub(crate) use self::upstream::{BranchSettings, branch_of};
 pub(crate) use super::endpoints::{
-    EndpointCandidate, candidates, endpoints, is_gateway, is_in_mesh, no_gateway_problem,
-    subset_filter,
+    EndpointCandidate, LocalProxies, candidates, endpoints, is_gateway, is_in_mesh,
+    no_gateway_problem, subset_filter,
 };
 use super::exposed;
 pub(crate) use super::opaque_settings::OpaqueSettings;

@@ -479,7 +479,7 @@ impl<'a> ServerNameReader<'a> {
         let found = self.catalog.catalog.read(&topic, |reader| {
             let applications = reader.service_instance_set(service);
             let context = EvaluationContext::Applications(&applications.rows);
-            let evaluate = proxy::candidates(target, ("", &|_| false));
+            let evaluate = proxy::candidates(target, proxy::LocalProxies::NONE);
             let (index, endpoints) = self.catalog.instances.endpoints(
                 &reader,
                 target,

@@ -302,17 +302,14 @@ impl GatewayPortCompiler<'_> {
                 problems.push(ProxyProblem::new(reason, why));
             }
         };
-        let settings = OpaqueSettings(&self.settings.config);
-        let locality = self.settings.locality.as_ref();
+        let settings = proxy::BranchSettings {
+            config: OpaqueSettings(&self.settings.config),
+            port: None,
+            gateway_mode: self.settings.mesh_gateways,
+            locality: self.settings.locality.as_ref(),
+        };
         let branches = chain.branches.iter().map(|branch| {
-            let plan = proxy::branch_of(
-                (branch, None, self.settings.mesh_gateways),
-                settings,
-                &endpoints,
-                locality,
-                self.node,
-                &mut report,
-            );
+            let plan = proxy::branch_of(branch, settings, &endpoints, self.node, &mut report);
             // The gateway's timeout only applies to services that do not set a connect timeout.
             BranchPlan {
                 connect_timeout: branch.connect_timeout.unwrap_or(plan.connect_timeout),

@@ -147,7 +147,8 @@ impl TestCluster {
             node: &node,
             proxies: &BTreeMap::new(),
             clock: &SystemClock::new(),
-            keys: (&ProviderKeys::new(Arc::default()), &fetcher),
+            token_keys: &ProviderKeys::new(Arc::default()),
+            key_fetcher: &fetcher,
         });
         self.needs_leaf_since = compiled.needs_leaf_since;
         self.is_waiting = compiled.is_waiting;

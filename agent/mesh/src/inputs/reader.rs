@@ -265,7 +265,13 @@ impl CatalogInputReader {
         let topic = ViewTopic::connect(&target.service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
             let node = self.config.node_name.as_str();
-            let evaluate = proxy::candidates(target, (node, &is_ours));
+            let evaluate = proxy::candidates(
+                target,
+                proxy::LocalProxies {
+                    node,
+                    contains: &is_ours,
+                },
+            );
             let (index, endpoints) = self.instances.endpoints(
                 &reader,
                 target,

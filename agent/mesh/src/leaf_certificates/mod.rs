@@ -225,7 +225,8 @@ impl LeafCertificates {
     /// See [`LeafCertificates::get`].
     pub(crate) async fn get_for_gateway(
         &self,
-        (service, gateway): (&str, &str),
+        service: &str,
+        gateway: &str,
         after: u64,
         wait: Duration,
     ) -> Result<(Arc<LeafWithKey>, bool), LeafError> {

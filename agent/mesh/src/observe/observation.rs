@@ -21,6 +21,7 @@ use super::status::{ProxyStatus, UpstreamStatus};
 use super::traffic_steps::{self, CallTotals};
 use crate::NodeMesh;
 use crate::problem::ProxyProblem;
+use crate::runtime::sidecar_tasks::RequestedProbe;
 use crate::state::ReconciledIndex;
 
 /// Maximum number of milliseconds that a timestamp may lie in the future. Later timestamps were recorded before the
@@ -245,7 +246,10 @@ impl NodeMesh {
             };
             let (sender, result) = oneshot::channel();
             // If the task cannot accept the request, the sender is dropped and the result is empty.
-            let _ = task.try_send((request, sender));
+            let _ = task.try_send(RequestedProbe {
+                request,
+                result: sender,
+            });
             let result = tokio::time::timeout(TASK_PROBE_TIMEOUT, result).await;
             return result.ok().and_then(Result::ok).unwrap_or_default();
         }

@@ -12,6 +12,7 @@ use weft_proxy::plan::ServicePlan;
 
 use super::MeshReconciler;
 use super::inheritance::inherited_plan;
+use super::sidecar::RegisteredSidecar;
 use crate::compile::compiled_mesh::CompiledMesh;
 use crate::compile::settings;
 use crate::gateway;
@@ -121,8 +122,12 @@ impl MeshReconciler {
             let application = services.get(&registration.destination_id);
             let application = application.or_else(by_name);
             let ports = application.map_or(&[][..], |local| &local.service.ports);
-            let known = (service, registration, ports);
-            let (mut plan, mut problems) = self.plan(known, &seen, &mut made.snapshot.index);
+            let sidecar = RegisteredSidecar {
+                service,
+                registration,
+                ports,
+            };
+            let (mut plan, mut problems) = self.plan(sidecar, &seen, &mut made.snapshot.index);
             let datacenter = &self.inputs.config.datacenter;
             problems.extend(settings::registration_problems(registered, datacenter));
             let upstreams = registration.upstreams.iter();
@@ -148,8 +153,8 @@ impl MeshReconciler {
         self.compile_mesh_gateways(services, requests, &seen, &mut made);
         for gateway in &gateways {
             let registered = services.get(&gateway.id).map(|local| &local.service);
-            let both = (registered.unwrap_or(gateway), gateway);
-            self.compile_gateway(both, proxies, &seen, &mut made);
+            let registered = registered.unwrap_or(gateway);
+            self.compile_gateway(registered, gateway, proxies, &seen, &mut made);
         }
         for gateway in &terminating {
             let registered = services.get(&gateway.service.id);

@@ -63,7 +63,8 @@ impl MeshReconciler {
     /// entries.
     pub(super) fn compile_gateway(
         &mut self,
-        (registered, merged): (&v1::Service, &v1::Service),
+        registered: &v1::Service,
+        merged: &v1::Service,
         proxies: &BTreeMap<&str, &v1::Service>,
         seen: &CatalogInputs,
         made: &mut CompiledMesh,
@@ -84,7 +85,8 @@ impl MeshReconciler {
             node: &seen.node,
             proxies,
             clock: &*self.clock,
-            keys: (&*self.state.requests.token_keys, &self.key_fetcher),
+            token_keys: &self.state.requests.token_keys,
+            key_fetcher: &self.key_fetcher,
         });
         if let Some(index) = compiled.needs_leaf_since {
             self.leaf_follower.renew_if_older(&registered.name, index);
@@ -101,8 +103,7 @@ impl MeshReconciler {
         made.snapshot.index = made.snapshot.index.max(compiled.index);
         let mut plan = compiled.plan;
         self.add_container(&mut plan, &mut problems);
-        let plan = (plan, problems);
-        self.add_gateway(registered, before, plan, seen, made);
+        self.add_gateway(registered, before, plan, problems, seen, made);
     }
 
     /// Compiles the plans of the mesh gateways that this agent runs, and adds them to the snapshot.
@@ -138,8 +139,14 @@ impl MeshReconciler {
                 names.set_result(id, &route.server_name, is_unroutable);
             }
             made.snapshot.index = made.snapshot.index.max(compiled.index);
-            let plan = (compiled.plan, compiled.problems);
-            self.add_gateway(registered, before, plan, seen, made);
+            self.add_gateway(
+                registered,
+                before,
+                compiled.plan,
+                compiled.problems,
+                seen,
+                made,
+            );
         }
         if self.routing_gateway != was_routing {
             // Trigger another reconciliation to request the routing gateway's certificate.
@@ -245,7 +252,8 @@ impl MeshReconciler {
         &mut self,
         registered: &v1::Service,
         before: Option<Arc<ServicePlan>>,
-        (plan, mut problems): (ServicePlan, Vec<ProxyProblem>),
+        plan: ServicePlan,
+        mut problems: Vec<ProxyProblem>,
         seen: &CatalogInputs,
         made: &mut CompiledMesh,
     ) {

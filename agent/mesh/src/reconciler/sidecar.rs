@@ -31,21 +31,31 @@ const SIDECAR_TASK_SETTINGS: [&str; 3] = [
     "envoy_stats_tags",
 ];
 
+/// A sidecar's registration and the ports of its application.
+#[derive(Clone, Copy)]
+pub(super) struct RegisteredSidecar<'a> {
+    /// The registration, merged with config entries.
+    pub(super) service: &'a v1::Service,
+    /// The parsed form of `service`.
+    pub(super) registration: &'a ProxyRegistration,
+    /// Named ports of the sidecar's application.
+    pub(super) ports: &'a [v1::NamedPort],
+}
+
 impl MeshReconciler {
     /// Returns the new plan for a proxy, holding back any parts that are still waiting for data.
     pub(super) fn plan(
         &mut self,
-        known: (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
+        sidecar: RegisteredSidecar<'_>,
         seen: &CatalogInputs,
         index: &mut u64,
     ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
         let ((mut plan, mut problems), is_pending) = self
             .inputs
             .catalog
-            .with_pending(|| self.compile_sidecar(known, seen, index));
-        let (_, registration, _) = known;
+            .with_pending(|| self.compile_sidecar(sidecar, seen, index));
         let datacenter = &self.inputs.config.datacenter;
-        let upstreams = registration.upstreams.iter().filter(|upstream| {
+        let upstreams = sidecar.registration.upstreams.iter().filter(|upstream| {
             !seen.pending_upstreams.is_empty()
                 && seen
                     .pending_upstreams
@@ -63,25 +73,31 @@ impl MeshReconciler {
             pod_calls::complete(&mut plan, active, &self.inputs.pods);
             pod_calls::keep_names(&mut plan.upstreams, active);
         }
-        let waits = (&mut self.warming, self.clock.monotonic());
+        let now = self.clock.monotonic();
         problems.extend(warming::hold_back(
             &mut plan,
             before.as_deref(),
             parts,
-            waits,
+            &mut self.warming,
+            now,
         ));
         // Keep the previous `Arc` if the plan is unchanged.
         let same = before.filter(|before| **before == plan);
         (same.unwrap_or_else(|| Arc::new(plan)), problems)
     }
 
-    /// Compiles the plan of a proxy from the currently available data. `ports` are the named ports of its application.
+    /// Compiles the plan of a proxy from the currently available data.
     pub(super) fn compile_sidecar(
         &self,
-        (service, registration, ports): (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
+        sidecar: RegisteredSidecar<'_>,
         seen: &CatalogInputs,
         index: &mut u64,
     ) -> (ServicePlan, Vec<ProxyProblem>) {
+        let RegisteredSidecar {
+            service,
+            registration,
+            ports,
+        } = sidecar;
         let name = registration.destination_name.as_str();
         let intentions = self.inputs.intentions(name);
         *index = (*index).max(intentions.index.unwrap_or_default());
@@ -129,9 +145,14 @@ impl MeshReconciler {
         }
         if let Some(inbound) = &mut plan.inbound {
             inbound.ports = proxy::named_ports(registration, ports);
-            let keys = (&*self.state.requests.token_keys, &self.key_fetcher);
-            inbound.jwt_providers =
-                jwt_providers::plans(inbound, &self.inputs, keys, &mut problems);
+            let keys = &self.state.requests.token_keys;
+            inbound.jwt_providers = jwt_providers::plans(
+                inbound,
+                &self.inputs,
+                keys,
+                &self.key_fetcher,
+                &mut problems,
+            );
         }
         problems.extend(seen.problems.iter().cloned());
         for entry in of_intentions.iter().chain([&defaults]).flatten() {

@@ -21,6 +21,7 @@ use weft_proxy::plan::external::ExternalServicePlan;
 
 use super::MeshReconciler;
 use super::inheritance::inherited_plan;
+use super::sidecar::RegisteredSidecar;
 use crate::chain::resolver::{hashed, policy};
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::compile::settings;
@@ -31,6 +32,16 @@ use crate::state::ProxyRequests;
 
 /// Placeholder application address. Connections to it always fail.
 const NO_APPLICATION: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// Inputs shared by all services that are linked to one terminating gateway.
+#[derive(Clone, Copy)]
+struct LinkContext<'a> {
+    /// The gateway's registration before merging config entries.
+    registered: &'a v1::Service,
+    gateway: &'a TerminatingGateway,
+    /// The gateway's active plans.
+    active: &'a [Arc<ServicePlan>],
+}
 
 impl MeshReconciler {
     /// Returns the terminating gateways that this agent runs, with their linked services.
@@ -81,11 +92,16 @@ impl MeshReconciler {
                 plans.clone_from(&before);
             }
             Some(links) => {
+                let context = LinkContext {
+                    registered,
+                    gateway,
+                    active: &before,
+                };
                 for link in links {
-                    let known = (registered, gateway, link, &before[..]);
                     let index = &mut made.snapshot.index;
                     plans.extend(self.linked_plans(
-                        known,
+                        context,
+                        link,
                         seen,
                         index,
                         &mut unknown,
@@ -127,20 +143,21 @@ impl MeshReconciler {
     }
 
     /// Returns the plans of a linked service: one plan for all instances, and one per subset. Returns no plans if the
-    /// gateway currently cannot serve the service. `active` contains the gateway's active plans.
+    /// gateway currently cannot serve the service.
     fn linked_plans(
         &self,
-        (registered, gateway, link, active): (
-            &v1::Service,
-            &TerminatingGateway,
-            &LinkedService,
-            &[Arc<ServicePlan>],
-        ),
+        context: LinkContext<'_>,
+        link: &LinkedService,
         seen: &CatalogInputs,
         index: &mut u64,
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
     ) -> Vec<Arc<ServicePlan>> {
+        let LinkContext {
+            registered,
+            gateway,
+            active,
+        } = context;
         let active = active
             .iter()
             .filter(|was| was.name.eq_ignore_ascii_case(&link.name));
@@ -214,11 +231,12 @@ impl MeshReconciler {
             self.inputs
                 .read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new())
         });
-        let (mut plan, found) = self.compile_sidecar(
-            (&service, &registration, &[]),
-            own.as_ref().unwrap_or(seen),
-            index,
-        );
+        let sidecar = RegisteredSidecar {
+            service: &service,
+            registration: &registration,
+            ports: &[],
+        };
+        let (mut plan, found) = self.compile_sidecar(sidecar, own.as_ref().unwrap_or(seen), index);
         problems.extend(found);
         // After an agent restart, keep using the previous certificate until the agent has obtained a new certificate.
         let leaf = plan.leaf.take();

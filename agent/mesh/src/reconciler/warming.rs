@@ -33,7 +33,8 @@ pub(super) fn hold_back(
     plan: &mut ServicePlan,
     before: Option<&ServicePlan>,
     parts: PendingParts,
-    (waits, now): (&mut PendingData, Duration),
+    waits: &mut PendingData,
+    now: Duration,
 ) -> Option<ProxyProblem> {
     let running = before.filter(|before| before.leaf.is_some());
     let mut pending = parts.upstreams;
@@ -140,12 +141,12 @@ mod tests {
             ] {
                 let mut new = plan(&[("db", 1)]);
                 new.leaf.take_if(|_| !has_leaf);
-                let time = (&mut waits, Duration::from_secs(second));
                 let problem = hold_back(
                     &mut new,
                     before.as_ref(),
                     parts(has_settings, upstreams),
-                    time,
+                    &mut waits,
+                    Duration::from_secs(second),
                 );
                 assert_eq!(new.leaf.is_some(), listens, "at {second}");
                 assert_eq!(problem.is_some(), has_leaf && !listens, "at {second}");
@@ -172,7 +173,8 @@ mod tests {
                 &mut new,
                 Some(&before),
                 parts(true, &[pending]),
-                (&mut waits, Duration::ZERO),
+                &mut waits,
+                Duration::ZERO,
             );
             assert_eq!(new, plan(expected));
         }

@@ -15,7 +15,10 @@ use super::envoy::ExternalPlan;
 use crate::observe::history::TrafficHistory;
 
 /// A probe for a sidecar task to run, and the channel for its result.
-pub type RequestedProbe = (v1::ProbeRequest, oneshot::Sender<v1::ProbeResult>);
+pub struct RequestedProbe {
+    pub request: v1::ProbeRequest,
+    pub result: oneshot::Sender<v1::ProbeResult>,
+}
 
 /// The most recent process that connected for a proxy.
 pub(crate) struct SidecarTask {

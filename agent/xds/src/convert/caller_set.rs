@@ -25,7 +25,7 @@ impl CallerSet {
     }
 
     /// Matches the mesh gateways of a datacenter.
-    pub(super) fn routing_gateway((datacenter, domain): (&str, &str)) -> Self {
+    pub(super) fn routing_gateway(datacenter: &str, domain: &str) -> Self {
         Self(regex_matcher(format!(
             "(?i){}",
             regex::escape(&format!(

@@ -51,7 +51,8 @@ impl CallerAccess {
         }
         report_audit_mode(known.audits_all, known.entries(), out);
         let mut access = Self::default();
-        let gateway = CallerSet::routing_gateway(tls.place());
+        let (datacenter, domain) = tls.place();
+        let gateway = CallerSet::routing_gateway(datacenter, domain);
         let is_routed = all_of(vec![
             authenticated(gateway.clone()),
             header_condition(presence_matcher(PEER_CALLER)),

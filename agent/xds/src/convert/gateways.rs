@@ -152,10 +152,7 @@ impl EnvoyResources {
             domain,
         )]);
         let names = names.flat_map(|name| [any_instance(&name), name]).collect();
-        for_names(
-            names,
-            self.inbound_chain(plan, inbound, (&name, &name), tls),
-        )
+        for_names(names, self.inbound_chain(plan, inbound, &name, &name, tls))
     }
 
     /// Adds the terminating gateway listeners if `snapshot` describes a terminating gateway.

@@ -58,7 +58,8 @@ const CONNECT_ATTEMPTS: u32 = 3;
 pub(super) fn inbound_chain(
     service: &ServicePlan,
     plan: &InboundPlan,
-    (name, cluster): (&str, &str),
+    name: &str,
+    cluster: &str,
     access: Option<CallerAccess>,
     authorizers: Vec<Any>,
     tls: &TlsMaterial<'_>,

@@ -115,8 +115,7 @@ impl EnvoyResources {
             return Some(self.linked_service(plan, inbound, external, tls));
         }
         self.add_cluster(cluster::application_cluster(inbound));
-        let chain =
-            self.inbound_chain(plan, inbound, (listener::PUBLIC, cluster::APPLICATION), tls);
+        let chain = self.inbound_chain(plan, inbound, listener::PUBLIC, cluster::APPLICATION, tls);
         let bind = TcpOrUnixAddress::Tcp(inbound.bind);
         self.add_listener(listener::listener(
             listener::PUBLIC,
@@ -127,13 +126,14 @@ impl EnvoyResources {
         None
     }
 
-    /// Builds the filter chain for a service's inbound traffic. `names` contains the route configuration name and the
-    /// application's cluster name.
+    /// Builds the filter chain for a service's inbound traffic. `name` is the name of the route configuration, and
+    /// `cluster` is the name of the application's cluster.
     fn inbound_chain(
         &mut self,
         service: &ServicePlan,
         plan: &InboundPlan,
-        names: (&str, &str),
+        name: &str,
+        cluster: &str,
         tls: &TlsMaterial<'_>,
     ) -> FilterChain {
         let authorizers = self.authorizers(service, &plan.authorizers, plan.http.is_some());
@@ -154,8 +154,8 @@ impl EnvoyResources {
                 let settings =
                     HashMap::from([(listener::ACCESS_FILTER.to_owned(), pack_any(rules))]);
                 self.add_routes(route::route_configuration(
-                    names.0,
-                    route::inbound_routes(plan, names.1),
+                    name,
+                    route::inbound_routes(plan, cluster),
                     settings,
                 ));
                 None
@@ -171,7 +171,8 @@ impl EnvoyResources {
         listener::inbound_chain(
             service,
             plan,
-            names,
+            name,
+            cluster,
             access,
             authorizers.unwrap_or_default(),
             tls,

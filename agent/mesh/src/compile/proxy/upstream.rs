@@ -76,14 +76,18 @@ pub(super) fn upstream(
     }
     let settings = OpaqueSettings(&wanted.config);
     let is_named = !wanted.port.is_empty() && !chain.is_of_default_port;
-    let port = is_named.then_some(wanted.port.as_str());
+    let branch_settings = BranchSettings {
+        config: settings,
+        port: is_named.then_some(wanted.port.as_str()),
+        gateway_mode: GatewayMode::parse(&wanted.mesh_gateway),
+        locality: known.service.locality.as_ref(),
+    };
     let mut branches = Vec::new();
     for branch in &chain.branches {
         branches.push(branch_of(
-            (branch, port, GatewayMode::parse(&wanted.mesh_gateway)),
-            settings,
+            branch,
+            branch_settings,
             known.endpoints,
-            known.service.locality.as_ref(),
             place,
             &mut |reason, why| {
                 problems.push(unusable(reason, why));
@@ -147,20 +151,31 @@ fn is_captured(address: IpAddr, proxy: &v1::Service) -> bool {
             .any(|key| proxy.meta.contains_key(key))
 }
 
-/// Compiles one branch of a discovery chain. `port` is the named destination port, `mode` selects the mesh gateways for
-/// other clusters, and `own_locality` is the locality of the calling proxy.
+/// The caller's settings that apply to every branch of a discovery chain.
+#[derive(Clone, Copy)]
+pub(crate) struct BranchSettings<'a> {
+    /// The `Config` object of the upstream or gateway.
+    pub(crate) config: OpaqueSettings<'a>,
+    /// Name of the destination port, or `None` for the default port.
+    pub(crate) port: Option<&'a str>,
+    /// Selects the mesh gateways for other clusters.
+    pub(crate) gateway_mode: Option<GatewayMode>,
+    /// Locality of the calling proxy.
+    pub(crate) locality: Option<&'a v1::Locality>,
+}
+
+/// Compiles one branch of a discovery chain. `report` receives the reason ID and description of each problem.
 pub(crate) fn branch_of(
-    (branch, port, mode): (&DiscoveryBranch, Option<&str>, Option<GatewayMode>),
-    settings: OpaqueSettings<'_>,
+    branch: &DiscoveryBranch,
+    settings: BranchSettings<'_>,
     endpoints: &TargetEndpoints,
-    own_locality: Option<&v1::Locality>,
     place: &NodeContext,
-    name: &mut dyn FnMut(&'static str, String),
+    report: &mut dyn FnMut(&'static str, String),
 ) -> BranchPlan {
     if place.domain.is_none() {
         return BranchPlan::default();
     }
-    let policy = policy(settings)
+    let policy = policy(settings.config)
         .or(branch.policy)
         .unwrap_or(BalancingPolicy::LeastLoad);
     let mut targets = Vec::new();
@@ -169,23 +184,23 @@ pub(crate) fn branch_of(
         let known = endpoints.get(target).cloned().flatten();
         if known.is_none() {
             let why = format!("no server has sent the instances of {} yet", target.service);
-            name("proxy.endpoints_unknown", why);
+            report("proxy.endpoints_unknown", why);
         }
         let known = known.unwrap_or_default();
         for fault in &known.faults {
-            name(fault.reason, fault.detail.clone());
+            report(fault.reason, fault.detail.clone());
         }
         let identity =
             match TargetIdentity::of(target, &known, &place.datacenter, place.domain.as_ref()) {
                 Ok(Some(identity)) if is_server_name(&identity.server_name) => identity,
                 Ok(Some(identity)) => {
                     let why = format!("{} is not a valid server name", identity.server_name);
-                    name("proxy.upstream_name", why);
+                    report("proxy.upstream_name", why);
                     continue;
                 }
                 Ok(None) => continue,
                 Err(why) => {
-                    name("proxy.upstream_name", why.to_string());
+                    report("proxy.upstream_name", why.to_string());
                     continue;
                 }
             };
@@ -197,23 +212,27 @@ pub(crate) fn branch_of(
         } = known;
         if is_outside_mesh && known.is_empty() {
             let (reason, why) = no_gateway_problem(&target.service);
-            name(reason, why);
+            report(reason, why);
         }
-        let caller = own_locality.filter(|_| branch.prefers_near);
-        let groups = known.groups(caller, &endpoint_routes(target, gateways, mode));
+        let caller = settings.locality.filter(|_| branch.prefers_near);
+        let groups = known.groups(
+            caller,
+            &endpoint_routes(target, gateways, settings.gateway_mode),
+        );
         targets.extend(groups.into_iter().map(|endpoints| TargetPlan {
             service: target.service.as_str().into(),
-            port: port.map(str::to_owned),
+            port: settings.port.map(str::to_owned),
             server_name: identity.server_name.clone(),
             expected: identity.expected.clone(),
             endpoints,
             policy,
-            outlier: outlier(settings),
+            outlier: outlier(settings.config),
             is_outside_mesh,
             peer: target.place.peer(),
         }));
     }
     let connect_timeout = settings
+        .config
         .time("connect_timeout_ms")
         .or(branch.connect_timeout);
     BranchPlan {

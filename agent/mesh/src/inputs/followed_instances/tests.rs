@@ -6,7 +6,7 @@ use weft_proto::ids::LogIndex;
 use weft_proto::v1::stamped::Command;
 
 use super::*;
-use crate::compile::proxy::{candidates, endpoints};
+use crate::compile::proxy::{LocalProxies, candidates, endpoints};
 
 /// A sidecar of the service `web`.
 #[derive(Debug, Default)]
@@ -83,12 +83,15 @@ fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool)
     let target = web();
     let evaluated = Cell::new(0);
     let reader = catalog.state().read(&trace);
-    let here = ("N0", &(|_: &str| runs_here) as &dyn Fn(&str) -> bool);
+    let here = LocalProxies {
+        node: "N0",
+        contains: &|_| runs_here,
+    };
     let (_, found) = followed.endpoints(
         &reader,
         &target,
         EndpointUse::Caller,
-        &EvaluationContext::OwnNode(here.0),
+        &EvaluationContext::OwnNode(here.node),
         &|row| {
             evaluated.set(evaluated.get() + 1);
             candidates(&target, here)(row)

@@ -185,7 +185,7 @@ impl CatalogInputReader {
                         && !proxy::is_gateway(row)
                         && !self.pods.is_of_namespace(row.service, route)
                 });
-                proxy::endpoints(target, &rows, ("", &|_| false))
+                proxy::endpoints(target, &rows, proxy::LocalProxies::NONE)
             });
         let mut found: Vec<_> = pods(PodReadiness::Ready)
             .chain(others.iter().flatten().cloned())

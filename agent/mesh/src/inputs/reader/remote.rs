@@ -273,8 +273,13 @@ impl CatalogInputReader {
                 answer.rows.cloned()
             })
         };
-        let at = (peer, row.peer_datacenter.as_str());
-        Some(resolve_in_peer(service, protocol, at, &mut fetch))
+        Some(resolve_in_peer(
+            service,
+            protocol,
+            peer,
+            &row.peer_datacenter,
+            &mut fetch,
+        ))
     }
 
     /// Expands the peered targets in a local chain according to each peer's own redirects and failover.
@@ -515,9 +520,12 @@ impl CatalogInputReader {
                         row.service.kind == MESH_GATEWAY
                             && !checks.any(|check| check.status == "critical")
                     });
-                    let addresses = healthy.filter_map(|row| match place {
-                        ClusterPlace::Local => socket_address(&own_address(row)),
-                        _ => socket_address(&wan_address(row)),
+                    let addresses = healthy.filter_map(|row| {
+                        let (address, port) = match place {
+                            ClusterPlace::Local => own_address(row),
+                            _ => wan_address(row),
+                        };
+                        socket_address(&address, port)
                     });
                     addresses.collect::<Vec<_>>()
                 });
@@ -554,7 +562,12 @@ fn remote_instance(
         node: row.node,
         checks: row.checks.clone(),
     };
-    let found = proxy::endpoints(target, std::slice::from_ref(&row), ("", &|_| false)).pop();
+    let found = proxy::endpoints(
+        target,
+        std::slice::from_ref(&row),
+        proxy::LocalProxies::NONE,
+    )
+    .pop();
     let mut found = found?;
     let application = ProxyRegistration::from_service(&service).ok();
     let id = match application {
@@ -598,7 +611,7 @@ fn wan_address(row: &InstanceHealth<'_>) -> (String, u32) {
     }
 }
 
-fn socket_address((address, port): &(String, u32)) -> Option<SocketAddr> {
-    let port = u16::try_from(*port).ok().filter(|port| *port != 0)?;
+fn socket_address(address: &str, port: u32) -> Option<SocketAddr> {
+    let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
     Some(SocketAddr::new(address.parse::<IpAddr>().ok()?, port))
 }
