@@ -232,9 +232,13 @@ impl ClusterRecords {
     fn at_address(&self, address: IpAddr, port: Option<u16>) -> Option<KubernetesTarget> {
         let of_service = || {
             let (path, _) = self.routing.services.iter().find(|(_, service)| {
+                // Services can share an external address, so the port must also match.
+                let has_port = || {
+                    let mut ports = service.ports.iter();
+                    ports.any(|own| port.is_none_or(|port| port == own.port))
+                };
                 service.cluster_addresses.contains(&address)
-                    // Services can share an external address.
-                    || (service.external_addresses.contains(&address) && service.ports.iter().any(|own| port.is_none_or(|port| port == own.port)))
+                    || (service.external_addresses.contains(&address) && has_port())
             })?;
             self.at_service(path, port)
         };

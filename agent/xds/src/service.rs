@@ -125,7 +125,12 @@ impl EnvoyControlPlane {
         let id = &proxy_id(&node);
         let permissions = self.authorize(id, &token).await.inspect_err(|refused| {
             let detail = refused.message();
-            tracing::warn!(proxy.id = %id, reason = "envoy.refused", detail, "an Envoy was refused");
+            tracing::warn!(
+                proxy.id = %id,
+                reason = "envoy.refused",
+                detail,
+                "an Envoy was refused"
+            );
         })?;
         let name = description(&node);
         let connection = self.deps.mesh.connect_envoy(id, &name).await;

@@ -79,7 +79,12 @@ impl EnvoyControlPlane {
             // Do not warn about a deregistered task, because a task outlives its registration by the job's shutdown
             // delay.
             if !(had_plan && refused.code() == Code::NotFound) {
-                tracing::warn!(proxy.id = %id, reason = "sidecar.refused", detail = refused.message(), "a sidecar task was refused");
+                tracing::warn!(
+                    proxy.id = %id,
+                    reason = "sidecar.refused",
+                    detail = refused.message(),
+                    "a sidecar task was refused"
+                );
             }
         })?;
         let registered = self

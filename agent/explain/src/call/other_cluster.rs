@@ -241,9 +241,10 @@ impl RemoteCall<'_, '_> {
         }
         if reason == "proxy.no_application" {
             let text = format!("{service} {there} does not accept connections from its proxy");
-            return APPLICATION.failed(text).because(reason).with_remedy(format!(
+            let remedy = format!(
                 "{there}: start {service}; if it runs, check its registered port and the firewall"
-            ));
+            );
+            return APPLICATION.failed(text).because(reason).with_remedy(remedy);
         }
         if reason == "proxy.client_gone" && request.progress == "sent" && is_reachable {
             let text = format!("{service} {there} is slow: {detail}");

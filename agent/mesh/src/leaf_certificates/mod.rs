@@ -137,13 +137,18 @@ impl LeafCertificates {
     /// Creates the certificate cache and loads the certificates stored by a previous run.
     #[must_use]
     pub fn open(deps: LeafDeps, clock: Arc<dyn Clock>) -> Self {
-        let disk = deps.dir.and_then(|(dir, sealing)| match LeafStore::open(&dir, &sealing) {
-            Ok(disk) => Some(disk),
-            Err(why) => {
-                tracing::warn!(error = %why, "cannot store leaf certificates; they will be lost at a restart");
-                None
-            }
-        });
+        let disk = deps
+            .dir
+            .and_then(|(dir, sealing)| match LeafStore::open(&dir, &sealing) {
+                Ok(disk) => Some(disk),
+                Err(why) => {
+                    tracing::warn!(
+                        error = %why,
+                        "cannot store leaf certificates; they will be lost at a restart"
+                    );
+                    None
+                }
+            });
         let now = seconds_now(&*clock);
         let found = disk.as_ref().map(LeafStore::load).unwrap_or_default();
         let requested_at = clock.monotonic();
@@ -425,7 +430,11 @@ impl LeafCertificatesInner {
             .as_ref()
             .and_then(|disk| disk.save(service, &leaf).err())
         {
-            tracing::warn!(service.name = %service, error = %why, "cannot store leaf certificate; it will be lost at a restart");
+            tracing::warn!(
+                service.name = %service,
+                error = %why,
+                "cannot store leaf certificate; it will be lost at a restart"
+            );
         }
         {
             let mut plan = entry.plan.lock();
@@ -440,7 +449,12 @@ impl LeafCertificatesInner {
                 plan.retry_at = self.clock.monotonic() + backoff(leaf.lifetime_seconds()).max();
             }
         }
-        tracing::info!(service.name = %service, ca.serial = %leaf.serial, ca.root = %leaf.root_id, "leaf certificate issued");
+        tracing::info!(
+            service.name = %service,
+            ca.serial = %leaf.serial,
+            ca.root = %leaf.root_id,
+            "leaf certificate issued"
+        );
         entry.leaf.send_replace(Some(leaf.clone()));
         self.measure();
         Ok(leaf)

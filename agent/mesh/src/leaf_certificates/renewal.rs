@@ -158,7 +158,10 @@ impl LeafCertificates {
             if made.as_ref().is_err_and(LeafError::is_denied)
                 && inner.is_abandoned(&service, &entry)
             {
-                tracing::info!(service.name = %service, "dropped the leaf certificate of a service that is gone");
+                tracing::info!(
+                    service.name = %service,
+                    "dropped the leaf certificate of a service that is gone"
+                );
                 return inner.forget(&service);
             }
             let mut plan = entry.plan.lock();
@@ -179,10 +182,21 @@ impl LeafCertificates {
             plan.retry_at = inner.clock.monotonic() + pause;
             match problem {
                 Some(why) => {
-                    tracing::warn!(service.name = %service, reason = why.reason(), error = %why, retry_in_seconds = pause.as_secs_f64(), left_seconds = leaf.not_after - now as i64, "cannot renew leaf certificate")
+                    tracing::warn!(
+                        service.name = %service,
+                        reason = why.reason(),
+                        error = %why,
+                        retry_in_seconds = pause.as_secs_f64(),
+                        left_seconds = leaf.not_after - now as i64,
+                        "cannot renew leaf certificate"
+                    )
                 }
                 None => {
-                    tracing::info!(service.name = %service, retry_in_seconds = pause.as_secs_f64(), "the new leaf certificate was issued before the cut-off, too")
+                    tracing::info!(
+                        service.name = %service,
+                        retry_in_seconds = pause.as_secs_f64(),
+                        "the new leaf certificate was issued before the cut-off, too"
+                    )
                 }
             }
         });

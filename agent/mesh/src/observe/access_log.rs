@@ -368,8 +368,13 @@ mod tests {
 
     #[test]
     fn log_file_path_can_only_be_set_by_config_entries() {
+        let proxy = json!({
+            "AccessLogs": {"Enabled": true},
+            "Mode": "direct",
+            "MutualTLSMode": "permissive",
+        });
         let service = v1::Service {
-            proxy_json: json!({"AccessLogs": {"Enabled": true}, "Mode": "direct", "MutualTLSMode": "permissive"}).to_string(),
+            proxy_json: proxy.to_string(),
             ..v1::Service::default()
         };
         assert_eq!(

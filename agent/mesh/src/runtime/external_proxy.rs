@@ -210,7 +210,11 @@ impl ProxyClaims {
         claims.retain(|id, proxy_claim| {
             let until = *proxy_claim.expires_at.get_or_insert(now + proxy_claim.ttl);
             if until <= now && !is_of_nomad(id) {
-                tracing::warn!(proxy.id = %id, proxy.holder = %proxy_claim.holder, "external proxy's claim expired; running the proxy in this agent");
+                tracing::warn!(
+                    proxy.id = %id,
+                    proxy.holder = %proxy_claim.holder,
+                    "external proxy's claim expired; running the proxy in this agent"
+                );
             }
             until > now && is_registered(id)
         });

@@ -228,9 +228,9 @@ impl ProxyProcessManager {
     pub(crate) async fn end(&mut self) {
         self.has_proxies = false;
         self.last_pid = None;
+        // A process that does not respond is assumed to have exited.
         if self.link.is_none()
             && self.path(CRASH_LOG).exists()
-            // A process that does not respond is assumed to have exited.
             && let Ok((link, ..)) = self.connect().await
         {
             self.link = Some(link);

@@ -69,10 +69,14 @@ fn visible_service(
         let is_visible = may_read(upstream, plan.is_gateway(), rights);
         // Do not report implicit upstreams. A transparent proxy gets an upstream for every service, and the report
         // would leak their names.
-        let is_offered = matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 && !at.ip().is_unspecified());
+        let is_offered = match &upstream.bind {
+            TcpOrUnixAddress::Tcp(at) => at.port() == 0 && !at.ip().is_unspecified(),
+            TcpOrUnixAddress::Unix(..) => false,
+        };
         if !is_visible && !is_offered {
             report(format!(
-                "the proxy's token may not read the upstream {}, or a service that its routes point to, so the proxy does not get it: add service:read",
+                "the proxy's token may not read the upstream {}, or a service that its routes \
+                 point to, so the proxy does not get it: add service:read",
                 upstream.service()
             ));
         }

@@ -107,13 +107,24 @@ impl TestCluster {
 /// Returns config entries for wildcard gateways and an HTTP route in `namespace`.
 fn gateway_entries(namespace: &str) -> [Value; 4] {
     let every = json!([{"Name": "*"}]);
-    [
-        json!({"Kind": "ingress-gateway", "Name": "edge", "Listeners": [{"Port": 80, "Protocol": "http", "Services": every}]}),
-        json!({"Kind": "terminating-gateway", "Name": "out", "Services": every}),
-        json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "http", "Port": 81, "Protocol": "http"}]}),
-        json!({"Kind": "http-route", "Name": "all", "Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": "orders"}]}]}),
-    ]
-    .map(|mut entry| {
+    let ingress = json!({
+        "Kind": "ingress-gateway",
+        "Name": "edge",
+        "Listeners": [{"Port": 80, "Protocol": "http", "Services": every}],
+    });
+    let terminating = json!({"Kind": "terminating-gateway", "Name": "out", "Services": every});
+    let api = json!({
+        "Kind": "api-gateway",
+        "Name": "edge",
+        "Listeners": [{"Name": "http", "Port": 81, "Protocol": "http"}],
+    });
+    let route = json!({
+        "Kind": "http-route",
+        "Name": "all",
+        "Parents": [{"Name": "edge"}],
+        "Rules": [{"Services": [{"Name": "orders"}]}],
+    });
+    [ingress, terminating, api, route].map(|mut entry| {
         entry["Namespace"] = namespace.into();
         entry
     })

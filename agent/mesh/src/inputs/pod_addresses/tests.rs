@@ -26,8 +26,14 @@ struct CallingPod {
 impl CallingPod {
     /// Creates a cluster in which the Service `db` has a pod `10.0.0.N` on each node `nN`.
     fn new() -> Self {
-        let pods = [1, 2, 3].map(|n| json!({"Addresses": [format!("10.0.0.{n}"), format!("fd00::{n}")], "Node": format!("n{n}"), "Name": "account",
-            "Services": {"shop/db": {"Ports": {"80": 8080, "81": 7000 + n}}}}));
+        let pods = [1, 2, 3].map(|n| {
+            json!({
+                "Addresses": [format!("10.0.0.{n}"), format!("fd00::{n}")],
+                "Node": format!("n{n}"),
+                "Name": "account",
+                "Services": {"shop/db": {"Ports": {"80": 8080, "81": 7000 + n}}},
+            })
+        });
         let ports = json!([{"Port": 80, "NodePort": 30080, "Service": "db"}, {"Port": 81, "Service": "db", "NamedPort": "raw", "Protocol": "Tcp"}]);
         let routing = json!({
             "Nodes": {"n1": {"Zone": "a", "Addresses": ["192.0.2.1"]}, "n2": {"Zone": "a", "Addresses": ["192.0.2.2"]}, "n3": {"Zone": "b"}},

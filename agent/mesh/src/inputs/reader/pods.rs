@@ -161,7 +161,10 @@ impl CatalogInputReader {
         called: SocketAddr,
     ) -> Option<Vec<LocatedEndpoint>> {
         let (_, mesh) = self.entry(Kind::Mesh, MESH_ENTRY)?;
-        let is_closed = mesh.is_some_and(|entry| matches!(&entry.body, ConfigEntryBody::Mesh(mesh) if mesh.transparent_proxy.mesh_destinations_only));
+        let is_closed = mesh.is_some_and(|entry| match &entry.body {
+            ConfigEntryBody::Mesh(mesh) => mesh.transparent_proxy.mesh_destinations_only,
+            _ => false,
+        });
         let caller = ServiceCaller {
             node: &self.config.node_name,
             uses_ipv4: called.is_ipv4(),

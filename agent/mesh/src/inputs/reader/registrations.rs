@@ -160,7 +160,12 @@ impl CatalogInputReader {
         gateway: &v1::Service,
         services: &BTreeSet<String>,
     ) -> v1::Service {
-        let proxy = json!({"DestinationServiceName": gateway.name, "Mode": "direct", "Config": proxy_config(gateway), "Upstreams": own_upstreams(services)});
+        let proxy = json!({
+            "DestinationServiceName": gateway.name,
+            "Mode": "direct",
+            "Config": proxy_config(gateway),
+            "Upstreams": own_upstreams(services),
+        });
         let service = v1::Service {
             kind: CONNECT_PROXY.to_owned(),
             proxy_json: proxy.to_string(),
@@ -246,7 +251,8 @@ impl CatalogInputReader {
             // The port is a placeholder, because a linked service has external instances instead of a local
             // application.
             "LocalServicePort": 1,
-            "Mode": "direct", });
+            "Mode": "direct",
+        });
         self.with_central(&v1::Service {
             // Replace slashes in the service key, because a second slash in the ID denotes a subset.
             id: format!("{}/{}", gateway.id, service.replace('/', ":")),
