@@ -363,9 +363,9 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         let step = TARGET.failed(text).because("dns.no_such_port");
         return vec![step.with_remedy(remedy)];
     }
-    let suggestion = rows.iter().filter(|row| has_tag(row) && has_port(row));
-    let suggestion: Vec<&InstanceHealth<'_>> = suggestion.collect();
-    healthy(facts, name, &suggestion)
+    let selected = rows.iter().filter(|row| has_tag(row) && has_port(row));
+    let selected: Vec<&InstanceHealth<'_>> = selected.collect();
+    healthy(facts, name, &selected)
 }
 
 fn sorted<'t>(names: impl Iterator<Item = &'t str>) -> Vec<&'t str> {

@@ -24,7 +24,7 @@ pub(crate) fn compare(
     let node = cluster.node_name(node);
     let is_expected = steps.iter().all(|step| step.verdict != StepVerdict::Failed);
     let is_answered = result.answers > 0;
-    let seen = format!("the agent on {node} answers {}", result.response_code);
+    let observation = format!("the agent on {node} answers {}", result.response_code);
     let step = match (is_answered, is_expected) {
         _ if !result.error.is_empty() => PROBE
             .failed(format!(
@@ -35,28 +35,28 @@ pub(crate) fn compare(
             .with_remedy(format!(
                 "check ports.dns, client_addr and the firewall of {node}"
             )),
-        (true, true) => PROBE.ok(format!("{seen}, with records")),
+        (true, true) => PROBE.ok(format!("{observation}, with records")),
         (true, false) if steps.iter().any(|step| step.reason == "dns.foreign_name") => {
             *steps = vec![ANSWER.ok("a recursor of the agent answers the name")];
-            PROBE.ok(format!("{seen}, with records"))
+            PROBE.ok(format!("{observation}, with records"))
         }
         (true, false) => {
             steps.iter_mut().for_each(|step| step.is_partial = true);
             PROBE
                 .failed(format!(
-                    "{seen} with records that the catalog does not have: its copy is outdated"
+                    "{observation} with records that the catalog does not have: its copy is outdated"
                 ))
                 .because("dns.outdated")
                 .with_remedy(on_node("weft check -only=views -only=servers", &node))
                 .partly(true)
                 .observed()
         }
-        (false, false) => PROBE.ok(format!("{seen}, as expected")),
+        (false, false) => PROBE.ok(format!("{observation}, as expected")),
         (false, true) => {
             for step in steps.iter_mut().filter(|step| step.kind == ANSWER.id) {
                 *step = ANSWER.skipped("the catalog has records for the name");
             }
-            missing_answer(&seen, &node, subject, result)
+            missing_answer(&observation, &node, subject, result)
         }
     };
     steps.push(step);
@@ -65,7 +65,7 @@ pub(crate) fn compare(
 
 /// Builds the failed step for records that exist in the catalog but are missing from the agent's answer.
 fn missing_answer(
-    seen: &str,
+    observation: &str,
     node: &str,
     subject: &DnsSubject,
     result: &v1::DnsProbeResult,
@@ -73,7 +73,7 @@ fn missing_answer(
     let why = match (result.is_token_gone, result.has_token) {
         (true, _) => "its DNS token no longer exists",
         _ if result.reads_service && result.reads_all_nodes => {
-            let text = format!("{seen} without records, although its token may read them");
+            let text = format!("{observation} without records, although its token may read them");
             return PROBE
                 .failed(text)
                 .because("dns.outdated")
@@ -86,7 +86,7 @@ fn missing_answer(
         (false, true) => "its DNS token may not read the service",
     };
     PROBE
-        .failed(format!("{seen}, because {why}"))
+        .failed(format!("{observation}, because {why}"))
         .because("dns.token")
         .with_remedy(on_node(token_command(subject), node))
 }

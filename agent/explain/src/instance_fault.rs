@@ -140,7 +140,7 @@ pub(crate) fn of_external_proxy(
 }
 
 /// Returns `true` if the check on the sidecar's port is critical.
-pub(crate) fn is_silent(proxy: &RegisteredProxy<'_>) -> bool {
+pub(crate) fn fails_listening_check(proxy: &RegisteredProxy<'_>) -> bool {
     let mut checks = proxy.row.checks.iter();
     checks.any(|check| check.name == LISTENING && check.status == "critical")
 }

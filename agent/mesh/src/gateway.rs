@@ -296,7 +296,7 @@ impl GatewayCompiler {
     }
 
     /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
-    pub(super) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
+    pub(super) fn release_unused(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.files.stop_unused();
         self.issued.stop_unused();
         self.pending.retain(is_registered);

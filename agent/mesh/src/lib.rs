@@ -73,7 +73,7 @@ pub use self::runtime::envoy_connection::EnvoyConnection;
 pub use self::runtime::proxy_process::{ProcessConfig, ProxyProcess};
 pub use self::runtime::sidecar_connection::SidecarConnection;
 pub use self::runtime::sidecar_tasks::RequestedProbe;
-pub use self::runtime::visible_plan::{ProxyRights, visible_plan};
+pub use self::runtime::visible_plan::{ProxyPermissions, visible_plan};
 use self::state::{NodeMeshState, ReconciledIndex};
 
 /// Maximum time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.

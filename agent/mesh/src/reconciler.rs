@@ -79,8 +79,8 @@ pub(super) async fn run(
     let mut reconciler = MeshReconciler::new(state.clone(), config, deps, runtime, woken.clone());
     let catalog = reconciler.inputs.catalog.progress();
     let _ = state.control.catalog.set(catalog.clone());
-    if let Some(held) = reconciler.runtime.reconnect().await {
-        reconciler.resume_from(held);
+    if let Some(inherited) = reconciler.runtime.reconnect().await {
+        reconciler.resume_from(inherited);
     }
     let receivers = access_log::ProxyRecordReceivers {
         written: state.records.log_metrics.clone(),
@@ -92,12 +92,12 @@ pub(super) async fn run(
         token_keys: state.requests.token_keys.clone(),
         changed: state.requests.changed.clone(),
     };
-    let ended = CancellationToken::new();
+    let stop_records = CancellationToken::new();
     let records =
-        access_log::process_records(state.records.queue.clone(), receivers, ended.clone());
-    let writing = tokio::spawn(records);
-    let mut marks = tokio::time::interval(history::INTERVAL_LENGTH);
-    marks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        access_log::process_records(state.records.queue.clone(), receivers, stop_records.clone());
+    let records_task = tokio::spawn(records);
+    let mut interval_ticks = tokio::time::interval(history::INTERVAL_LENGTH);
+    interval_ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut registrations = reconciler.local.services_changed();
     loop {
         let watch = reconciler.inputs.catalog.watch(&reconciler.topics);
@@ -135,9 +135,9 @@ pub(super) async fn run(
                 () = stop.cancelled() => {
                     let is_permanent = state.control.is_leaving.load(Relaxed);
                     reconciler.runtime.stop(is_permanent).await;
-                    ended.cancel();
+                    stop_records.cancel();
                     // If the task panicked, the panic has already been logged.
-                    let _ = writing.await;
+                    let _ = records_task.await;
                     return;
                 }
                 age = &mut waiting => {
@@ -149,7 +149,7 @@ pub(super) async fn run(
                     // The caller may have timed out.
                     let _ = answer.send(());
                 }
-                _ = marks.tick(), if !state.observed.status.load().is_empty() => {
+                _ = interval_ticks.tick(), if !state.observed.status.load().is_empty() => {
                     reconciler.record_interval().await;
                 }
             }
@@ -271,7 +271,7 @@ impl MeshReconciler {
         let registered = located(self.local.services_with_pods(), &self.local.node());
         let now = self.clock.monotonic();
         let is_registered = |id: &str| registered.contains_key(id);
-        let next_deadline_at = requests.claims.begin_round(now, is_registered);
+        let next_deadline_at = requests.claims.drop_expired(now, is_registered);
         requests.virtual_addresses.keep(is_registered);
         requests.server_names.keep(is_registered);
         self.inherited.retain(|id, _| is_registered(id));
@@ -279,15 +279,15 @@ impl MeshReconciler {
         let is_lost = self.runtime.is_lost();
         let again = || {
             let applied = self.applied.as_ref().filter(|_| is_lost);
-            applied.map(|(made, _)| made.clone())
+            applied.map(|(compiled, _)| compiled.clone())
         };
-        if let Some(made) = changed.or_else(again) {
-            self.apply(made).await;
+        if let Some(compiled) = changed.or_else(again) {
+            self.apply(compiled).await;
         }
-        requests.claims.end_round();
-        self.gateways.end_round(is_registered);
-        self.terminating.end_round(is_registered);
-        self.mesh_gateways.end_round(is_registered);
+        requests.claims.mark_ports_released();
+        self.gateways.release_unused(is_registered);
+        self.terminating.release_unused(is_registered);
+        self.mesh_gateways.release_unused(is_registered);
         self.warming.retain(is_registered);
         let deadlines = [
             self.log_unknown_endpoints(now),
@@ -314,29 +314,29 @@ impl MeshReconciler {
             let applied = self.applied.as_ref();
             let plans = applied
                 .into_iter()
-                .flat_map(|(made, _)| &made.snapshot.services);
+                .flat_map(|(compiled, _)| &compiled.snapshot.services);
             let mut faults = applied
                 .map(|(_, faults)| faults.clone())
                 .unwrap_or_default();
             let gateways = applied
                 .into_iter()
-                .flat_map(|(made, _)| made.terminating.keys());
+                .flat_map(|(compiled, _)| compiled.terminating.keys());
             let ids = plans.map(|plan| plan.registration());
             let ids = ids.chain(gateways.map(String::as_str));
             let tasks = applied
-                .map(|(made, _)| self.connected_tasks(made))
+                .map(|(compiled, _)| self.connected_tasks(compiled))
                 .unwrap_or_default();
             let behind = tasks.iter().filter(|(_, is_current)| !is_current);
             let warming = applied
                 .into_iter()
-                .flat_map(|(made, _)| warming::proxies(made));
+                .flat_map(|(compiled, _)| warming::proxies(compiled));
             let behind = behind.map(|(id, _)| *id).chain(warming);
             faults.extend(behind.map(|id| SnapshotFault {
                 service: id.to_owned(),
                 reason: "proxy.behind",
                 detail: String::new(),
             }));
-            round.settle(
+            round.record_applied(
                 complete,
                 ids.chain(tasks.iter().map(|(id, _)| *id)),
                 &faults,
@@ -344,33 +344,33 @@ impl MeshReconciler {
         });
     }
 
-    async fn apply(&mut self, made: CompiledMesh) {
+    async fn apply(&mut self, compiled: CompiledMesh) {
         let state = Arc::clone(&self.state);
         let observed = &state.observed;
         let began = self.clock.monotonic();
-        let metadata = self.snapshot_metadata(&made);
-        state.records.log_paths.update(&made.snapshot);
-        observed.store_plans(&made);
-        let faults = self.runtime.apply(&made.snapshot, metadata).await;
+        let metadata = self.snapshot_metadata(&compiled);
+        state.records.log_paths.update(&compiled.snapshot);
+        observed.store_plans(&compiled);
+        let faults = self.runtime.apply(&compiled.snapshot, metadata).await;
         // Publish external plans after applying the snapshot, because an Envoy can only listen once this agent has
         // released the ports.
-        state.envoys.publish(&made.external_plans);
-        let faults = gateway::attribute_gateway_faults(faults, &made.snapshot);
+        state.envoys.publish(&compiled.external_plans);
+        let faults = gateway::attribute_gateway_faults(faults, &compiled.snapshot);
         observed.process.store(self.runtime.process().map(Arc::new));
-        let took = self.clock.monotonic().saturating_sub(began);
-        state.apply_metrics.record(took, &faults);
+        let elapsed = self.clock.monotonic().saturating_sub(began);
+        state.apply_metrics.record(elapsed, &faults);
         if let Some((arrived, age)) = self.change.take() {
             state
                 .apply_metrics
-                .record_propagation(age + (began + took).saturating_sub(arrived));
+                .record_propagation(age + (began + elapsed).saturating_sub(arrived));
         }
-        self.log_new_problems(&faults, &made.problems);
+        self.log_new_problems(&faults, &compiled.problems);
         let before = observed.status.load_full();
-        let status = status::proxy_statuses(&made, &faults, &before);
+        let status = status::proxy_statuses(&compiled, &faults, &before);
         observed.status.store(Arc::new(status));
-        self.check_new_listeners(&made, &faults);
-        let has_proxies = !made.snapshot.services.is_empty();
-        self.applied = Some((made, faults));
+        self.check_new_listeners(&compiled, &faults);
+        let has_proxies = !compiled.snapshot.services.is_empty();
+        self.applied = Some((compiled, faults));
         if has_proxies && observed.history.lock().is_new() {
             self.record_interval().await;
         }
@@ -392,25 +392,27 @@ impl MeshReconciler {
 
     /// Immediately runs the health checks of proxies that have just started listening, instead of waiting for the next
     /// check interval.
-    fn check_new_listeners(&self, made: &CompiledMesh, faults: &[SnapshotFault]) {
-        let listens = |made: &CompiledMesh, faults: &[SnapshotFault], id: &str| {
-            let plan = made.snapshot.services.iter().find(|plan| plan.id == id);
+    fn check_new_listeners(&self, compiled: &CompiledMesh, faults: &[SnapshotFault]) {
+        let listens = |compiled: &CompiledMesh, faults: &[SnapshotFault], id: &str| {
+            let plan = compiled.snapshot.services.iter().find(|plan| plan.id == id);
             plan.is_some_and(|plan| plan.inbound.is_some() || plan.is_gateway())
                 && !faults
                     .iter()
                     .any(|fault| fault.service == id || fault.reason == "proxy.process")
         };
-        for plan in &made.snapshot.services {
+        for plan in &compiled.snapshot.services {
             let before = self.applied.as_ref();
             // Compare network namespaces too, because a container may restart and re-register between two
             // reconciliations.
             let namespace = |plan: &ServicePlan| Some(plan.container.as_ref()?.namespace.clone());
-            let is_same =
-                |was: &Arc<ServicePlan>| was.id == plan.id && namespace(was) == namespace(plan);
-            let was_listening = before.is_some_and(|(was, faults)| {
-                listens(was, faults, &plan.id) && was.snapshot.services.iter().any(is_same)
+            let is_same = |previous: &Arc<ServicePlan>| {
+                previous.id == plan.id && namespace(previous) == namespace(plan)
+            };
+            let was_listening = before.is_some_and(|(previous, faults)| {
+                listens(previous, faults, &plan.id)
+                    && previous.snapshot.services.iter().any(is_same)
             });
-            if !was_listening && listens(made, faults, &plan.id) {
+            if !was_listening && listens(compiled, faults, &plan.id) {
                 self.local.rerun_critical_checks(plan.registration());
             }
         }

@@ -31,7 +31,7 @@ use weft_proxy::config::{DestinationIntentions, HttpSettings};
 
 use weft_proxy::plan::{LeafPlan, MeshTrust, ProxySnapshot};
 
-pub use self::plan_response::{compiled_plan, plan_answer};
+pub use self::plan_response::{compiled_plan, encode_plan_response};
 pub use self::records::StandaloneRecords;
 use super::problem::ProxyProblem;
 use crate::chain::locality::KnownEndpoints;

@@ -103,7 +103,7 @@ pub(super) struct ReconciledIndex {
 impl ReconciledIndex {
     /// Records that `proxies` were configured with all changes up to `index`. Proxies with a fault keep their previous
     /// index.
-    pub(super) fn settle<'a>(
+    pub(super) fn record_applied<'a>(
         &mut self,
         index: u64,
         proxies: impl Iterator<Item = &'a str>,
@@ -212,19 +212,19 @@ impl NodeMeshState {
 
 impl ObservedProxies {
     /// Stores the current plans of all proxies, keeping each proxy's previous plan.
-    pub(super) fn store_plans(&self, made: &CompiledMesh) {
+    pub(super) fn store_plans(&self, compiled: &CompiledMesh) {
         self.roots.store(Arc::new(ProxySnapshot {
-            trust: made.snapshot.trust.clone(),
-            peers: made.snapshot.peers.clone(),
+            trust: compiled.snapshot.trust.clone(),
+            peers: compiled.snapshot.peers.clone(),
             ..ProxySnapshot::default()
         }));
-        let senders = datagrams::senders(&made.snapshot);
+        let senders = datagrams::senders(&compiled.snapshot);
         if *self.datagram_senders.borrow() != senders {
             self.datagram_senders.send_replace(senders);
         }
         let mut plans = self.plans.lock();
-        plans.retain(|id, _| made.plans().any(|plan| plan.id == *id));
-        for plan in made.plans() {
+        plans.retain(|id, _| compiled.plans().any(|plan| plan.id == *id));
+        for plan in compiled.plans() {
             match plans.get_mut(&plan.id) {
                 None => {
                     plans.insert(plan.id.clone(), (plan.clone(), None));
@@ -257,7 +257,7 @@ mod tests {
             (10, vec![fault("web-proxy")], (9, [10, 9]), true),
         ] {
             let before = round.clone();
-            round.settle(index, ["db-proxy", "web-proxy"].into_iter(), &faults);
+            round.record_applied(index, ["db-proxy", "web-proxy"].into_iter(), &faults);
             let proxies: Vec<u64> = round.settled_proxies.values().copied().collect();
             assert_eq!((round.settled, &proxies[..]), (expected.0, &expected.1[..]));
             assert_eq!(round.has_advanced(&before, index), has_advanced, "{index}");

@@ -122,7 +122,7 @@ impl ObservationReporter {
             let mut is_due = schedule.is_due(now, &demand, has_requests);
             if !is_due && is_settling {
                 let index = demand.settle_index;
-                self.mesh.settle(index).await;
+                self.mesh.wait_until_applied(index).await;
                 is_due = self.mesh.has_settled_since(&to.position, index);
             }
             if is_due {
@@ -154,7 +154,7 @@ impl ObservationReporter {
     /// Sends a report and returns `true` if it was delivered.
     async fn send_report(&self, to: &mut ReportReceiver, findings: &CurrentFindings) -> bool {
         // Trigger a reconciliation to confirm that the proxies are up to date, even if nothing has changed recently.
-        self.mesh.settle(0).await;
+        self.mesh.wait_until_applied(0).await;
         // Collect the probe results before the traffic, so that the reported traffic covers the time of every probe.
         let probes = findings.probes.finished();
         let found = findings.found.lock().clone();

@@ -31,7 +31,7 @@ use weft_mesh::{
     ENVOY_REJECTED, EnvoyConnection, ExternalPlan, ExternalPlans, NodeMesh, ProblemSeverity,
     ProxyProblem,
 };
-use weft_mesh::{ProxyRights, visible_plan};
+use weft_mesh::{ProxyPermissions, visible_plan};
 use weft_proto::service_name::key_in;
 use weft_proxy::plan::ProxySnapshot;
 
@@ -342,7 +342,7 @@ pub(super) fn visible_part(
             .allows(AclResource::Service, name.as_bytes(), access)
             .allowed
     };
-    let permissions = ProxyRights {
+    let permissions = ProxyPermissions {
         may_read: &|name| allows(name, AclAccess::Read),
         may_write: &|name| allows(name, AclAccess::Write),
     };

@@ -143,9 +143,9 @@ fn answer_creation_limit_exceeds_number_that_can_be_sent() {
     assert_eq!(most(None, DnsTransport::Tcp), ANSWERS_MAX);
     for size in [600, 1_232, 4_096] {
         // Use the smallest possible records: A records with a compressed owner name.
-        let made = most(Some(size), UDP);
-        let (reply, cut) = encode_and_decode(sections(0, made), Some(size));
-        assert!(cut && reply.answers.len() < made, "{size}: {made}");
+        let limit = most(Some(size), UDP);
+        let (reply, cut) = encode_and_decode(sections(0, limit), Some(size));
+        assert!(cut && reply.answers.len() < limit, "{size}: {limit}");
         let (whole, _) = encode_and_decode(sections(0, 600), Some(size));
         assert_eq!(reply.answers.len(), whole.answers.len(), "{size}");
     }

@@ -20,13 +20,13 @@ const CHAIN_KINDS: [Kind; 3] = [
 ];
 
 /// A service or subset that has no instance.
-pub(super) struct DeadTarget<'a> {
+pub(super) struct EmptyTarget<'a> {
     pub(super) service: &'a str,
     /// Name of the subset. Empty if the entire service has no instances.
     pub(super) subset: &'a str,
 }
 
-impl DeadTarget<'_> {
+impl EmptyTarget<'_> {
     /// Returns `true` if `service` and `subset` refer to this target. An empty `service` defaults to `own`, the name of
     /// the referring config entry.
     fn is_referenced_by(&self, own: &str, service: &str, subset: &str) -> bool {
@@ -68,7 +68,7 @@ impl DeadTarget<'_> {
 pub(super) fn repair<'a>(
     reader: StateReader<'a>,
     service: &str,
-    dead: &DeadTarget<'_>,
+    empty_target: &EmptyTarget<'_>,
     suggestion: Option<&str>,
 ) -> (Option<&'a Arc<ParsedConfigEntry>>, String) {
     let own = CHAIN_KINDS
@@ -77,28 +77,32 @@ pub(super) fn repair<'a>(
     let others = CHAIN_KINDS
         .into_iter()
         .flat_map(|kind| reader.config_entries(kind).rows);
-    let Some(entry) = own.chain(others).find(|entry| dead.is_in(entry)) else {
+    let Some(entry) = own.chain(others).find(|entry| empty_target.is_in(entry)) else {
         return (None, "weft config list -kind service-resolver".to_owned());
     };
     let kind = entry.kind;
     let name = entry.name.as_str();
     let command = match (suggestion, &entry.body) {
         (Some(suggestion), _) => change_entry(reader, kind, name, |value| {
-            rename_service(value, dead.service, suggestion);
+            rename_service(value, empty_target.service, suggestion);
         }),
-        (None, ConfigEntryBody::Splitter(splitter)) => match moved_weights(splitter, name, dead) {
-            Some(weights) => change_entry(reader, kind, name, |value| {
-                let splits = value["Splits"].as_array_mut().into_iter().flatten();
-                for (split, weight) in splits.zip(weights) {
-                    split["Weight"] = weight;
-                }
-            }),
-            None => delete_entry(kind, name),
-        },
+        (None, ConfigEntryBody::Splitter(splitter)) => {
+            match moved_weights(splitter, name, empty_target) {
+                Some(weights) => change_entry(reader, kind, name, |value| {
+                    let splits = value["Splits"].as_array_mut().into_iter().flatten();
+                    for (split, weight) in splits.zip(weights) {
+                        split["Weight"] = weight;
+                    }
+                }),
+                None => delete_entry(kind, name),
+            }
+        }
         (None, ConfigEntryBody::Router(router)) => {
             let is_live = router.routes.iter().map(|route| {
                 let to = route.destination.as_ref();
-                !to.is_some_and(|to| dead.is_referenced_by(name, &to.service, &to.service_subset))
+                !to.is_some_and(|to| {
+                    empty_target.is_referenced_by(name, &to.service, &to.service_subset)
+                })
             });
             let is_live: Vec<bool> = is_live.collect();
             change_entry(reader, kind, name, |value| {
@@ -141,10 +145,10 @@ pub(super) fn without_redirect(reader: StateReader<'_>, service: &str) -> String
 fn moved_weights(
     splitter: &ServiceSplitter,
     name: &str,
-    dead: &DeadTarget<'_>,
+    empty_target: &EmptyTarget<'_>,
 ) -> Option<Vec<Value>> {
     let weights = splitter.splits.iter().map(|split| {
-        let is_dead = dead.is_referenced_by(name, &split.service, &split.service_subset);
+        let is_dead = empty_target.is_referenced_by(name, &split.service, &split.service_subset);
         (is_dead, split.weight.hundredths)
     });
     let mut weights: Vec<(bool, i64)> = weights.collect();

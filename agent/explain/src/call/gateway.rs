@@ -27,9 +27,9 @@ pub(super) fn gateway_not_listening(case: &CallCase<'_>) -> Option<ExplainStep> 
         let observed = observed.filter(|_| is_gateway)?;
         let mut problems = observed.problems.iter();
         let problem = problems.find(|problem| {
-            let is_silent =
+            let is_not_listening =
                 observed.listen.is_empty() || [LISTEN, PROCESS].contains(&problem.reason.as_str());
-            is_silent && problem.severity == CRITICAL
+            is_not_listening && problem.severity == CRITICAL
         })?;
         let node = cluster.node_name(gateway.node());
         let text = format!(

@@ -168,7 +168,7 @@ pub(super) fn unconfirmed_summary(
     traffic: &ObservedTraffic<'_>,
     silent_node: Option<&str>,
 ) -> String {
-    let seen = match (silent_node, traffic.last_success) {
+    let observation = match (silent_node, traffic.last_success) {
         (Some(node), _) => format!("the agent on {node} does not report"),
         (_, Some(0)) if traffic.client_errors > 0 && !traffic.has_outdated_failures => {
             "the application has answered every request with a status from 400 to 499".to_owned()
@@ -188,5 +188,5 @@ pub(super) fn unconfirmed_summary(
             .to_owned(),
         _ => "no fault was found, but there was no call in the last minute".to_owned(),
     };
-    format!("{UNCONFIRMED}: {seen}")
+    format!("{UNCONFIRMED}: {observation}")
 }

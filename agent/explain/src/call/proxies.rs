@@ -245,7 +245,7 @@ fn one_proxy(
             .with_remedy(remedy);
     };
     if let Some(fault) = instance_fault::of_external_proxy(cluster, proxy) {
-        if instance_fault::is_silent(proxy) {
+        if instance_fault::fails_listening_check(proxy) {
             return PROXIES
                 .failed(fault.text)
                 .because(fault.reason)

@@ -7,7 +7,7 @@ use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_mesh::{CHAIN_NOT_DESCRIBED, CHAIN_TOO_LARGE, ChainShare, ChainTarget};
 
-use super::chain_repair::{DeadTarget, repair, without_redirect};
+use super::chain_repair::{EmptyTarget, repair, without_redirect};
 use super::{CallCase, terminating};
 use crate::explanation::ExplainStep;
 use crate::fault::InstanceFault;
@@ -71,8 +71,8 @@ pub(super) fn route(case: &CallCase<'_>) -> ExplainStep {
         return step;
     }
     let shares = case.shares();
-    let dead: Vec<&&ChainShare> = shares.iter().filter(|share| is_dead(share)).collect();
-    let Some(first) = dead.first() else {
+    let empty_target: Vec<&&ChainShare> = shares.iter().filter(|share| is_dead(share)).collect();
+    let Some(first) = empty_target.first() else {
         return ROUTE
             .ok(described(case, &shares))
             .decided_by(chain_entry(case));
@@ -85,9 +85,9 @@ pub(super) fn route(case: &CallCase<'_>) -> ExplainStep {
             "requests go to all instances of {}",
             target.service
         )),
-        None => unroutable_step(case).partly(dead.len() < shares.len()),
+        None => unroutable_step(case).partly(empty_target.len() < shares.len()),
         Some(target) => no_such_target(case, target, first.weight)
-            .partly(dead.len() < shares.len() || first.weight < 10_000),
+            .partly(empty_target.len() < shares.len() || first.weight < 10_000),
     }
 }
 
@@ -179,7 +179,7 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
     };
     let service = ServicePresence::read(cluster.reader, &target.service);
     let subset = target.subset.as_str();
-    let dead = DeadTarget {
+    let empty_target = EmptyTarget {
         service: &target.service,
         subset,
     };
@@ -188,7 +188,7 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
             "{share} go to the subset {subset} of {name}, whose filter{} selects no instance",
             filter_of(case, target)
         );
-        let (entry, remedy) = repair(cluster.reader, &case.upstream, &dead, None);
+        let (entry, remedy) = repair(cluster.reader, &case.upstream, &empty_target, None);
         return ROUTE
             .failed(text)
             .because("call.empty_subset")
@@ -202,13 +202,16 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
             .with_remedy(super::registration::add_sidecar(&name));
     }
     let similar = cluster.similar_services(&target.service);
-    let dead = DeadTarget { subset: "", ..dead };
+    let empty_target = EmptyTarget {
+        subset: "",
+        ..empty_target
+    };
     // Do not suggest the upstream's own name, because a service would not redirect to itself.
     let mut others = similar
         .into_iter()
         .filter(|name| !name.eq_ignore_ascii_case(&case.upstream));
     let suggestion = others.next();
-    let (entry, remedy) = repair(cluster.reader, &case.upstream, &dead, suggestion);
+    let (entry, remedy) = repair(cluster.reader, &case.upstream, &empty_target, suggestion);
     let hint = suggestion.map_or_else(String::new, |suggestion| {
         format!(". The closest name is {suggestion}")
     });

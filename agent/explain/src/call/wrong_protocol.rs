@@ -26,8 +26,8 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         return unreadable(case, failure);
     }
     let has = |text: &str| detail.contains(text);
-    let is_silent = has("closes the connection");
-    if is_silent && !is_http2(case) {
+    let closes_without_response = has("closes the connection");
+    if closes_without_response && !is_http2(case) {
         let text = format!(
             "{destination} closes connections without a response: it crashes, or its protocol is not {}",
             case.chain.protocol
@@ -46,7 +46,7 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
         format!("configure {destination} to accept plain connections: the proxies encrypt them")
     } else if has("to http2 or grpc") {
         set_protocol(case, "http2")
-    } else if is_silent || detail.ends_with("to http") {
+    } else if closes_without_response || detail.ends_with("to http") {
         set_protocol(case, "http")
     } else {
         set_protocol(case, "tcp")

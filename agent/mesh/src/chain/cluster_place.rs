@@ -107,7 +107,7 @@ pub(crate) struct CalledPeer {
     pub(crate) domain: TrustDomain,
     pub(crate) datacenter: String,
     /// The name under which the peer refers to the local cluster.
-    pub(crate) name_there: String,
+    pub(crate) local_cluster_name: String,
 }
 
 /// Addresses of mesh gateways.

@@ -56,7 +56,7 @@ impl TargetIdentity {
                     return Ok(None);
                 };
                 // Server names of peered services do not include a subset, so the instances are selected locally.
-                let name_there = &peer.name_there;
+                let local_cluster_name = &peer.local_cluster_name;
                 let domain = &peer.domain;
                 return Ok(Some(Self {
                     // Also accept the service's own ID, because older gateways pass the connection through to an
@@ -65,7 +65,7 @@ impl TargetIdentity {
                         .chain(known.is_routed.then_some(ROUTING_GATEWAY))
                         .map(|name| SpiffeId::service(domain, &peer.datacenter, name))
                         .collect::<Result<_, _>>()?,
-                    server_name: external_server_name(service, name_there, domain),
+                    server_name: external_server_name(service, local_cluster_name, domain),
                 }));
             }
         };

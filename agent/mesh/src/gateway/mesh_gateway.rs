@@ -130,7 +130,7 @@ impl MeshGatewayCompiler {
     }
 
     /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
-    pub(crate) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
+    pub(crate) fn release_unused(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.hostnames.stop_unused();
         self.pending.retain(is_registered);
     }
@@ -196,7 +196,7 @@ impl<'a> CalledTarget<'a> {
 struct KnownPeer {
     name: String,
     /// The name under which the peer refers to the local cluster.
-    name_there: String,
+    local_cluster_name: String,
     trust_domain: String,
     gateways: Vec<String>,
     servers: Vec<String>,
@@ -241,7 +241,7 @@ impl<'a> ServerNameReader<'a> {
                 });
                 let peers = current.map(|peering| KnownPeer {
                     name: peering.name.clone(),
-                    name_there: peering.name_there.to_ascii_lowercase(),
+                    local_cluster_name: peering.name_there.to_ascii_lowercase(),
                     trust_domain: peering.trust_domain.to_ascii_lowercase(),
                     gateways: peering.gateways.clone(),
                     servers: peering.server_addresses.clone(),
@@ -334,13 +334,15 @@ impl<'a> ServerNameReader<'a> {
             names.insert(format!("*.{name}.internal.{domain}"));
         }
         for KnownPeer {
-            name_there,
+            local_cluster_name,
             trust_domain,
             ..
         } in self.peers.iter().flatten()
         {
-            names.insert(external_server_name("*", name_there, trust_domain));
-            names.insert(format!("*.default.{name_there}.external.{trust_domain}"));
+            names.insert(external_server_name("*", local_cluster_name, trust_domain));
+            names.insert(format!(
+                "*.default.{local_cluster_name}.external.{trust_domain}"
+            ));
         }
         names.iter().map(|name| name.to_ascii_lowercase()).collect()
     }

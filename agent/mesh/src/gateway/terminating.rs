@@ -320,7 +320,7 @@ impl TerminatingGatewayCompiler {
     }
 
     /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
-    pub(crate) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
+    pub(crate) fn release_unused(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.files.stop_unused();
         let mut authorities = self.authorities.lock();
         authorities.retain(|_, content| Arc::strong_count(content) > 1);

@@ -163,11 +163,11 @@ impl CatalogReader {
                 (state.for_topic(topic), true)
             }
             Some(views) => match views.look(topic) {
-                Some(seen) => {
-                    if !seen.connected {
+                Some(view) => {
+                    if !view.connected {
                         self.note_unconfirmed();
                     }
-                    (seen.state, true)
+                    (view.state, true)
                 }
                 // Run the same reads on an empty state, to record the topics that will change once the data arrives.
                 None => {
@@ -237,15 +237,15 @@ impl CatalogReader {
             self.note_pending(self.knows_datacenter(datacenter));
             return None;
         };
-        let seen = views.look(&topic);
-        self.note_pending(seen.is_none() && views.refusal(&topic).is_none());
+        let view = views.look(&topic);
+        self.note_pending(view.is_none() && views.refusal(&topic).is_none());
         let trace = ReadTrace::on();
-        let state = seen.as_ref().map(|seen| seen.state.clone());
+        let state = view.as_ref().map(|view| view.state.clone());
         let found = read(state.unwrap_or_default().read(&trace));
         let mut topics = self.topics.lock();
         let topics = topics.datacenters.entry(datacenter.clone()).or_default();
         topics.merge(&trace.into_topics());
-        seen.map(|_| found)
+        view.map(|_| found)
     }
 
     /// Returns `true` if a remote datacenter with this name exists. Also returns `true` until the datacenter list has

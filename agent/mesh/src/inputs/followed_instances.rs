@@ -99,9 +99,9 @@ impl FollowedInstances {
     }
 
     /// Evicts the entries that have not been used since the last call.
-    pub(crate) fn end_round(&self) {
-        self.targets.lock().end_round();
-        self.ports.lock().end_round();
+    pub(crate) fn evict_unused(&self) {
+        self.targets.lock().evict_unused();
+        self.ports.lock().evict_unused();
     }
 }
 
@@ -134,7 +134,7 @@ impl<K: Ord, V: Default> UsedEntries<K, V> {
             .or_insert_with_key(|key| self.last_round.remove(key).unwrap_or_default())
     }
 
-    fn end_round(&mut self) {
+    fn evict_unused(&mut self) {
         self.last_round = std::mem::take(&mut self.this_round);
     }
 }

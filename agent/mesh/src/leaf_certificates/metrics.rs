@@ -11,7 +11,7 @@ use super::{LeafCertificates, LeafCertificatesInner, seconds_now};
 #[derive(Default)]
 pub(super) struct LeafMetrics {
     held: Gauge,
-    pub(super) made: Family<ResultLabel, Counter>,
+    pub(super) requests: Family<ResultLabel, Counter>,
     expires_seconds: Gauge,
     pub(super) not_renewed: Gauge,
 }
@@ -33,7 +33,7 @@ impl LeafCertificates {
         registry.register(
             "weft_agent_leaves_made",
             "Leaf certificates requested from the CA, by result",
-            metrics.made.clone(),
+            metrics.requests.clone(),
         );
         registry.register(
             "weft_agent_leaf_expires_seconds",
@@ -49,7 +49,7 @@ impl LeafCertificates {
 }
 
 impl LeafCertificatesInner {
-    pub(super) fn measure(&self) {
+    pub(super) fn update_metrics(&self) {
         let now = seconds_now(&*self.clock) as i64;
         // Copy the entries to avoid a deadlock, because a renewal may lock `entries` while holding a `plan` lock.
         let entries: Vec<_> = self.entries.lock().values().cloned().collect();

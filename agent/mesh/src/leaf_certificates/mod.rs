@@ -258,20 +258,20 @@ impl LeafCertificates {
         {
             return Ok((leaf, false));
         }
-        let mut seen = entry.leaf.subscribe();
+        let mut updates = entry.leaf.subscribe();
         let known = self.valid(&entry);
         let Some(leaf) = known else {
-            let made = self.inner.get_or_request(service, &entry).await;
-            if made.is_err() && entry.leaf.borrow().is_none() {
+            let result = self.inner.get_or_request(service, &entry).await;
+            if result.is_err() && entry.leaf.borrow().is_none() {
                 // Do not keep an entry for a certificate that cannot be obtained.
                 self.inner.entries.lock().remove(service);
             }
-            return made.map(|leaf| (leaf, false));
+            return result.map(|leaf| (leaf, false));
         };
         if after == 0 || leaf.index > after {
             return Ok((leaf, true));
         }
-        let newer = seen.wait_for(|leaf| leaf.as_ref().is_some_and(|leaf| leaf.index > after));
+        let newer = updates.wait_for(|leaf| leaf.as_ref().is_some_and(|leaf| leaf.index > after));
         // On timeout, return the current certificate.
         let _ = tokio::time::timeout(wait, newer).await;
         let now = entry.leaf.borrow().clone();
@@ -372,12 +372,12 @@ impl LeafCertificatesInner {
         if let Some(why) = self.refusals.recent(service, &*self.clock) {
             return Err(why);
         }
-        let made = self.request_new(service, entry).await;
-        match &made {
+        let result = self.request_new(service, entry).await;
+        match &result {
             Ok(_) => self.refusals.forget(service),
             Err(why) => self.refusals.remember(service, why, &*self.clock),
         }
-        made
+        result
     }
 
     async fn renew(&self, service: &str, entry: &LeafEntry) -> Result<Arc<LeafWithKey>, LeafError> {
@@ -394,7 +394,7 @@ impl LeafCertificatesInner {
         // matter.
         let created = weft_identity::ca::create_request("spiffe://weft");
         let token = self.token(service, entry);
-        let made = match created {
+        let result = match created {
             Ok(created) => self
                 .signer
                 .sign(service, &token, created.request.clone())
@@ -402,16 +402,16 @@ impl LeafCertificatesInner {
                 .map(|leaf| (created, leaf)),
             Err(_) => Err(LeafError::Key),
         };
-        if made.as_ref().is_err_and(LeafError::is_denied) {
+        if result.as_ref().is_err_and(LeafError::is_denied) {
             // Discard the caller's token, so that the next attempt uses the registration's token.
             entry.plan.lock().caller_token = Secret::new(String::new());
         }
-        let result = if made.is_ok() { "made" } else { "failed" };
+        let label = if result.is_ok() { "made" } else { "failed" };
         self.metrics
-            .made
-            .get_or_create(&ResultLabel { result })
+            .requests
+            .get_or_create(&ResultLabel { result: label })
             .inc();
-        let (created, signed) = made?;
+        let (created, signed) = result?;
         self.check_clock(&signed)?;
         let before = entry.leaf.borrow().as_ref().map_or(0, |leaf| leaf.index);
         let leaf = Arc::new(LeafWithKey {
@@ -456,7 +456,7 @@ impl LeafCertificatesInner {
             "leaf certificate issued"
         );
         entry.leaf.send_replace(Some(leaf.clone()));
-        self.measure();
+        self.update_metrics();
         Ok(leaf)
     }
 

@@ -50,14 +50,14 @@ impl LeafCertificates {
                         .collect()
                 };
                 if entries.is_empty() {
-                    self.inner.measure();
+                    self.inner.update_metrics();
                     continue;
                 }
                 let ca = self.inner.ca().await;
                 for (service, entry) in &entries {
                     self.renew_if_due(service, entry, ca.as_deref());
                 }
-                self.inner.measure();
+                self.inner.update_metrics();
             }
         })
     }
@@ -154,8 +154,8 @@ impl LeafCertificates {
         let service = service.to_owned();
         let entry = entry.clone();
         tokio::spawn(async move {
-            let made = inner.renew(&service, &entry).await;
-            if made.as_ref().is_err_and(LeafError::is_denied)
+            let result = inner.renew(&service, &entry).await;
+            if result.as_ref().is_err_and(LeafError::is_denied)
                 && inner.is_abandoned(&service, &entry)
             {
                 tracing::info!(
@@ -169,7 +169,7 @@ impl LeafCertificates {
             // The new certificate may also be cut off, if the CA's clock is still in the same second as the cut-off or
             // is behind after a leader change.
             let is_cut_off = |new: &Arc<LeafWithKey>| cut_off >= Some(new.issued_millis());
-            let problem = match &made {
+            let problem = match &result {
                 Ok(new) if !is_cut_off(new) => return,
                 Ok(_) => None,
                 Err(why) => Some(why),
@@ -254,13 +254,13 @@ impl LeafCertificatesInner {
             return of(&self.backend.state());
         };
         match views.look(&ViewTopic::MeshCa) {
-            Some(seen) => of(&seen.state),
+            Some(view) => of(&view.state),
             // Waiting subscribes to the view, so a later check will find it even if this wait times out.
             None => views
                 .wait(&ViewTopic::MeshCa, CHECK_INTERVAL)
                 .await
                 .ok()
-                .and_then(|seen| of(&seen.state)),
+                .and_then(|view| of(&view.state)),
         }
     }
 }

@@ -377,7 +377,7 @@ async fn not_renewed_metric_counts_only_certificates_in_use() {
     leaves.get("web", 0, Duration::ZERO).await.unwrap();
     let entry = leaves.entry("web").unwrap();
     let not_renewed = || {
-        leaves.inner.measure();
+        leaves.inner.update_metrics();
         leaves.inner.metrics.not_renewed.get()
     };
     assert_eq!(not_renewed(), 0);

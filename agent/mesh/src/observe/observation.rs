@@ -102,7 +102,7 @@ impl NodeMesh {
 
     /// Waits for the local catalog to reach `index` and for the proxies to apply it. The proxies may still lag behind
     /// if data is missing, if a proxy has a fault, or if the wait times out.
-    pub async fn settle(&self, index: u64) {
+    pub async fn wait_until_applied(&self, index: u64) {
         let Some(catalog) = self.state.control.catalog.get() else {
             return;
         };
@@ -443,7 +443,7 @@ mod tests {
         assert_eq!(position.first_step, 100);
         let (report, _) = mesh.observe(&clock, server, &position).await;
         assert_eq!(report.steps.len(), 1, "{report:?}");
-        mesh.settle(1).await;
+        mesh.wait_until_applied(1).await;
         let has_settled = mesh.has_settled_since(&position, 1);
         assert!(!has_settled, "the mesh has not started");
     }

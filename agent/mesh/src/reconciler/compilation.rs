@@ -36,25 +36,25 @@ impl MeshReconciler {
         let has_gateway = registered
             .values()
             .any(|local| gateway::is_served_gateway(&local.service.kind));
-        let mut made = if proxies.is_empty() && !has_gateway {
+        let mut compiled = if proxies.is_empty() && !has_gateway {
             self.leaf_follower.follow_services(&BTreeMap::new());
             CompiledMesh::default()
         } else {
             self.compile(proxies, registered, requests)
         };
-        made.leaves_expire_at = self.leaf_expiry_times(made.plans());
-        requests.token_keys.end_round();
-        self.inputs.instances.end_round();
+        compiled.leaves_expire_at = self.leaf_expiry_times(compiled.plans());
+        requests.token_keys.stop_unused();
+        self.inputs.instances.evict_unused();
         let topics = self.inputs.catalog.take_topics();
         self.topics_changed = topics != self.topics;
         self.topics = topics;
         let before = self.applied.as_ref();
         let same = match before {
-            None => made == CompiledMesh::default(),
+            None => compiled == CompiledMesh::default(),
             // Reapply the snapshot after a fault, because the cause may have been resolved.
-            Some((was, faults)) => faults.is_empty() && *was == made,
+            Some((previous, faults)) => faults.is_empty() && *previous == compiled,
         };
-        (!same).then_some(made)
+        (!same).then_some(compiled)
     }
 
     fn compile(
@@ -63,16 +63,17 @@ impl MeshReconciler {
         services: &BTreeMap<String, Arc<LocalService>>,
         requests: &ProxyRequests,
     ) -> CompiledMesh {
-        let mut made = CompiledMesh::default();
-        made.snapshot.taps = requests.taps.lock().clone();
+        let mut compiled = CompiledMesh::default();
+        compiled.snapshot.taps = requests.taps.lock().clone();
         self.inputs.pods.follow(&self.local.pods());
         self.inputs.port_names = PortNames::of(services);
-        let (read, unconfirmed) = self.read_registrations(&mut proxies, requests, &mut made);
+        let (registrations, unconfirmed) =
+            self.read_registrations(&mut proxies, requests, &mut compiled);
         let proxies = &proxies;
         let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
-        let gateways = self.merged_gateways(services, requests, &mut made, has_entry);
-        let terminating = self.terminating_gateways(services, requests, &mut made);
-        let names = read
+        let gateways = self.merged_gateways(services, requests, &mut compiled, has_entry);
+        let terminating = self.terminating_gateways(services, requests, &mut compiled);
+        let names = registrations
             .iter()
             .map(|(_, registration)| registration.destination_name.clone());
         let names = names.chain(gateways.iter().map(|gateway| gateway.name.clone()));
@@ -89,27 +90,30 @@ impl MeshReconciler {
             .chain(routing)
             .chain(names.map(|name| (name.clone(), name)));
         self.leaf_follower.follow_services(&followed.collect());
-        let seen = self.inputs.read_catalog(&read, proxies);
-        made.snapshot.index = seen.index;
-        made.snapshot.trust = seen.trust.clone();
-        let before = self.applied.as_ref().map(|(was, _)| was.snapshot.clone());
+        let catalog_data = self.inputs.read_catalog(&registrations, proxies);
+        compiled.snapshot.index = catalog_data.index;
+        compiled.snapshot.trust = catalog_data.trust.clone();
+        let before = self
+            .applied
+            .as_ref()
+            .map(|(previous, _)| previous.snapshot.clone());
         let before = before.unwrap_or_default();
-        if seen.is_trust_unconfirmed && !self.inherited.is_empty() {
-            made.snapshot.trust = before.trust.clone().or(made.snapshot.trust);
+        if catalog_data.is_trust_unconfirmed && !self.inherited.is_empty() {
+            compiled.snapshot.trust = before.trust.clone().or(compiled.snapshot.trust);
         }
-        let is_older = seen.is_trust_unconfirmed && !self.inherited.is_empty();
-        let egress = seen.egress.clone().filter(|_| !is_older);
+        let is_older = catalog_data.is_trust_unconfirmed && !self.inherited.is_empty();
+        let egress = catalog_data.egress.clone().filter(|_| !is_older);
         // Keep the previous egress policy until the current policy has been loaded.
-        made.snapshot.egress = egress.or_else(|| {
-            let has_transparent = read.iter().any(|(_, proxy)| proxy.is_transparent);
+        compiled.snapshot.egress = egress.or_else(|| {
+            let has_transparent = registrations.iter().any(|(_, proxy)| proxy.is_transparent);
             before.egress.clone().filter(|_| has_transparent)
         });
-        made.snapshot.egress = made
+        compiled.snapshot.egress = compiled
             .snapshot
             .egress
             .take()
             .map(|plan| self.inputs.pods.with_mesh_addresses(plan));
-        for (service, registration) in &read {
+        for (service, registration) in &registrations {
             let registered = proxies.get(service.id.as_str()).copied().unwrap_or(service);
             // If the optional `destination_id` is not set, find the application by service name.
             let by_name = || {
@@ -127,43 +131,49 @@ impl MeshReconciler {
                 registration,
                 ports,
             };
-            let (mut plan, mut problems) = self.plan(sidecar, &seen, &mut made.snapshot.index);
+            let (mut plan, mut problems) =
+                self.plan(sidecar, &catalog_data, &mut compiled.snapshot.index);
             let datacenter = &self.inputs.config.datacenter;
             problems.extend(settings::registration_problems(registered, datacenter));
             let upstreams = registration.upstreams.iter();
             let is_unconfirmed = self.inputs.catalog.take_unconfirmed()
-                || seen.is_trust_unconfirmed
+                || catalog_data.is_trust_unconfirmed
                 || unconfirmed.contains(&service.id)
                 || upstreams
                     .map(|upstream| upstream.name.to_ascii_lowercase())
-                    .any(|name| seen.unconfirmed_upstreams.contains(&name));
-            let was = before.services.iter().find(|was| was.id == service.id);
-            if let Some(was) = was.filter(|_| self.keeps_inherited(registered, is_unconfirmed)) {
-                plan = inherited_plan(was, &plan);
-                made.snapshot.index = made.snapshot.index.max(before.index);
+                    .any(|name| catalog_data.unconfirmed_upstreams.contains(&name));
+            let previous = before
+                .services
+                .iter()
+                .find(|previous| previous.id == service.id);
+            if let Some(previous) =
+                previous.filter(|_| self.keeps_inherited(registered, is_unconfirmed))
+            {
+                plan = inherited_plan(previous, &plan);
+                compiled.snapshot.index = compiled.snapshot.index.max(before.index);
                 problems.clear();
             }
             if !problems.is_empty() {
-                made.problems.insert(service.id.clone(), problems);
+                compiled.problems.insert(service.id.clone(), problems);
             }
-            made.add_plans(&service.id, vec![plan], !is_unconfirmed);
+            compiled.add_plans(&service.id, vec![plan], !is_unconfirmed);
         }
-        self.keep_previous_plans(proxies, &mut made);
-        close_waiting_ports(&mut made.snapshot.services, &self.local.pods().services);
-        self.compile_mesh_gateways(services, requests, &seen, &mut made);
+        self.keep_previous_plans(proxies, &mut compiled);
+        close_waiting_ports(&mut compiled.snapshot.services, &self.local.pods().services);
+        self.compile_mesh_gateways(services, requests, &catalog_data, &mut compiled);
         for gateway in &gateways {
             let registered = services.get(&gateway.id).map(|local| &local.service);
             let registered = registered.unwrap_or(gateway);
-            self.compile_gateway(registered, gateway, proxies, &seen, &mut made);
+            self.compile_gateway(registered, gateway, proxies, &catalog_data, &mut compiled);
         }
         for gateway in &terminating {
             let registered = services.get(&gateway.service.id);
             let registered = registered.map_or(&gateway.service, |local| &local.service);
-            self.compile_terminating(registered, gateway, &seen, &mut made);
+            self.compile_terminating(registered, gateway, &catalog_data, &mut compiled);
         }
-        self.trust_peers(&seen, &mut made);
-        self.add_envoy_problems(&mut made);
-        made
+        self.trust_peers(&catalog_data, &mut compiled);
+        self.add_envoy_problems(&mut compiled);
+        compiled
     }
 
     /// Returns the registrations that need a plan, merged with config entries, and the IDs of the registrations that
@@ -172,9 +182,9 @@ impl MeshReconciler {
         &self,
         proxies: &mut BTreeMap<&str, &v1::Service>,
         requests: &ProxyRequests,
-        made: &mut CompiledMesh,
+        compiled: &mut CompiledMesh,
     ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
-        let mut read = Vec::new();
+        let mut registrations = Vec::new();
         let mut unconfirmed = BTreeSet::new();
         let pods = self.local.pods();
         proxies.retain(|id, service| {
@@ -199,14 +209,14 @@ impl MeshReconciler {
             match ProxyRegistration::from_service(&merged) {
                 Ok(registration) => {
                     let default = self.inputs.config.builtin_proxy;
-                    let elsewhere =
+                    let external =
                         requests
                             .claims
                             .external_proxy(service, &registration.config, default);
-                    if let Some(elsewhere) = elsewhere {
-                        let has_plan = elsewhere.needs_plan();
-                        let other = (registration.destination_name.clone(), elsewhere);
-                        made.external_proxies.insert((*id).to_owned(), other);
+                    if let Some(external) = external {
+                        let has_plan = external.needs_plan();
+                        let other = (registration.destination_name.clone(), external);
+                        compiled.external_proxies.insert((*id).to_owned(), other);
                         if !has_plan {
                             return false;
                         }
@@ -214,28 +224,32 @@ impl MeshReconciler {
                     if is_unconfirmed {
                         unconfirmed.insert((*id).to_owned());
                     }
-                    read.push((merged, registration));
+                    registrations.push((merged, registration));
                 }
                 Err(why) => {
                     let problem = ProxyProblem::new("proxy.registration", why.to_string());
-                    made.problems.insert((*id).to_owned(), vec![problem]);
+                    compiled.problems.insert((*id).to_owned(), vec![problem]);
                 }
             }
             true
         });
-        (read, unconfirmed)
+        (registrations, unconfirmed)
     }
 
     /// Keeps the previous plan for each proxy that could not be compiled in this reconciliation.
-    fn keep_previous_plans(&self, proxies: &BTreeMap<&str, &v1::Service>, made: &mut CompiledMesh) {
+    fn keep_previous_plans(
+        &self,
+        proxies: &BTreeMap<&str, &v1::Service>,
+        compiled: &mut CompiledMesh,
+    ) {
         for id in proxies.keys() {
-            let has_new_plan = made.snapshot.services.iter().any(|plan| plan.id == *id);
+            let has_new_plan = compiled.snapshot.services.iter().any(|plan| plan.id == *id);
             let before = self.applied.as_ref();
-            let before =
-                before.and_then(|(was, _)| was.snapshot.services.iter().find(|p| p.id == *id));
-            let is_external = made.external_proxies.contains_key(*id);
+            let before = before
+                .and_then(|(previous, _)| previous.snapshot.services.iter().find(|p| p.id == *id));
+            let is_external = compiled.external_proxies.contains_key(*id);
             if let (false, false, Some(plan)) = (has_new_plan, is_external, before) {
-                made.snapshot.services.push(plan.clone());
+                compiled.snapshot.services.push(plan.clone());
             }
         }
     }
@@ -244,10 +258,10 @@ impl MeshReconciler {
         &self,
         plans: impl Iterator<Item = &'a Arc<ServicePlan>>,
     ) -> BTreeMap<String, i64> {
-        let held = plans.filter_map(|plan| {
+        let expiry_times = plans.filter_map(|plan| {
             let leaf = self.leaf_follower.latest(&plan.name)?.ok()?;
             Some((plan.id.clone(), leaf.not_after))
         });
-        held.collect()
+        expiry_times.collect()
     }
 }

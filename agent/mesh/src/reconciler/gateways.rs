@@ -37,7 +37,7 @@ impl MeshReconciler {
         &self,
         services: &BTreeMap<String, Arc<LocalService>>,
         requests: &ProxyRequests,
-        made: &mut CompiledMesh,
+        compiled: &mut CompiledMesh,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Vec<v1::Service> {
         let registered = services.values().map(|local| &local.service);
@@ -51,7 +51,7 @@ impl MeshReconciler {
                 Some(elsewhere) => {
                     gateways.extend(elsewhere.needs_plan().then_some(merged));
                     let other = (service.name.clone(), elsewhere);
-                    made.external_proxies.insert(service.id.clone(), other);
+                    compiled.external_proxies.insert(service.id.clone(), other);
                 }
                 None => gateways.push(merged),
             }
@@ -66,8 +66,8 @@ impl MeshReconciler {
         registered: &v1::Service,
         merged: &v1::Service,
         proxies: &BTreeMap<&str, &v1::Service>,
-        seen: &CatalogInputs,
-        made: &mut CompiledMesh,
+        catalog_data: &CatalogInputs,
+        compiled: &mut CompiledMesh,
     ) {
         let before = self.active_plan(&registered.id);
         let (leaf, late) = self.leaf_follower.leaf_plan(registered.service_name());
@@ -75,35 +75,35 @@ impl MeshReconciler {
         let signed = signed.and_then(Result::ok);
         self.inputs.catalog.take_unconfirmed();
         let reserved_ports = &self.reserved_ports(&registered.id, &registered.name);
-        let compiled = self.gateways.compile(GatewayInputs {
+        let output = self.gateways.compile(GatewayInputs {
             reserved_ports,
             service: merged,
             leaf,
             signed: signed.as_deref(),
             before: before.as_ref(),
             catalog: &self.inputs,
-            node: &seen.node,
+            node: &catalog_data.node,
             proxies,
             clock: &*self.clock,
             token_keys: &self.state.requests.token_keys,
             key_fetcher: &self.key_fetcher,
         });
-        if let Some(index) = compiled.needs_leaf_since {
+        if let Some(index) = output.needs_leaf_since {
             self.leaf_follower.renew_if_older(&registered.name, index);
         }
-        if compiled.lacks_keys {
+        if output.lacks_keys {
             let age = KEYS_RETRY_INTERVAL;
             self.leaf_follower.renew_if_aged(&registered.name, age);
         }
-        if compiled.is_waiting {
-            made.waiting_gateways.insert(registered.id.clone());
+        if output.is_waiting {
+            compiled.waiting_gateways.insert(registered.id.clone());
         }
-        let mut problems = compiled.problems;
+        let mut problems = output.problems;
         problems.extend(late);
-        made.snapshot.index = made.snapshot.index.max(compiled.index);
-        let mut plan = compiled.plan;
+        compiled.snapshot.index = compiled.snapshot.index.max(output.index);
+        let mut plan = output.plan;
         self.add_container(&mut plan, &mut problems);
-        self.add_gateway(registered, before, plan, problems, seen, made);
+        self.add_gateway(registered, before, plan, problems, catalog_data, compiled);
     }
 
     /// Compiles the plans of the mesh gateways that this agent runs, and adds them to the snapshot.
@@ -111,11 +111,12 @@ impl MeshReconciler {
         &mut self,
         services: &BTreeMap<String, Arc<LocalService>>,
         requests: &ProxyRequests,
-        seen: &CatalogInputs,
-        made: &mut CompiledMesh,
+        catalog_data: &CatalogInputs,
+        compiled: &mut CompiledMesh,
     ) {
         let was_routing = self.routing_gateway.take();
-        for service in self.merged_gateways(services, requests, made, gateway::is_mesh_gateway) {
+        for service in self.merged_gateways(services, requests, compiled, gateway::is_mesh_gateway)
+        {
             let id = service.id.as_str();
             let registered = services.get(id);
             let registered = registered.map_or(&service, |local| &local.service);
@@ -123,29 +124,29 @@ impl MeshReconciler {
             let now = self.clock.monotonic();
             self.inputs.catalog.take_unconfirmed();
             let names = requests.server_names.names(id, now);
-            let mut compiled = self.mesh_gateways.compile(&MeshGatewayInputs {
+            let mut output = self.mesh_gateways.compile(&MeshGatewayInputs {
                 service: &service,
                 names: (!requests.claims.needs_plan(id)).then_some(&names),
                 before: before.as_deref(),
                 catalog: &self.inputs,
-                node: &seen.node,
+                node: &catalog_data.node,
                 now,
             });
-            self.add_routed_exports(&service, &mut compiled.plan, &mut compiled.problems);
-            let listener = compiled.plan.passthrough.as_ref();
+            self.add_routed_exports(&service, &mut output.plan, &mut output.problems);
+            let listener = output.plan.passthrough.as_ref();
             for route in listener.into_iter().flat_map(|listener| &listener.routes) {
                 let is_unroutable = route.endpoints.is_empty() && route.routed.is_none();
                 let names = &requests.server_names;
                 names.set_result(id, &route.server_name, is_unroutable);
             }
-            made.snapshot.index = made.snapshot.index.max(compiled.index);
+            compiled.snapshot.index = compiled.snapshot.index.max(output.index);
             self.add_gateway(
                 registered,
                 before,
-                compiled.plan,
-                compiled.problems,
-                seen,
-                made,
+                output.plan,
+                output.problems,
+                catalog_data,
+                compiled,
             );
         }
         if self.routing_gateway != was_routing {
@@ -192,17 +193,17 @@ impl MeshReconciler {
             return;
         };
         let read = [(service, registration)];
-        let seen = self.inputs.read_catalog(&read, &BTreeMap::new());
+        let catalog_data = self.inputs.read_catalog(&read, &BTreeMap::new());
         let known = ProxyInputs {
             service: &read[0].0,
             registration: &read[0].1,
             leaf: None,
             intentions: self.inputs.intentions(&gateway.name),
             rates: None,
-            chains: &seen.chains,
-            endpoints: &seen.endpoints,
+            chains: &catalog_data.chains,
+            endpoints: &catalog_data.endpoints,
         };
-        let (sidecar, found) = proxy::plan(known, &seen.node);
+        let (sidecar, found) = proxy::plan(known, &catalog_data.node);
         problems.extend(
             found
                 .into_iter()
@@ -214,7 +215,7 @@ impl MeshReconciler {
         // forwards.
         let is_here = |name: &str| {
             MeshServerName::parse(name)
-                .is_some_and(|name| !name.is_external && name.place == seen.node.datacenter)
+                .is_some_and(|name| !name.is_external && name.place == catalog_data.node.datacenter)
         };
         let has_leaf = plan.leaf.is_some();
         routes.retain(|route| {
@@ -243,8 +244,8 @@ impl MeshReconciler {
 
     /// Returns the plan of the proxy `id` from the last applied snapshot.
     pub(super) fn active_plan(&self, id: &str) -> Option<Arc<ServicePlan>> {
-        let (was, _) = self.applied.as_ref()?;
-        was.plans().find(|plan| plan.id == id).cloned()
+        let (previous, _) = self.applied.as_ref()?;
+        previous.plans().find(|plan| plan.id == id).cloned()
     }
 
     /// Adds a gateway's plan and problems to the snapshot. `before` is the currently active plan.
@@ -254,27 +255,29 @@ impl MeshReconciler {
         before: Option<Arc<ServicePlan>>,
         plan: ServicePlan,
         mut problems: Vec<ProxyProblem>,
-        seen: &CatalogInputs,
-        made: &mut CompiledMesh,
+        catalog_data: &CatalogInputs,
+        compiled: &mut CompiledMesh,
     ) {
         let id = &registered.id;
-        let is_unconfirmed = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
+        let is_unconfirmed =
+            self.inputs.catalog.take_unconfirmed() || catalog_data.is_trust_unconfirmed;
         let datacenter = &self.inputs.config.datacenter;
         problems.extend(settings::registration_problems(registered, datacenter));
         let mut plan = match before.clone().filter(|before| **before == plan) {
             Some(same) => same,
             None => Arc::new(plan),
         };
-        if let Some(was) = before.filter(|_| self.keeps_inherited(registered, is_unconfirmed)) {
-            plan = inherited_plan(&was, &plan);
+        if let Some(previous) = before.filter(|_| self.keeps_inherited(registered, is_unconfirmed))
+        {
+            plan = inherited_plan(&previous, &plan);
             problems.clear();
         }
         if !problems.is_empty() {
-            made.problems.insert(id.clone(), problems);
+            compiled.problems.insert(id.clone(), problems);
         }
-        if !made.external_proxies.contains_key(id) {
-            made.gateway_ids.insert(id.clone());
+        if !compiled.external_proxies.contains_key(id) {
+            compiled.gateway_ids.insert(id.clone());
         }
-        made.add_plans(id, vec![plan], !is_unconfirmed);
+        compiled.add_plans(id, vec![plan], !is_unconfirmed);
     }
 }

@@ -17,17 +17,22 @@ use crate::runtime::registration_fingerprint;
 
 impl MeshReconciler {
     /// Resumes from the snapshot that the proxy process is still running.
-    pub(super) fn resume_from(&mut self, held: InheritedState) {
-        self.inputs.catalog.set_confirmed_from(held.snapshot.index);
-        self.inherited = registration_fingerprint::decode(&held.memo);
-        self.state.requests.token_keys.inherit(&held.snapshot);
-        self.state.requests.server_names.inherit(&held.snapshot);
+    pub(super) fn resume_from(&mut self, inherited: InheritedState) {
+        self.inputs
+            .catalog
+            .set_confirmed_from(inherited.snapshot.index);
+        self.inherited = registration_fingerprint::decode(&inherited.memo);
+        self.state.requests.token_keys.inherit(&inherited.snapshot);
+        self.state
+            .requests
+            .server_names
+            .inherit(&inherited.snapshot);
         self.state
             .requests
             .virtual_addresses
-            .inherit(&held.snapshot);
-        let made = CompiledMesh {
-            snapshot: held.snapshot,
+            .inherit(&inherited.snapshot);
+        let compiled = CompiledMesh {
+            snapshot: inherited.snapshot,
             ..CompiledMesh::default()
         };
         // Record a synthetic fault, so that this agent's first snapshot is always applied.
@@ -37,60 +42,64 @@ impl MeshReconciler {
             reason,
             detail: String::new(),
         };
-        self.applied = Some((made, vec![fault]));
+        self.applied = Some((compiled, vec![fault]));
     }
 
     /// Returns `true` if the plan inherited from a previous agent should remain active. This is the case while the
     /// registration is unchanged and this agent's data may be stale.
     pub(super) fn keeps_inherited(&mut self, service: &v1::Service, is_unconfirmed: bool) -> bool {
-        let Some(mark) = self.inherited.get(&service.id) else {
+        let Some(fingerprint) = self.inherited.get(&service.id) else {
             return false;
         };
-        let holds = is_unconfirmed && *mark == registration_fingerprint::fingerprint(service);
-        if !holds {
+        let is_kept =
+            is_unconfirmed && *fingerprint == registration_fingerprint::fingerprint(service);
+        if !is_kept {
             self.inherited.remove(&service.id);
         }
-        holds
+        is_kept
     }
 
     /// Returns the metadata that the proxy process stores with the snapshot.
-    pub(super) fn snapshot_metadata(&self, made: &CompiledMesh) -> SnapshotMetadata {
+    pub(super) fn snapshot_metadata(&self, compiled: &CompiledMesh) -> SnapshotMetadata {
         let registered = self.local.services_with_pods();
-        let plans = made.snapshot.services.iter();
-        let marks = plans.filter_map(|plan| {
+        let plans = compiled.snapshot.services.iter();
+        let fingerprints = plans.filter_map(|plan| {
             let local = registered.get(plan.registration())?;
             Some((
                 plan.registration().to_owned(),
                 registration_fingerprint::fingerprint(&local.service),
             ))
         });
-        let plans = made.snapshot.services.iter();
+        let plans = compiled.snapshot.services.iter();
         // Mesh gateways need no certificate, so they can run without an agent indefinitely.
-        let ends = plans.filter_map(|plan| {
+        let expiry_times = plans.filter_map(|plan| {
             if plan.passthrough.is_some() {
                 Some(i64::MAX)
             } else {
-                made.leaves_expire_at.get(&plan.id).copied()
+                compiled.leaves_expire_at.get(&plan.id).copied()
             }
         });
         SnapshotMetadata {
-            registration_fingerprints: registration_fingerprint::encode(marks),
-            leaves_expire_at: ends.max().unwrap_or_default(),
+            registration_fingerprints: registration_fingerprint::encode(fingerprints),
+            leaves_expire_at: expiry_times.max().unwrap_or_default(),
         }
     }
 }
 
 /// Returns the plan inherited from a previous agent, updated with the latest leaf certificate and this agent's access
 /// log and tracing settings.
-pub(super) fn inherited_plan(was: &Arc<ServicePlan>, now: &ServicePlan) -> Arc<ServicePlan> {
+pub(super) fn inherited_plan(
+    previous: &Arc<ServicePlan>,
+    current: &ServicePlan,
+) -> Arc<ServicePlan> {
     let plan = ServicePlan {
-        leaf: now.leaf.clone().or_else(|| was.leaf.clone()),
-        log: now.log.clone(),
-        tracing: now.tracing.clone(),
-        ..(**was).clone()
+        leaf: current.leaf.clone().or_else(|| previous.leaf.clone()),
+        log: current.log.clone(),
+        tracing: current.tracing.clone(),
+        ..(**previous).clone()
     };
-    if plan == **was {
-        was.clone()
+    if plan == **previous {
+        previous.clone()
     } else {
         Arc::new(plan)
     }

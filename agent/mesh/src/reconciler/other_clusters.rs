@@ -19,19 +19,27 @@ use crate::runtime::external_proxy::ExternalProxy;
 impl MeshReconciler {
     /// Adds the peers that may call a service to its plan. The previous peers and the previous endpoints in other
     /// datacenters are kept until current data has been loaded.
-    pub(super) fn add_other_clusters(&self, plan: &mut ServicePlan, seen: &CatalogInputs) {
+    pub(super) fn add_other_clusters(&self, plan: &mut ServicePlan, catalog_data: &CatalogInputs) {
         let applied = self.applied.as_ref();
-        let before = applied.and_then(|(was, _)| was.plans().find(|was| was.id == plan.id));
+        let before = applied
+            .and_then(|(previous, _)| previous.plans().find(|previous| previous.id == plan.id));
         if let Some(inbound) = &mut plan.inbound {
             let known = self.inputs.exported_to(&plan.name);
-            let before = before.and_then(|was| was.inbound.as_ref());
-            let before = || before.map(|was| was.peers.clone()).unwrap_or_default();
+            let before = before.and_then(|previous| previous.inbound.as_ref());
+            let before = || {
+                before
+                    .map(|previous| previous.peers.clone())
+                    .unwrap_or_default()
+            };
             inbound.peers = known.unwrap_or_else(before);
         }
-        let (Some(before), Some(domain)) = (before, &seen.node.domain) else {
+        let (Some(before), Some(domain)) = (before, &catalog_data.node.domain) else {
             return;
         };
-        let unknown = seen.endpoints.iter().filter(|(_, known)| known.is_none());
+        let unknown = catalog_data
+            .endpoints
+            .iter()
+            .filter(|(_, known)| known.is_none());
         let unknown = unknown.filter_map(|(target, _)| match &target.place {
             ClusterPlace::Datacenter(datacenter) => Some(server_name(target, datacenter, domain)),
             _ => None,
@@ -44,37 +52,39 @@ impl MeshReconciler {
         let branches = upstreams.flat_map(|upstream| &mut upstream.branches);
         for target in branches.flat_map(|branch| &mut branch.targets) {
             let mut active = targets(before);
-            let was = active.find(|was| was.server_name == target.server_name);
-            if let Some(was) = was.filter(|_| unknown.contains(&target.server_name)) {
-                target.endpoints.clone_from(&was.endpoints);
+            let previous = active.find(|previous| previous.server_name == target.server_name);
+            if let Some(previous) = previous.filter(|_| unknown.contains(&target.server_name)) {
+                target.endpoints.clone_from(&previous.endpoints);
             }
         }
     }
 
     /// Adds the CA roots of the peers referenced by the compiled plans.
-    pub(super) fn trust_peers(&self, seen: &CatalogInputs, made: &mut CompiledMesh) {
+    pub(super) fn trust_peers(&self, catalog_data: &CatalogInputs, compiled: &mut CompiledMesh) {
         let known = self.inputs.peer_trusts();
         let is_known = known.is_some();
         let before = || {
-            let applied = self.applied.as_ref().map(|(was, _)| was);
-            let of_envoys = applied.iter().flat_map(|was| was.external_plans.values());
-            let own = applied.iter().flat_map(|was| &was.snapshot.peers);
+            let applied = self.applied.as_ref().map(|(previous, _)| previous);
+            let of_envoys = applied
+                .iter()
+                .flat_map(|previous| previous.external_plans.values());
+            let own = applied.iter().flat_map(|previous| &previous.snapshot.peers);
             let all = own.chain(of_envoys.flat_map(|envoy| &envoy.snapshot.peers));
             let by_name: BTreeMap<_, _> = all.map(|peer| (&peer.name, peer.clone())).collect();
             by_name.into_values().collect()
         };
         let known: Vec<Arc<PeerTrustPlan>> = known.unwrap_or_else(before);
-        made.snapshot.peers = named_peers(&known, &made.snapshot.services);
-        for (id, envoy) in &mut made.external_plans {
+        compiled.snapshot.peers = named_peers(&known, &compiled.snapshot.services);
+        for (id, envoy) in &mut compiled.external_plans {
             envoy.snapshot.peers = named_peers(&known, &envoy.snapshot.services);
             envoy.is_confirmed &= is_known;
             if !matches!(
-                made.external_proxies.get(id),
+                compiled.external_proxies.get(id),
                 Some((_, ExternalProxy::Envoy(_)))
             ) {
                 continue;
             }
-            let subsets = seen
+            let subsets = catalog_data
                 .endpoints
                 .keys()
                 .filter(|target| !target.subset.is_empty());
@@ -94,7 +104,11 @@ impl MeshReconciler {
                     "Envoy cannot select a subset of {service}: its requests reach any instance"
                 );
                 let problem = ProxyProblem::new("proxy.upstream_peer", what);
-                made.problems.entry(id.clone()).or_default().push(problem);
+                compiled
+                    .problems
+                    .entry(id.clone())
+                    .or_default()
+                    .push(problem);
             }
         }
     }

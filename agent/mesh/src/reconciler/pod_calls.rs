@@ -42,7 +42,7 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
                 // Keep a load balancing policy that was set by a config entry.
                 _ if target.policy != BalancingPolicy::default() => {}
                 Some(AddressRoute::Service(route)) if route.service.has_affinity => {
-                    let of_service = |was: &&UpstreamPlan| match was.bind {
+                    let of_service = |previous: &&UpstreamPlan| match previous.bind {
                         TcpOrUnixAddress::Tcp(at) => {
                             matches!(routes.route(at), Some(AddressRoute::Service(other)) if other.service.path == route.service.path)
                         }
@@ -84,10 +84,18 @@ fn keep_one_endpoint<'a>(
 /// Preserves each upstream's previous name. Open HTTP connections look up their upstream by name, and the numeric
 /// suffixes would otherwise shift whenever the application connects to another address of the same service.
 pub(crate) fn keep_names(upstreams: &mut [UpstreamPlan], before: &[UpstreamPlan]) {
-    let mut taken: BTreeSet<_> = before.iter().map(|was| was.name.clone()).collect();
+    let mut taken: BTreeSet<_> = before
+        .iter()
+        .map(|previous| previous.name.clone())
+        .collect();
     let mut names: BTreeMap<_, _> = before
         .iter()
-        .map(|was| ((was.service(), was.bind.clone()), was.name.clone()))
+        .map(|previous| {
+            (
+                (previous.service(), previous.bind.clone()),
+                previous.name.clone(),
+            )
+        })
         .collect();
     for upstream in upstreams {
         let service = upstream.service();

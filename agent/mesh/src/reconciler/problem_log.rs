@@ -48,8 +48,9 @@ impl MeshReconciler {
         }
         for (id, found) in problems {
             for problem in found {
-                let is_known = before.is_some_and(|(was, _)| {
-                    was.problems
+                let is_known = before.is_some_and(|(previous, _)| {
+                    previous
+                        .problems
                         .get(id)
                         .is_some_and(|known| known.contains(problem))
                 });

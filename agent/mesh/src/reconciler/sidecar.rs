@@ -47,22 +47,24 @@ impl MeshReconciler {
     pub(super) fn plan(
         &mut self,
         sidecar: RegisteredSidecar<'_>,
-        seen: &CatalogInputs,
+        catalog_data: &CatalogInputs,
         index: &mut u64,
     ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
         let ((mut plan, mut problems), is_pending) = self
             .inputs
             .catalog
-            .with_pending(|| self.compile_sidecar(sidecar, seen, index));
+            .with_pending(|| self.compile_sidecar(sidecar, catalog_data, index));
         let datacenter = &self.inputs.config.datacenter;
         let upstreams = sidecar.registration.upstreams.iter().filter(|upstream| {
-            !seen.pending_upstreams.is_empty()
-                && seen
+            !catalog_data.pending_upstreams.is_empty()
+                && catalog_data
                     .pending_upstreams
                     .contains(&proxy::chain_key(upstream, datacenter))
         });
         let parts = PendingParts {
-            has_settings: is_pending || seen.are_settings_pending || seen.trust.is_none(),
+            has_settings: is_pending
+                || catalog_data.are_settings_pending
+                || catalog_data.trust.is_none(),
             upstreams: upstreams
                 .map(|upstream| upstream_label(upstream, datacenter))
                 .collect(),
@@ -90,7 +92,7 @@ impl MeshReconciler {
     pub(super) fn compile_sidecar(
         &self,
         sidecar: RegisteredSidecar<'_>,
-        seen: &CatalogInputs,
+        catalog_data: &CatalogInputs,
         index: &mut u64,
     ) -> (ServicePlan, Vec<ProxyProblem>) {
         let RegisteredSidecar {
@@ -116,18 +118,18 @@ impl MeshReconciler {
             leaf,
             intentions,
             rates,
-            chains: &seen.chains,
-            endpoints: &seen.endpoints,
+            chains: &catalog_data.chains,
+            endpoints: &catalog_data.endpoints,
         };
         let of_intentions = known.intentions.entries.clone();
         let (mut plan, mut problems) = proxy::plan(
             known,
-            &seen
+            &catalog_data
                 .node
                 .for_check_at(self.local.checked_loopback_address(service)),
         );
         problems.extend(self.inputs.refused_views(registration));
-        self.add_other_clusters(&mut plan, seen);
+        self.add_other_clusters(&mut plan, catalog_data);
         self.apply_local_rules(&mut plan, &mut problems);
         self.add_container(&mut plan, &mut problems);
         // The pod terminated during this reconciliation. Clear the plan, so that its proxy does not listen on the
@@ -154,7 +156,7 @@ impl MeshReconciler {
                 &mut problems,
             );
         }
-        problems.extend(seen.problems.iter().cloned());
+        problems.extend(catalog_data.problems.iter().cloned());
         for entry in of_intentions.iter().chain([&defaults]).flatten() {
             problems.extend(settings::entry_problems(entry));
         }
@@ -320,8 +322,8 @@ impl MeshReconciler {
 
     /// Adds the problems reported by Envoys and sidecar tasks, and removes the warnings about settings that these
     /// programs do support.
-    pub(super) fn add_envoy_problems(&self, made: &mut CompiledMesh) {
-        for (id, (_, program)) in &made.external_proxies {
+    pub(super) fn add_envoy_problems(&self, compiled: &mut CompiledMesh) {
+        for (id, (_, program)) in &compiled.external_proxies {
             let is_applied = |problem: &ProxyProblem| match program {
                 ExternalProxy::Envoy(_) | ExternalProxy::NomadTask => true,
                 ExternalProxy::SidecarTask(_) => SIDECAR_TASK_SETTINGS
@@ -329,18 +331,18 @@ impl MeshReconciler {
                     .any(|key| problem.detail.contains(key)),
                 _ => false,
             };
-            let problems = made.problems.entry(id.clone()).or_default();
+            let problems = compiled.problems.entry(id.clone()).or_default();
             problems.retain(|problem| {
                 !(problem.detail.ends_with(ENVOY_BOOTSTRAP_ONLY) && is_applied(problem))
             });
             problems.extend(self.state.envoys.problems(id));
         }
-        made.problems.retain(|_, problems| !problems.is_empty());
+        compiled.problems.retain(|_, problems| !problems.is_empty());
     }
 
     /// Returns the ID of each proxy run by a connected sidecar task, and whether the task has applied the latest plan.
-    pub(super) fn connected_tasks<'m>(&self, made: &'m CompiledMesh) -> Vec<(&'m str, bool)> {
-        let tasks = made.external_plans.iter().filter_map(|(id, plan)| {
+    pub(super) fn connected_tasks<'m>(&self, compiled: &'m CompiledMesh) -> Vec<(&'m str, bool)> {
+        let tasks = compiled.external_plans.iter().filter_map(|(id, plan)| {
             self.state.sidecar_tasks.connected(id, |task| {
                 (id.as_str(), task.applied.as_ref() == Some(plan))
             })

@@ -49,9 +49,9 @@ impl MeshReconciler {
         &self,
         services: &BTreeMap<String, Arc<LocalService>>,
         requests: &ProxyRequests,
-        made: &mut CompiledMesh,
+        compiled: &mut CompiledMesh,
     ) -> Vec<TerminatingGateway> {
-        let merged = self.merged_gateways(services, requests, made, gateway::is_terminating);
+        let merged = self.merged_gateways(services, requests, compiled, gateway::is_terminating);
         let gateways = merged.into_iter().map(|service| {
             let mut problems = Vec::new();
             let bind = self.inputs.config.bind;
@@ -75,11 +75,14 @@ impl MeshReconciler {
         &mut self,
         registered: &v1::Service,
         gateway: &TerminatingGateway,
-        seen: &CatalogInputs,
-        made: &mut CompiledMesh,
+        catalog_data: &CatalogInputs,
+        compiled: &mut CompiledMesh,
     ) {
         let id = gateway.service.id.as_str();
-        let before = self.applied.iter().flat_map(|(was, _)| was.plans());
+        let before = self
+            .applied
+            .iter()
+            .flat_map(|(previous, _)| previous.plans());
         let before = before.filter(|plan| plan.registration() == id && plan.id != id);
         let before: Vec<Arc<ServicePlan>> = before.cloned().collect();
         self.inputs.catalog.take_unconfirmed();
@@ -98,11 +101,11 @@ impl MeshReconciler {
                     active: &before,
                 };
                 for link in links {
-                    let index = &mut made.snapshot.index;
+                    let index = &mut compiled.snapshot.index;
                     plans.extend(self.linked_plans(
                         context,
                         link,
-                        seen,
+                        catalog_data,
                         index,
                         &mut unknown,
                         &mut problems,
@@ -110,11 +113,12 @@ impl MeshReconciler {
                 }
             }
         }
-        let is_unconfirmed = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
+        let is_unconfirmed =
+            self.inputs.catalog.take_unconfirmed() || catalog_data.is_trust_unconfirmed;
         if !before.is_empty() && self.keeps_inherited(registered, is_unconfirmed) {
-            let kept = before.iter().map(|was| {
-                let now = plans.iter().find(|now| now.id == was.id);
-                now.map_or_else(|| was.clone(), |now| inherited_plan(was, now))
+            let kept = before.iter().map(|previous| {
+                let now = plans.iter().find(|now| now.id == previous.id);
+                now.map_or_else(|| previous.clone(), |now| inherited_plan(previous, now))
             });
             plans = kept.collect();
             problems.clear();
@@ -126,7 +130,7 @@ impl MeshReconciler {
         problems.sort();
         problems.dedup();
         if !problems.is_empty() {
-            made.problems.insert(id.to_owned(), problems);
+            compiled.problems.insert(id.to_owned(), problems);
         }
         let running = RunningTerminatingGateway {
             name: gateway.service.name.clone(),
@@ -136,10 +140,10 @@ impl MeshReconciler {
                 gateway.ports.clone()
             },
         };
-        if !made.external_proxies.contains_key(id) {
-            made.terminating.insert(id.to_owned(), running);
+        if !compiled.external_proxies.contains_key(id) {
+            compiled.terminating.insert(id.to_owned(), running);
         }
-        made.add_plans(id, plans, !is_unconfirmed);
+        compiled.add_plans(id, plans, !is_unconfirmed);
     }
 
     /// Returns the plans of a linked service: one plan for all instances, and one per subset. Returns no plans if the
@@ -148,7 +152,7 @@ impl MeshReconciler {
         &self,
         context: LinkContext<'_>,
         link: &LinkedService,
-        seen: &CatalogInputs,
+        catalog_data: &CatalogInputs,
         index: &mut u64,
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
@@ -160,9 +164,16 @@ impl MeshReconciler {
         } = context;
         let active = active
             .iter()
-            .filter(|was| was.name.eq_ignore_ascii_case(&link.name));
+            .filter(|previous| previous.name.eq_ignore_ascii_case(&link.name));
         let active: Vec<_> = active.cloned().collect();
-        let plan = self.sidecar_plan(registered, link, active.first(), seen, index, problems);
+        let plan = self.sidecar_plan(
+            registered,
+            link,
+            active.first(),
+            catalog_data,
+            index,
+            problems,
+        );
         let Some((_, resolver)) = self.inputs.entry(Kind::ServiceResolver, &link.name) else {
             unknown.insert(format!("the service-resolver of {}", link.name));
             return active;
@@ -177,9 +188,9 @@ impl MeshReconciler {
         let subsets = subsets.map(|(name, subset)| Some((name.as_str(), subset)));
         let plans = [None].into_iter().chain(subsets).filter_map(|subset| {
             let name = subset.map_or("", |(name, _)| name);
-            let was = active
-                .iter()
-                .find(|was| external(was).is_some_and(|was| was.subset == name));
+            let previous = active.iter().find(|previous| {
+                external(previous).is_some_and(|previous| previous.subset == name)
+            });
             let mut plan = plan.clone();
             let inbound = plan.inbound.as_mut()?;
             let known = LinkInputs {
@@ -189,7 +200,7 @@ impl MeshReconciler {
                 subset,
                 policy,
                 hash: &hash,
-                before: was.and_then(|was| external(was)),
+                before: previous.and_then(|previous| external(previous)),
             };
             let external =
                 self.terminating
@@ -201,20 +212,20 @@ impl MeshReconciler {
             if !name.is_empty() {
                 plan.id = format!("{}/{name}", plan.id);
             }
-            let same = was.filter(|was| ***was == plan).cloned();
+            let same = previous.filter(|previous| ***previous == plan).cloned();
             Some(same.unwrap_or_else(|| Arc::new(plan)))
         });
         plans.collect()
     }
 
-    /// Compiles a sidecar plan for a linked service, without a local application. `was` is one of the service's active
+    /// Compiles a sidecar plan for a linked service, without a local application. `previous` is one of the service's active
     /// plans.
     fn sidecar_plan(
         &self,
         registered: &v1::Service,
         link: &LinkedService,
-        was: Option<&Arc<ServicePlan>>,
-        seen: &CatalogInputs,
+        previous: Option<&Arc<ServicePlan>>,
+        catalog_data: &CatalogInputs,
         index: &mut u64,
         problems: &mut Vec<ProxyProblem>,
     ) -> Option<ServicePlan> {
@@ -236,11 +247,12 @@ impl MeshReconciler {
             registration: &registration,
             ports: &[],
         };
-        let (mut plan, found) = self.compile_sidecar(sidecar, own.as_ref().unwrap_or(seen), index);
+        let (mut plan, found) =
+            self.compile_sidecar(sidecar, own.as_ref().unwrap_or(catalog_data), index);
         problems.extend(found);
         // After an agent restart, keep using the previous certificate until the agent has obtained a new certificate.
         let leaf = plan.leaf.take();
-        let leaf = leaf.or_else(|| was.and_then(|was| was.leaf.clone()));
+        let leaf = leaf.or_else(|| previous.and_then(|previous| previous.leaf.clone()));
         // Omit the plan if there is no certificate. It would be reported as a fault and block anything waiting for the
         // proxies to converge.
         plan.leaf = Some(leaf?);

@@ -67,12 +67,12 @@ pub(super) fn hold_back(
 }
 
 /// Returns the IDs of the sidecars and gateways that are waiting for data.
-pub(super) fn proxies(made: &CompiledMesh) -> impl Iterator<Item = &str> {
-    let sidecars = made.problems.iter().filter_map(|(id, problems)| {
+pub(super) fn proxies(compiled: &CompiledMesh) -> impl Iterator<Item = &str> {
+    let sidecars = compiled.problems.iter().filter_map(|(id, problems)| {
         let is_warming = problems.iter().any(|problem| problem.reason == WARMING);
         is_warming.then_some(id.as_str())
     });
-    sidecars.chain(made.waiting_gateways.iter().map(String::as_str))
+    sidecars.chain(compiled.waiting_gateways.iter().map(String::as_str))
 }
 
 /// Replaces the upstreams for `services` with their previous versions from `before`.

@@ -201,7 +201,7 @@ impl ProxyClaims {
 
     /// Drops expired claims and claims on deregistered proxies at the start of a reconciliation. Returns the time at
     /// which the next claim expires.
-    pub(crate) fn begin_round(
+    pub(crate) fn drop_expired(
         &self,
         now: Duration,
         is_registered: impl Fn(&str) -> bool,
@@ -225,7 +225,7 @@ impl ProxyClaims {
     }
 
     /// Marks the claims processed by the current reconciliation as effective. Called at the end of each reconciliation.
-    pub(crate) fn end_round(&self) {
+    pub(crate) fn mark_ports_released(&self) {
         for proxy_claim in self.0.lock().values_mut() {
             proxy_claim.ports_released |= proxy_claim.expires_at.is_some();
         }
@@ -286,9 +286,9 @@ mod tests {
         let claims = ProxyClaims::default();
         if let Some(at) = held_at {
             claims.claim("web-proxy", "it", TTL, true).unwrap();
-            claims.begin_round(at, |_| true);
+            claims.drop_expired(at, |_| true);
         }
-        claims.begin_round(NOW, |_| true);
+        claims.drop_expired(NOW, |_| true);
         claims.external_proxy(
             &registered("web-proxy", &own),
             own.as_object().unwrap(),
@@ -318,14 +318,14 @@ mod tests {
     #[test]
     fn claim_is_pending_until_next_full_reconciliation_ends() {
         let claims = ProxyClaims::default();
-        claims.begin_round(NOW, |_| true);
+        claims.drop_expired(NOW, |_| true);
         claims.claim("a", "it", TTL, false).unwrap();
         // The current reconciliation began before the claim was made.
-        claims.end_round();
+        claims.mark_ports_released();
         assert!(claims.is_pending("a"));
-        claims.begin_round(NOW, |_| true);
+        claims.drop_expired(NOW, |_| true);
         assert!(claims.is_pending("a"));
-        claims.end_round();
+        claims.mark_ports_released();
         assert!(!claims.is_pending("a"));
         // Renewing a claim keeps it in effect.
         claims.claim("a", "it", TTL, true).unwrap();
@@ -337,7 +337,10 @@ mod tests {
         let claims = ProxyClaims::default();
         claims.claim("a", "it", TTL, false).unwrap();
         claims.claim("b", "it", TTL * 2, false).unwrap();
-        assert_eq!(claims.begin_round(NOW, |id| id == "b"), Some(NOW + TTL * 2));
+        assert_eq!(
+            claims.drop_expired(NOW, |id| id == "b"),
+            Some(NOW + TTL * 2)
+        );
         assert!(!claims.release("a", None));
         assert!(claims.release("b", None));
     }
@@ -346,7 +349,7 @@ mod tests {
     fn envoy_claim_lasts_while_any_envoy_is_connected() {
         let claims = ProxyClaims::default();
         let round = |now| {
-            claims.begin_round(now, |_| true);
+            claims.drop_expired(now, |_| true);
             claims.external_proxy(&registered("a", &json!({})), &Map::new(), true)
         };
         let envoy = |name: &str| Some(ExternalProxy::Envoy(name.to_owned()));

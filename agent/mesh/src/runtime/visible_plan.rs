@@ -13,28 +13,28 @@ use weft_proxy::plan::{ProxySnapshot, ServicePlan, UpstreamPlan};
 use crate::problem::ProxyProblem;
 
 /// The service permissions of a token.
-pub struct ProxyRights<'a> {
+pub struct ProxyPermissions<'a> {
     pub may_read: &'a dyn Fn(&str) -> bool,
     /// Checks write permission, which is required to receive a service's private key.
     pub may_write: &'a dyn Fn(&str) -> bool,
 }
 
-/// Returns the snapshot without the parts that `rights` does not permit, and a problem for each removed part.
+/// Returns the snapshot without the parts that `permissions` does not permit, and a problem for each removed part.
 #[must_use]
 pub fn visible_plan(
     snapshot: &ProxySnapshot,
-    rights: &ProxyRights<'_>,
+    permissions: &ProxyPermissions<'_>,
 ) -> (ProxySnapshot, Vec<ProxyProblem>) {
     let mut problems = Vec::new();
     let is_visible = |tap: &&RequestTap| {
         [&tap.source, &tap.destination]
             .iter()
-            .all(|name| name.is_empty() || (rights.may_read)(name))
+            .all(|name| name.is_empty() || (permissions.may_read)(name))
     };
     let services = snapshot
         .services
         .iter()
-        .map(|plan| Arc::new(visible_service(plan, rights, &mut problems)));
+        .map(|plan| Arc::new(visible_service(plan, permissions, &mut problems)));
     (
         ProxySnapshot {
             services: services.collect(),
@@ -47,7 +47,7 @@ pub fn visible_plan(
 
 fn visible_service(
     plan: &ServicePlan,
-    rights: &ProxyRights<'_>,
+    permissions: &ProxyPermissions<'_>,
     problems: &mut Vec<ProxyProblem>,
 ) -> ServicePlan {
     let mut report = |what| problems.push(ProxyProblem::new("envoy.upstream_denied", what));
@@ -56,7 +56,7 @@ fn visible_service(
         .leaf
         .as_ref()
         .and_then(|leaf| leaf.spiffe.service_name())
-        .filter(|name| !(rights.may_write)(name))
+        .filter(|name| !(permissions.may_write)(name))
     {
         report(format!(
             "the proxy's token may not obtain the certificate of {name}, so the proxy does not serve it: add service:write"
@@ -66,7 +66,7 @@ fn visible_service(
         visible.upstreams = Vec::new();
     }
     visible.upstreams.retain(|upstream| {
-        let is_visible = may_read(upstream, plan.is_gateway(), rights);
+        let is_visible = may_read(upstream, plan.is_gateway(), permissions);
         // Do not report implicit upstreams. A transparent proxy gets an upstream for every service, and the report
         // would leak their names.
         let is_offered = match &upstream.bind {
@@ -86,7 +86,7 @@ fn visible_service(
         // Routes without instance endpoints point to gateways or servers, and need no service permission.
         gateway.routes.retain(|route| {
             route.endpoints.iter().all(|one| one.instance.is_none())
-                || (rights.may_read)(&route.destination)
+                || (permissions.may_read)(&route.destination)
         });
     }
     visible
@@ -94,7 +94,11 @@ fn visible_service(
 
 /// Returns `true` if the token may read an upstream and its targets. `is_of_gateway` is true if the upstream is named
 /// after a gateway host rather than a service.
-fn may_read(upstream: &UpstreamPlan, is_of_gateway: bool, rights: &ProxyRights<'_>) -> bool {
+fn may_read(
+    upstream: &UpstreamPlan,
+    is_of_gateway: bool,
+    permissions: &ProxyPermissions<'_>,
+) -> bool {
     // Any service token may read services imported from peers.
     let (imported, own): (Vec<_>, Vec<_>) = upstream
         .branches
@@ -106,6 +110,8 @@ fn may_read(upstream: &UpstreamPlan, is_of_gateway: bool, rights: &ProxyRights<'
         name.starts_with(&format!("{}.", target.service))
             && (target.peer.is_some() || name.ends_with(".dc"))
     });
-    (is_of_gateway || is_elsewhere || (rights.may_read)(&name))
-        && own.iter().all(|target| (rights.may_read)(&target.service))
+    (is_of_gateway || is_elsewhere || (permissions.may_read)(&name))
+        && own
+            .iter()
+            .all(|target| (permissions.may_read)(&target.service))
 }

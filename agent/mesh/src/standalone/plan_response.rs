@@ -7,20 +7,23 @@ use sha2::{Digest as _, Sha256};
 use weft_proxy::plan::ProxySnapshot;
 
 use super::{AgentResponseError, PlanProblems, items, text};
-use crate::runtime::visible_plan::{ProxyRights, visible_plan};
+use crate::runtime::visible_plan::{ProxyPermissions, visible_plan};
 
-/// Returns the agent's JSON plan response for a proxy with the permissions `rights`, and a hash of the response.
+/// Returns the agent's JSON plan response for a proxy with the permissions `permissions`, and a hash of the response.
 #[must_use]
-pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (String, String) {
-    let (snapshot, hidden) = visible_plan(snapshot, rights);
+pub fn encode_plan_response(
+    snapshot: &ProxySnapshot,
+    permissions: &ProxyPermissions<'_>,
+) -> (String, String) {
+    let (snapshot, hidden) = visible_plan(snapshot, permissions);
     let problems: Vec<Value> = hidden
         .iter()
         .map(|one| json!({"Reason": one.reason, "Detail": one.detail}))
         .collect();
-    let answer =
+    let response =
         json!({"Plan": STANDARD.encode(snapshot.encode()), "Problems": problems}).to_string();
-    let hash = hex::encode(&Sha256::digest(&answer)[..16]);
-    (answer, hash)
+    let hash = hex::encode(&Sha256::digest(&response)[..16]);
+    (response, hash)
 }
 
 /// Decodes the plan compiled by a weft agent, along with problems for the parts omitted because of missing permissions.
@@ -28,13 +31,15 @@ pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (Strin
 /// # Errors
 ///
 /// Returns an error if the response has no valid plan.
-pub fn compiled_plan(answer: &Value) -> Result<(ProxySnapshot, PlanProblems), AgentResponseError> {
+pub fn compiled_plan(
+    response: &Value,
+) -> Result<(ProxySnapshot, PlanProblems), AgentResponseError> {
     let bytes = STANDARD
-        .decode(text(answer, "Plan"))
+        .decode(text(response, "Plan"))
         .map_err(|why| AgentResponseError::form("plan", &why))?;
     let snapshot =
         ProxySnapshot::decode(&bytes).map_err(|why| AgentResponseError::form("plan", &why))?;
-    let problems = items(&answer["Problems"])
+    let problems = items(&response["Problems"])
         .map(|problem| ("proxy.upstream_denied", text(problem, "Detail")));
     Ok((snapshot, problems.collect()))
 }

@@ -79,7 +79,7 @@ impl ProviderKeys {
     }
 
     /// Returns the cached keys of a provider and the last fetch error, if any. The keys are refreshed in the background
-    /// until a [round](Self::end_round) ends without using them.
+    /// until [`Self::stop_unused`] finds that they are no longer used.
     pub(crate) fn current(
         &self,
         provider: &str,
@@ -117,7 +117,7 @@ impl ProviderKeys {
     }
 
     /// Stops refreshing keys that have not been used since the last call.
-    pub(crate) fn end_round(&self) {
+    pub(crate) fn stop_unused(&self) {
         let mut followed = self.followed.lock();
         followed.retain(|_, keys| std::mem::take(&mut keys.is_used));
     }

@@ -206,34 +206,34 @@ fn plan_is_converted_to_all_resource_types() {
             ),
         ],
     );
-    let made = envoy_resources(&plan, &trust()).unwrap();
-    assert_eq!(made.problems, BTreeSet::new());
+    let converted = envoy_resources(&plan, &trust()).unwrap();
+    assert_eq!(converted.problems, BTreeSet::new());
     assert_eq!(
-        names(&made.clusters),
+        names(&converted.clusters),
         ["cache", "db~v1.db", "db~v2.db,spare", "local_app"]
     );
     assert_eq!(
-        names(&made.endpoints),
+        names(&converted.endpoints),
         ["cache", "db~v1.db", "db~v2.db,spare"]
     );
     assert_eq!(
-        names(&made.listeners),
+        names(&converted.listeners),
         [
             "cache:127.0.0.1:9002",
             "db:127.0.0.1:9001",
             "public_listener:10.0.0.1:21000"
         ]
     );
-    assert_eq!(names(&made.routes), ["db", "public_listener"]);
+    assert_eq!(names(&converted.routes), ["db", "public_listener"]);
 
-    let mixed = &made.endpoints["db~v2.db,spare"].value[..];
+    let mixed = &converted.endpoints["db~v2.db,spare"].value[..];
     let mixed = ClusterLoadAssignment::decode(mixed).unwrap();
     let priorities: Vec<u32> = mixed.endpoints.iter().map(|level| level.priority).collect();
     assert_eq!(priorities, [0, 1]);
-    let mixed = Cluster::decode(&made.clusters["db~v2.db,spare"].value[..]).unwrap();
+    let mixed = Cluster::decode(&converted.clusters["db~v2.db,spare"].value[..]).unwrap();
     assert!(mixed.transport_socket.is_some());
     assert_eq!(mixed.transport_socket_matches.len(), 1);
-    let public = &made.listeners["public_listener:10.0.0.1:21000"].value[..];
+    let public = &converted.listeners["public_listener:10.0.0.1:21000"].value[..];
     let public = Listener::decode(public).unwrap();
     assert!(public.filter_chains[0].transport_socket.is_some());
 
@@ -256,8 +256,12 @@ fn unsupported_settings_are_reported_and_fail_closed() {
         cut_offs: vec![(spiffe("old"), UnixMillis(1))],
         ..trust()
     };
-    let made = envoy_resources(&plan, &revoked).unwrap();
-    let reasons: Vec<&str> = made.problems.iter().map(|problem| problem.reason).collect();
+    let converted = envoy_resources(&plan, &revoked).unwrap();
+    let reasons: Vec<&str> = converted
+        .problems
+        .iter()
+        .map(|problem| problem.reason)
+        .collect();
     // Expect two denials for callers that need a JWT, one for the revoked certificate, and one unsupported setting for
     // the named port.
     assert_eq!(
@@ -269,7 +273,7 @@ fn unsupported_settings_are_reported_and_fail_closed() {
             "envoy.setting"
         ]
     );
-    let endpoints = ClusterLoadAssignment::decode(&made.endpoints["db"].value[..]).unwrap();
+    let endpoints = ClusterLoadAssignment::decode(&converted.endpoints["db"].value[..]).unwrap();
     assert!(endpoints.endpoints[0].lb_endpoints.is_empty());
     let leaf = leaf();
     let trust = trust();
@@ -334,17 +338,17 @@ proptest! {
             })
             .collect();
         let plan = service(Some(inbound(Some(HttpSettings::default()), None, DefaultPolicy::Deny)), built);
-        let made = envoy_resources(&plan, &trust()).unwrap();
-        prop_assert_eq!(made.listeners.len(), plan.upstreams.len() + 1);
+        let converted = envoy_resources(&plan, &trust()).unwrap();
+        prop_assert_eq!(converted.listeners.len(), plan.upstreams.len() + 1);
         let branches: usize = plan.upstreams.iter().map(|upstream| upstream.branches.len()).sum();
-        prop_assert_eq!(made.clusters.len(), branches + 1);
-        prop_assert_eq!(made.endpoints.len(), branches);
+        prop_assert_eq!(converted.clusters.len(), branches + 1);
+        prop_assert_eq!(converted.endpoints.len(), branches);
         let with_http = plan.upstreams.iter().filter(|upstream| upstream.http.is_some());
-        prop_assert_eq!(made.routes.len(), with_http.count() + 1);
-        for routes in made.routes.values() {
+        prop_assert_eq!(converted.routes.len(), with_http.count() + 1);
+        for routes in converted.routes.values() {
             let routes = RouteConfiguration::decode(&routes.value[..]).unwrap();
             for name in used_clusters(&routes) {
-                prop_assert!(made.clusters.contains_key(&name), "{}", name);
+                prop_assert!(converted.clusters.contains_key(&name), "{}", name);
             }
         }
     }
@@ -530,7 +534,7 @@ fn upstream_is_omitted_when_token_cannot_read_target_service() {
         sources: vec![source],
         ..Default::default()
     };
-    let rights = TokenAuthorizer::new(
+    let permissions = TokenAuthorizer::new(
         Arc::new(token),
         AclDefaults {
             allow: false,
@@ -545,18 +549,18 @@ fn upstream_is_omitted_when_token_cannot_read_target_service() {
 
     let may_read = |name: &str| {
         weft_catalog::acl::Authorizer::allows(
-            &rights,
+            &permissions,
             weft_catalog::acl::AclResource::Service,
             name.as_bytes(),
             weft_catalog::acl::AclAccess::Read,
         )
         .allowed
     };
-    let rights = weft_mesh::ProxyRights {
+    let permissions = weft_mesh::ProxyPermissions {
         may_read: &may_read,
         may_write: &|_| true,
     };
-    let (visible, problems) = weft_mesh::visible_plan(&snapshot_of(&plan, &trust()), &rights);
+    let (visible, problems) = weft_mesh::visible_plan(&snapshot_of(&plan, &trust()), &permissions);
     let visible = &visible.services[0];
 
     assert_eq!(visible.upstreams, plan.upstreams[..1]);

@@ -10,8 +10,8 @@ use http::StatusCode;
 use http::{HeaderName, HeaderValue};
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::mesh::CONNECT_PROXY;
-use weft_mesh::standalone::plan_answer;
-use weft_mesh::{ExternalPlans, ProxyRights};
+use weft_mesh::standalone::encode_plan_response;
+use weft_mesh::{ExternalPlans, ProxyPermissions};
 use weft_mesh::{ProxyProcess, ProxyStatus, UpstreamStatus};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -72,11 +72,11 @@ pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
             call.guard
                 .allows(AclResource::Service, name.as_bytes(), access)
         };
-        let rights = ProxyRights {
+        let rights = ProxyPermissions {
             may_read: &|name| allows(name, AclAccess::Read),
             may_write: &|name| allows(name, AclAccess::Write),
         };
-        Some(plan_answer(&plan.snapshot, &rights))
+        Some(encode_plan_response(&plan.snapshot, &rights))
     };
     let is_new = |plans: &Arc<ExternalPlans>| current(plans).is_some_and(|(_, hash)| hash != known);
     let wait = if known.is_empty() {

@@ -108,7 +108,7 @@ fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool)
     let distinct = followed.distinct_ports(&reader, "web", PortSource::Proxies);
     let layouts: BTreeSet<_> = rows.iter().map(|row| PortLayout::of(row.service)).collect();
     assert!(distinct.iter().map(|one| PortLayout::of(one)).eq(layouts));
-    followed.end_round();
+    followed.evict_unused();
     evaluated.get()
 }
 
@@ -127,7 +127,7 @@ fn only_changed_instances_are_reevaluated() {
     assert_eq!(check_round(&followed, &catalog, false), 0);
     sidecar(1_500, "critical").apply(&mut catalog);
     assert_eq!(check_round(&followed, &catalog, false), 1);
-    followed.end_round();
+    followed.evict_unused();
     assert_eq!(
         check_round(&followed, &catalog, false),
         3_000,

@@ -79,19 +79,19 @@ impl CallingPod {
         let service =
             inputs.with_requested_upstreams(&registered, Some(&self.requested), CallerPlace::Pod);
         let registration = ProxyRegistration::from_service(&service).unwrap();
-        let mut seen =
+        let mut catalog_data =
             inputs.read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new());
-        seen.node.domain = Some(TrustDomain::parse("test.consul").unwrap());
+        catalog_data.node.domain = Some(TrustDomain::parse("test.consul").unwrap());
         let known = ProxyInputs {
             service: &service,
             registration: &registration,
             leaf: None,
             intentions: inputs.intentions("web"),
             rates: None,
-            chains: &seen.chains,
-            endpoints: &seen.endpoints,
+            chains: &catalog_data.chains,
+            endpoints: &catalog_data.endpoints,
         };
-        let (mut plan, _) = proxy::plan(known, &seen.node);
+        let (mut plan, _) = proxy::plan(known, &catalog_data.node);
         let pod = PodPlan {
             address: [10, 0, 0, 1].into(),
             second_address: None,

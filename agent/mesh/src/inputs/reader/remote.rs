@@ -432,7 +432,7 @@ impl CatalogInputReader {
             .map(|domain| CalledPeer {
                 domain,
                 datacenter: row.peer_datacenter.clone(),
-                name_there: row.name_there.clone(),
+                local_cluster_name: row.name_there.clone(),
             });
         Some((index, known))
     }

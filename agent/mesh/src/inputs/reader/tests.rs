@@ -123,18 +123,18 @@ fn compiled(cluster: &mut PeeredCluster, upstream: &Value) -> Vec<String> {
     });
     let registration = ProxyRegistration::from_service(&service).unwrap();
     let read = [(service.clone(), registration.clone())];
-    let mut seen = inputs.read_catalog(&read, &BTreeMap::new());
-    seen.node.domain = Some(TrustDomain::parse("west.consul").unwrap());
+    let mut catalog_data = inputs.read_catalog(&read, &BTreeMap::new());
+    catalog_data.node.domain = Some(TrustDomain::parse("west.consul").unwrap());
     let known = ProxyInputs {
         service: &service,
         registration: &registration,
         leaf: None,
         intentions: inputs.intentions("web"),
         rates: None,
-        chains: &seen.chains,
-        endpoints: &seen.endpoints,
+        chains: &catalog_data.chains,
+        endpoints: &catalog_data.endpoints,
     };
-    let (plan, problems) = proxy::plan(known, &seen.node);
+    let (plan, problems) = proxy::plan(known, &catalog_data.node);
     let upstreams = plan.upstreams.iter().map(|upstream| {
         let protocol = if upstream.http.is_some() {
             "http"

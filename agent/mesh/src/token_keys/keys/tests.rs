@@ -121,8 +121,8 @@ async fn keys_are_refetched_on_expiry_or_unknown_key() {
     assert_eq!(*issuer.requests.lock(), [0, 600, 610]);
     assert_eq!(ids(&current()).len(), 2);
     // No proxy uses the keys any more.
-    keys.end_round();
-    keys.end_round();
+    keys.stop_unused();
+    keys.stop_unused();
     sleep(HOUR).await;
     assert_eq!(issuer.requests.lock().len(), 3);
 }
