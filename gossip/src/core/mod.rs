@@ -18,24 +18,27 @@ mod departed;
 mod diagnostics;
 mod exchange;
 mod idle_timers;
+mod name_conflicts;
 mod notices;
 mod periodic_tasks;
+mod runtime;
 mod state_merge;
 mod suspicion;
 mod tcp_probe;
 mod user_events;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use foca::{Foca, Notification, OwnedNotification, Runtime, Timer, TimerToken};
+use foca::{Foca, OwnedNotification};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use weft_proto::coordinate::Coordinate;
 use weft_proto::duration_histogram::DurationHistogram;
 
+use self::runtime::{CoreTimer, FocaRuntime};
 use crate::config::{GossipCoreConfig, NAME_MAX_BYTES};
 use crate::error::GossipError;
 use crate::events::{UserEvent, UserEventLog};
@@ -153,88 +156,6 @@ enum MembershipPhase {
     Running,
     Leaving { steps: u8 },
     Left,
-}
-
-#[derive(Debug)]
-enum CoreTimer {
-    Swim(Timer<SwimIdentity>),
-    Sync,
-    Reconnect,
-    Sweep,
-    LeaveStep,
-    /// Request tags that have not arrived.
-    Tags,
-    /// Deadline for an indirect probe requested by another member, after which a nack is sent.
-    NackDeadline((NodeId, SocketAddr, u8)),
-}
-
-/// Implementation of foca's `Runtime` that records its effects for later processing.
-#[derive(Default)]
-struct FocaRuntime {
-    now: Duration,
-    actions: VecDeque<GossipAction>,
-    timers: BTreeMap<(Duration, u64), CoreTimer>,
-    sequence: u64,
-    notes: Vec<OwnedNotification<SwimIdentity>>,
-    /// Suspicion timers requested by foca. [`GossipCore::start_suspicions`] schedules them.
-    suspected: Vec<Timer<SwimIdentity>>,
-    /// Multiplier for probe intervals and timeouts. Equals the local health score plus 1 (Lifeguard).
-    probe_interval_factor: u32,
-    /// foca's timer token for the current probe cycle. `first_probe` is the delay before the first probe of a cycle, as
-    /// a fraction of the probe interval.
-    probe_token: Option<TimerToken>,
-    first_probe: f64,
-    /// foca's gossip timer and the time at which it last fired. Only set while the timer is paused because there is
-    /// nothing to send.
-    paused_gossip: Option<(Duration, Timer<SwimIdentity>)>,
-}
-
-impl FocaRuntime {
-    fn after(&mut self, delay: Duration, due: CoreTimer) {
-        self.at(self.now + delay, due);
-    }
-
-    fn at(&mut self, at: Duration, due: CoreTimer) -> (Duration, u64) {
-        self.sequence += 1;
-        self.timers.insert((at, self.sequence), due);
-        (at, self.sequence)
-    }
-
-    fn send(&mut self, to: SocketAddr, kind: u8, data: &[u8]) {
-        let mut body = Vec::with_capacity(data.len() + 1);
-        body.push(kind);
-        body.extend_from_slice(data);
-        self.actions.push_back(GossipAction::Send { to, body });
-    }
-}
-
-impl Runtime<SwimIdentity> for FocaRuntime {
-    fn notify(&mut self, notification: Notification<'_, SwimIdentity>) {
-        self.notes.push(notification.to_owned());
-    }
-
-    fn send_to(&mut self, to: SwimIdentity, data: &[u8]) {
-        self.send(to.address, KIND_SWIM, data);
-    }
-
-    fn submit_after(&mut self, event: Timer<SwimIdentity>, after: Duration) {
-        match event {
-            Timer::ChangeSuspectToDown { .. } => self.suspected.push(event),
-            // Randomize the first delay, so that nodes that start together do not probe in lockstep.
-            Timer::ProbeRandomMember(token) if self.probe_token.replace(token) != Some(token) => {
-                self.drop_stale(token);
-                self.after(after.mul_f64(self.first_probe), CoreTimer::Swim(event));
-            }
-            Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
-                self.after(after * self.probe_interval_factor, CoreTimer::Swim(event));
-            }
-            Timer::PeriodicGossip(_) => {
-                self.paused_gossip = None;
-                self.after(after, CoreTimer::Swim(event));
-            }
-            _ => self.after(after, CoreTimer::Swim(event)),
-        }
-    }
 }
 
 impl GossipCore {

@@ -11,11 +11,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foca::{Timer, TimerToken};
+use foca::Timer;
 use serde::{Deserialize, Serialize};
 use weft_proto::duration_histogram::DurationHistogram;
 
-use super::{CoreTimer, FocaRuntime, GossipCore, KIND_NACK, KIND_NOTICE, MembershipPhase};
+use super::{CoreTimer, GossipCore, KIND_NACK, KIND_NOTICE, MembershipPhase};
 use crate::config::{ACCUSERS_MAX, CONFIRMATIONS};
 use crate::member::GossipMemberStatus;
 use crate::swim_identity::{NodeId, SwimIdentity};
@@ -517,52 +517,5 @@ impl GossipCore {
                 *key = *new;
             }
         }
-    }
-}
-
-impl FocaRuntime {
-    /// Removes foca timers that have a token other than `token`, because foca would ignore them.
-    pub(super) fn drop_stale(&mut self, token: TimerToken) {
-        self.timers.retain(|_, due| match due {
-            CoreTimer::Swim(
-                Timer::ProbeRandomMember(of)
-                | Timer::SendIndirectProbe { token: of, .. }
-                | Timer::ChangeSuspectToDown { token: of, .. }
-                | Timer::PeriodicAnnounce(of)
-                | Timer::PeriodicAnnounceDown(of)
-                | Timer::PeriodicGossip(of),
-            ) => *of == token,
-            _ => true,
-        });
-    }
-
-    /// Postpones all failure detection timers by `late`. Returns a map from the old to the new timer keys.
-    fn postpone(&mut self, late: Duration) -> BTreeMap<(Duration, u64), (Duration, u64)> {
-        let ours = |due: &CoreTimer| match due {
-            CoreTimer::Swim(timer) => matches!(
-                timer,
-                Timer::ProbeRandomMember(_)
-                    | Timer::SendIndirectProbe { .. }
-                    | Timer::ChangeSuspectToDown { .. }
-            ),
-            CoreTimer::NackDeadline(_) => true,
-            _ => false,
-        };
-        let keys: Vec<(Duration, u64)> = self
-            .timers
-            .iter()
-            .filter(|(_, due)| ours(due))
-            .map(|(key, _)| *key)
-            .collect();
-        let mut moved = BTreeMap::new();
-        for key in keys {
-            if let Some(due) = self.timers.remove(&key) {
-                // The sequence number keeps timers with the same deadline in order.
-                let new = (key.0 + late, key.1);
-                self.timers.insert(new, due);
-                moved.insert(key, new);
-            }
-        }
-        moved
     }
 }

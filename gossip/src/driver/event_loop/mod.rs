@@ -1,5 +1,9 @@
 //! The driver's event loop. A single task owns the core, feeds it inputs, performs its actions and publishes its state.
 
+mod outgoing;
+mod publish;
+mod recent_refusals;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,17 +14,15 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use weft_base::LogThrottle;
 use weft_proto::clock::Clock;
 
-use super::clock_skew::{self, ClockSkewTable};
-use super::{DriverCommand, PublishedPool, duplicate_id, exchange, resolve};
+use self::recent_refusals::RecentRefusals;
+use super::clock_skew::ClockSkewTable;
+use super::{DriverCommand, PublishedPool, exchange};
 use crate::config::{AllowedNetworks, DATAGRAM_MAX_BYTES, GossipDriverConfig};
-use crate::core::TcpProbe;
 use crate::core::{GossipAction, GossipCore};
 use crate::error::GossipError;
-use crate::events::UserEvent;
 use crate::keyring::FrameError;
 use crate::known_addresses::KnownAddresses;
-use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, servers_among};
-use crate::metrics::GossipMetrics;
+use crate::member::GossipMemberStatus;
 
 /// Minimum interval between warnings for the same peer and cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
@@ -32,13 +34,8 @@ const OUTGOING_EXCHANGES_MAX: usize = 16;
 const DATAGRAMS_PER_TURN: usize = 64;
 /// Maximum number of seed host names stored for later re-resolution.
 const SEED_NAMES_MAX: usize = 64;
-/// Maximum number of addresses tried per seed name.
-const SEED_ADDRESSES_MAX: usize = 3;
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 const RESEED_INTERVAL: Duration = Duration::from_secs(30);
-/// Window length for the gauges of recently rejected frames. A node with the wrong key or datacenter retries within
-/// half of this time (`retry_interval`).
-const RECENT_PERIOD: Duration = Duration::from_secs(40);
 
 pub(super) struct EventLoopParts {
     pub(super) core: GossipCore,
@@ -106,40 +103,6 @@ struct GossipEventLoop {
     exchange_warnings: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     clocks: ClockSkewTable,
     recent_refusals: RecentRefusals,
-}
-
-/// Totals of rejected frames at the start of the current period and of the previous period.
-#[derive(Default)]
-struct RecentRefusals {
-    begun: Duration,
-    before: [u64; 3],
-    earlier: [u64; 3],
-}
-
-impl RecentRefusals {
-    /// Updates the gauges of recently rejected frames. A gauge returns to zero at most two periods after the last
-    /// rejection.
-    fn update_gauges(&mut self, now: Duration, metrics: &GossipMetrics) {
-        let refused = [
-            (&metrics.decrypt_failures, &metrics.decrypt_failures_recent),
-            (&metrics.clear_refused, &metrics.clear_refused_recent),
-            (
-                &metrics.foreign_datacenter,
-                &metrics.foreign_datacenter_recent,
-            ),
-        ];
-        let counts = refused.map(|(count, _)| count.get());
-        if now >= self.begun + RECENT_PERIOD {
-            self.begun = now;
-            self.earlier = self.before;
-            self.before = counts;
-        }
-        for ((count, (_, recent_refusals)), earlier) in
-            counts.into_iter().zip(refused).zip(self.earlier)
-        {
-            recent_refusals.set(count.saturating_sub(earlier));
-        }
-    }
 }
 
 enum LoopControl {
@@ -386,33 +349,6 @@ impl GossipEventLoop {
         known
     }
 
-    fn probe_over_tcp(&self, probe: TcpProbe) {
-        let Some(commands) = self.commands.upgrade() else {
-            return;
-        };
-        let framer = self.published.framer.load_full();
-        tokio::spawn(async move {
-            // Use the node ID query as the probe, because older versions support it too.
-            let process =
-                duplicate_id::process_at(probe.address(), &framer, &probe.node_id()).await;
-            if process.is_some_and(|process| probe.is_process(process.started)) {
-                // The send only fails if the event loop has exited.
-                let _ = commands.send(DriverCommand::TcpAck(probe)).await;
-            }
-        });
-    }
-
-    fn tcp_ack(&mut self, now: Duration, probe: &TcpProbe) {
-        if !self.core.handle_tcp_ack(now, probe) {
-            return;
-        }
-        self.published.metrics.tcp_only_probes.add(1);
-        let peer = probe.address();
-        if self.datagram_warnings.should_log(now, (peer.ip(), "udp")) {
-            tracing::warn!(reason = "gossip.udp_blocked", node.name = probe.node_name(), peer.addr = %peer, "a member responds over TCP, but not over UDP; it stays alive, but receives updates late: allow UDP to the gossip port in both directions");
-        }
-    }
-
     async fn save_known(&self) {
         let Some(path) = self.known_path.clone() else {
             return;
@@ -425,124 +361,6 @@ impl GossipEventLoop {
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "known gossip addresses not saved; the old file stays");
         }
-    }
-
-    fn sync(&mut self, peer: SocketAddr) {
-        self.start_exchange(peer.to_string());
-    }
-
-    /// Spawns a task that exchanges state with an address or host name. The exchange is skipped if
-    /// [`OUTGOING_EXCHANGES_MAX`] exchanges are already running, because the caller retries on a timer.
-    fn start_exchange(&mut self, name: String) {
-        let Ok(permit) = Arc::clone(&self.outgoing_permits).try_acquire_owned() else {
-            return;
-        };
-        let Some(commands) = self.commands.upgrade() else {
-            return;
-        };
-        let published = Arc::clone(&self.published);
-        let port = self.port;
-        tokio::spawn(async move {
-            let _permit = permit;
-            let peers = match resolve(&name, port).await {
-                Ok(peers) => peers,
-                Err(error) => return tracing::debug!(%error, "cannot resolve a gossip seed"),
-            };
-            let own = published.local.load().socket_address();
-            for peer in peers
-                .into_iter()
-                .filter(|p| *p != own)
-                .take(SEED_ADDRESSES_MAX)
-            {
-                if let Err(error) =
-                    exchange::exchange_with(peer, false, &commands, &published).await
-                {
-                    report(&error, peer, false);
-                }
-            }
-        });
-    }
-
-    /// Spawns a task that measures the clock skew to one other member.
-    fn measure_clock_skew(&mut self) {
-        let own = self.core.local().id;
-        let members = self.published.members.load();
-        let servers = self.published.servers.load();
-        let Some(member) = self.clocks.next(&members, &servers, &own) else {
-            return;
-        };
-        let Some(commands) = self.commands.upgrade() else {
-            return;
-        };
-        let framer = self.published.framer.load_full();
-        let clock = Arc::clone(&self.clock);
-        tokio::spawn(async move {
-            let peer = member.socket_address();
-            if let Some(skew) = clock_skew::measure(peer, &framer, clock.as_ref()).await {
-                // The send only fails if the event loop has exited.
-                let _ = commands.send(DriverCommand::Clock { member, skew }).await;
-            }
-        });
-    }
-
-    fn record_clock_skew(&mut self, member: &GossipMember, skew: clock_skew::ClockSkew) {
-        // Discard the measurement if the member is no longer alive, because no later event would remove it.
-        let current = self.core.member_named(&member.name);
-        if !current.is_some_and(|m| m.id == member.id && m.status == GossipMemberStatus::Alive) {
-            return;
-        }
-        self.clocks.note(member.id.clone(), skew);
-        let metrics = &self.published.metrics;
-        metrics.clock_skew_millis.set(self.clocks.worst_millis());
-        let now = self.clock.monotonic();
-        if skew.exceeds_threshold()
-            && self
-                .datagram_warnings
-                .should_log(now, (member.address, "clock"))
-        {
-            let seconds = skew.ahead_millis as f64 / 1_000.0;
-            tracing::warn!(reason = "clock.skew", node.name = %member.name, peer.addr = %member.socket_address(), ahead_seconds = seconds, bound = ?clock_skew::SKEW_WARNING_THRESHOLD, "this member's clock differs from ours: certificates and timeouts expire at different times on the two nodes; synchronize both clocks (NTP)");
-        }
-    }
-
-    /// Queries the process that appears to use this node's ID. A response rules out an earlier, terminated process of
-    /// this node.
-    fn query_duplicate_id(&self, elsewhere: SocketAddr) {
-        let Ok(id) = uuid::Uuid::parse_str(&self.core.local().id) else {
-            return;
-        };
-        let Some(commands) = self.commands.upgrade() else {
-            return;
-        };
-        let framer = self.published.framer.load_full();
-        tokio::spawn(async move {
-            if let Some(process) = duplicate_id::process_at(elsewhere, &framer, &id).await {
-                // The send only fails if the event loop has exited.
-                let _ = commands.send(DriverCommand::DuplicateId(process)).await;
-            }
-        });
-    }
-
-    /// Decides whether this process must stop because `rival` uses the same node ID. Both processes apply the same
-    /// deterministic rule.
-    fn resolve_duplicate_id(&self, rival: &duplicate_id::ProcessIdentity) -> LoopControl {
-        let process = &self.published.process;
-        if rival.address == process.address || !process.yields_to(rival) {
-            return LoopControl::Go;
-        }
-        let local = self.core.local();
-        tracing::error!(reason = "gossip.id_taken", node.id = %local.id, peer.addr = %rival.address, "stopping: this node's data_dir is a copy of a live node's");
-        let fatal = GossipError::IdTaken {
-            id: local.id,
-            elsewhere: rival.address,
-            own: process.address,
-        };
-        *self
-            .published
-            .fatal_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(fatal);
-        LoopControl::Stop(None)
     }
 
     async fn perform(&mut self) -> LoopControl {
@@ -634,20 +452,6 @@ impl GossipEventLoop {
         turn
     }
 
-    fn publish_user_event(&self, event: UserEvent) {
-        self.published.metrics.events_received.add(1);
-        if let Some(sender) = self
-            .published
-            .user_events
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-        {
-            // Having no subscriber is not an error.
-            let _ = sender.send(event);
-        }
-    }
-
     async fn send(&mut self, to: SocketAddr, body: &[u8]) {
         let metrics = &self.published.metrics;
         let frame = match self.published.framer.load().seal(body) {
@@ -671,62 +475,6 @@ impl GossipEventLoop {
             Err(_) => metrics.send_failures.add(1),
         }
     }
-
-    fn publish_metrics(&self) {
-        let refused = self.core.members_refused();
-        let metrics = &self.published.metrics;
-        metrics.members_refused.set(refused);
-        metrics.events_late.set(self.core.events_late());
-        metrics.event_time.set(self.core.event_time());
-        metrics
-            .notices_waiting
-            .set(self.core.notices_waiting() as u64);
-        let counts = self.core.coordinate_counts();
-        if counts.learned + counts.resets
-            != metrics.coordinate_updates.get() + metrics.coordinate_resets.get()
-        {
-            let coordinate = self.core.coordinate().map(Arc::new);
-            self.published.coordinate.store(coordinate);
-        }
-        metrics.coordinate_updates.set(counts.learned);
-        metrics.coordinate_refused.set(counts.refused);
-        metrics.coordinate_resets.set(counts.resets);
-        metrics.health_score.set(self.core.health_score().into());
-        metrics.late_turns.set(self.core.late_turns());
-        let swim = self.core.swim_counts();
-        metrics.found_alive.set(swim.alive);
-        metrics.found_suspect.set(swim.suspect);
-        metrics.found_dead.set(swim.dead);
-        metrics.flaps.set(swim.flaps);
-        metrics.slow_probes.set(swim.slow_probes);
-        metrics.suspects.set(self.core.suspects() as u64);
-    }
-
-    /// Publishes the current member list. `events` contains the membership events since the last call.
-    fn publish_members(&self, events: &[MemberEvent]) {
-        let members = self.core.members();
-        let servers = self.published.servers.load_full();
-        let mut changed = events.iter().flat_map(MemberEvent::members);
-        if changed.any(|m| m.is_server() || servers.iter().any(|server| server.id == m.id)) {
-            self.published
-                .servers
-                .store(Arc::new(servers_among(&members)));
-        }
-        let count = |status| members.iter().filter(|m| m.status == status).count() as u64;
-        let metrics = &self.published.metrics;
-        metrics.members_alive.set(count(GossipMemberStatus::Alive));
-        metrics
-            .members_leaving
-            .set(count(GossipMemberStatus::Leaving));
-        metrics.members_left.set(count(GossipMemberStatus::Left));
-        metrics
-            .members_failed
-            .set(count(GossipMemberStatus::Failed));
-        self.published.local.store(Arc::new(self.core.local()));
-        self.published.members.store(Arc::new(members));
-        let removed = self.core.removed_members();
-        self.published.removed.store(Arc::new(removed));
-    }
 }
 
 fn report(error: &GossipError, peer: SocketAddr, may_warn: bool) {
@@ -740,29 +488,5 @@ fn report(error: &GossipError, peer: SocketAddr, may_warn: bool) {
             tracing::warn!(peer.addr = %peer, reason, %error, "gossip state exchange refused");
         }
         _ => tracing::debug!(peer.addr = %peer, reason, %error, "gossip state exchange failed"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn recent_rejection_gauges_return_to_zero_after_two_periods() {
-        let metrics = GossipMetrics::default();
-        let mut recent_refusals = RecentRefusals::default();
-        let mut shown = Vec::new();
-        for second in (0..300).step_by(5) {
-            if (100..=150).contains(&second) {
-                metrics.decrypt_failures.add(1);
-            }
-            recent_refusals.update_gauges(Duration::from_secs(second), &metrics);
-            if metrics.decrypt_failures_recent.get() > 0 {
-                shown.push(second);
-            }
-        }
-        assert_eq!(shown.first(), Some(&100));
-        assert!((190..=230).contains(shown.last().unwrap()), "{shown:?}");
-        assert_eq!(metrics.clear_refused_recent.get(), 0);
     }
 }
