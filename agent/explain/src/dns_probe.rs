@@ -44,7 +44,8 @@ pub(crate) fn compare(
             steps.iter_mut().for_each(|step| step.is_partial = true);
             PROBE
                 .failed(format!(
-                    "{observation} with records that the catalog does not have: its copy is outdated"
+                    "{observation} with records that the catalog does not have: its copy is \
+                     outdated"
                 ))
                 .because("dns.outdated")
                 .with_remedy(on_node("weft check -only=views -only=servers", &node))

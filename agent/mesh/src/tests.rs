@@ -136,7 +136,7 @@ pub(crate) fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     known.peer = Some(CalledPeer {
         domain: TrustDomain::parse("east.consul").expect("a domain"),
         datacenter: "dc1".to_owned(),
-        name_there: "west".to_owned(),
+        local_cluster_name: "west".to_owned(),
     });
     known
 }

@@ -59,7 +59,7 @@ struct LiveResponse {
 
 /// The upstream of a local proxy that the URL routes to.
 #[derive(Debug, PartialEq, Eq)]
-struct CalledUpstream {
+struct UpstreamListener {
     source: String,
     destination: String,
 }
@@ -225,7 +225,7 @@ impl LiveRequest {
     }
 
     /// Finds the local proxy that listens for the URL's host and port.
-    fn upstream(&self, proxies: &[LiveRequestProxy]) -> Option<CalledUpstream> {
+    fn upstream(&self, proxies: &[LiveRequestProxy]) -> Option<UpstreamListener> {
         let address = match self.host.as_str() {
             "localhost" => IpAddr::from([127, 0, 0, 1]),
             host => host.parse().ok()?,
@@ -236,7 +236,7 @@ impl LiveRequest {
                 .upstreams
                 .iter()
                 .find(|upstream| upstream.bind == address)?;
-            Some(CalledUpstream {
+            Some(UpstreamListener {
                 source: proxy.service.clone(),
                 destination: upstream.name.clone(),
             })
@@ -299,7 +299,7 @@ pub(super) async fn explain(
     let called = called
         .filter(|called| called.destination != HIDDEN)
         .or_else(|| {
-            Some(CalledUpstream {
+            Some(UpstreamListener {
                 source: from.filter(|_| response.is_ok())?,
                 destination: UNKNOWN_DESTINATION.to_owned(),
             })
@@ -358,7 +358,10 @@ pub(super) async fn explain(
 
 /// Returns the upstream that the URL routes to. Returns `None` if the agent is not local or the token may not list its
 /// proxies.
-async fn local_upstream(client: &AgentHttpClient, request: &LiveRequest) -> Option<CalledUpstream> {
+async fn local_upstream(
+    client: &AgentHttpClient,
+    request: &LiveRequest,
+) -> Option<UpstreamListener> {
     if !client.is_on_this_machine() {
         return None;
     }
@@ -391,9 +394,9 @@ async fn recorded_requests(tap: &mut RequestTapReader<'_>) -> Result<Vec<TapReco
     Ok(recorded)
 }
 
-fn called_upstream(recorded: &[TappedRequestEntry]) -> Option<CalledUpstream> {
+fn called_upstream(recorded: &[TappedRequestEntry]) -> Option<UpstreamListener> {
     let first = recorded.first()?;
-    Some(CalledUpstream {
+    Some(UpstreamListener {
         source: first.source.clone(),
         destination: first.destination.clone(),
     })
@@ -403,7 +406,7 @@ async fn explain_call(
     client: &AgentHttpClient,
     request: &LiveRequest,
     host: &str,
-    called: &CalledUpstream,
+    called: &UpstreamListener,
 ) -> Result<Value, CliFailure> {
     let headers = request.headers.iter();
     let headers: Vec<String> = headers
@@ -531,7 +534,7 @@ mod tests {
             {"Service": "web", "Upstreams": [{"Name": "db", "Bind": "127.0.0.1:5000"}]},
         ]);
         let proxies: Vec<LiveRequestProxy> = client::decode(&proxies).unwrap();
-        let web = CalledUpstream {
+        let web = UpstreamListener {
             source: "web".to_owned(),
             destination: "db".to_owned(),
         };

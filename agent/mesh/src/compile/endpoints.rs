@@ -216,7 +216,11 @@ mod tests {
                 service: &services[at],
                 checks: vec![&checks[at]],
             });
-            let found = endpoints(&DiscoveryTarget::default(), &rows, ("near", &|_| false));
+            let local = LocalProxies {
+                node: "near",
+                contains: &|_| false,
+            };
+            let found = endpoints(&DiscoveryTarget::default(), &rows, local);
             assert_eq!(
                 Vec::from_iter(found.iter().map(|one| one.plan.address.port())),
                 [expected]

@@ -165,13 +165,20 @@ fn gateway_port(plan: &GatewayPortPlan) -> Value {
                 .map(|one| one.source.clone())
                 .collect::<Vec<_>>()
         });
+        let tls_settings = tls.map(|tls| {
+            json!({
+                "TLSv1_2": tls.accepts_tls12,
+                "TLSv1_3": tls.accepts_tls13,
+                "CipherSuites": tls.cipher_suites,
+            })
+        });
         let authority = tls.and_then(|tls| tls.client_authority.as_ref());
         json!({
             "Name": &*listener.name,
             "Hostname": listener.hostname,
             "Certificates": certificates,
             "ClientAuthority": authority.map(|authority| &authority.source),
-            "TLS": tls.map(|tls| json!({"TLSv1_2": tls.accepts_tls12, "TLSv1_3": tls.accepts_tls13, "CipherSuites": tls.cipher_suites})),
+            "TLS": tls_settings,
             "RedirectsToHTTPS": listener.redirects_to_https,
             "PassesTLS": listener.passes_tls,
             "Hosts": hosts.collect::<Vec<_>>(),
@@ -199,7 +206,11 @@ fn passthrough(plan: &PassthroughPlan) -> Value {
             })
         });
         let routed = route.routed.as_ref().map(|routed| &*routed.upstream);
-json!({"ServerName": &*route.server_name, "Endpoints": endpoints.collect::<Vec<_>>(), "RoutedBy": routed})
+        json!({
+            "ServerName": &*route.server_name,
+            "Endpoints": endpoints.collect::<Vec<_>>(),
+            "RoutedBy": routed,
+        })
     });
     json!({
         "Listen": plan.ports.iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -42,16 +42,8 @@ pub(super) fn upstream(
         );
         return Err(unusable("proxy.upstream_type", why));
     }
-    let bind = match &wanted.local_bind {
-        LocalSocket::Tcp { address, port } => match address.parse::<IpAddr>() {
-            Ok(ip) => TcpOrUnixAddress::Tcp(SocketAddr::new(ip, *port)),
-            Err(_) => {
-                let why = format!("local_bind_address {address:?} is not an IP address");
-                return Err(unusable("proxy.upstream_bind", why));
-            }
-        },
-        LocalSocket::Unix { path, mode } => TcpOrUnixAddress::Unix(path.into(), *mode),
-    };
+    let bind =
+        bind_address(&wanted.local_bind).map_err(|why| unusable("proxy.upstream_bind", why))?;
     if place.domain.is_none() {
         let why = "the CA roots are not known yet";
         return Err(unusable("proxy.roots_unknown", why.to_owned()));
@@ -112,7 +104,13 @@ pub(super) fn upstream(
     }
     // Connections to a virtual address wait until its upstream exists, so omit the upstream until its endpoints are
     // loaded.
-    let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 || (known.registration.is_transparent && is_captured(at.ip(), known.service)));
+    let is_virtual = match &bind {
+        TcpOrUnixAddress::Tcp(address) => {
+            address.port() == 0
+                || (known.registration.is_transparent && is_captured(address.ip(), known.service))
+        }
+        TcpOrUnixAddress::Unix(..) => false,
+    };
     let is_unknown = |problem: &ProxyProblem| problem.reason == "proxy.endpoints_unknown";
     if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
         return Err(problems.remove(before + at));
@@ -141,6 +139,16 @@ pub(super) fn upstream(
         max_pending: limit("max_pending_requests"),
         http,
     })
+}
+
+fn bind_address(socket: &LocalSocket) -> Result<TcpOrUnixAddress, String> {
+    match socket {
+        LocalSocket::Tcp { address, port } => address
+            .parse::<IpAddr>()
+            .map(|ip| TcpOrUnixAddress::Tcp(SocketAddr::new(ip, *port)))
+            .map_err(|_| format!("local_bind_address {address:?} is not an IP address")),
+        LocalSocket::Unix { path, mode } => Ok(TcpOrUnixAddress::Unix(path.into(), *mode)),
+    }
 }
 
 /// Returns `true` if an upstream at `address` represents a destination that a container or pod connected to.
