@@ -255,6 +255,35 @@ fn service_token_cannot_access_other_resources_on_host() {
     }
 }
 
+#[test]
+fn namespace_token_cannot_reach_port_of_default_service_with_slash_in_name() {
+    let w = World::servers(1).start();
+    let agent = w.at(1);
+    agent
+        .put("/v1/namespace", json!({"Name": "shop"}).to_string())
+        .unwrap()
+        .ok();
+    let db = format!("{}:5432", w.address(1)).parse().unwrap();
+    agent.register(&json!({"Name": "shop/db", "Port": 5432}));
+    agent.register(&proxy("shop/db", 21_000, db, &[]));
+    let rules = r#"namespace "shop" { service_prefix "" { policy = "write" } }"#;
+    let token = acl::token(&agent, rules);
+    let registration = json!({
+        "Name": "web",
+        "Namespace": "shop",
+        "Port": 8080,
+        "Connect": {"SidecarService": {"Proxy": {"LocalServicePort": 5432}}},
+    });
+
+    let reply = agent
+        .with_token(&token.secret)
+        .put("/v1/agent/service/register", registration.to_string())
+        .unwrap();
+
+    assert_eq!(reply.status, 403, "{}", reply.text());
+    assert!(reply.text().contains("bypassing its intentions"));
+}
+
 fn readable_by_others(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().flatten();
     let found = entries.flat_map(|entry| match entry.metadata() {

@@ -85,7 +85,7 @@ pub(crate) fn authorize(
         {
             let required = call.guard.require_for_id(
                 AclResource::Service,
-                &other.name,
+                &other.qualified_name(),
                 &format!("port {port}"),
                 AclAccess::Write,
             );
