@@ -2,6 +2,13 @@
 //!
 //! This crate handles the startup and shutdown order, the data directory lock and exit codes. Component-specific
 //! decisions are left to the components, which report their own startup errors.
+//!
+//! # Entry points
+//!
+//! * Server certificates: `ServerIdentity` manages the files, and `ClusterCaManager` replaces their CA (ADR 60).
+//! * Other datacenters: `DatacenterLinks` finds them in the WAN pool. In a secondary datacenter, `PrimaryFollower`
+//!   replicates the data that all datacenters share.
+//! * Diagnostics: `ObservationReporter` sends this agent's observations to the servers.
 
 mod activation;
 mod agent;

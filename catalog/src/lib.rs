@@ -11,6 +11,46 @@
 //!
 //! Module dependencies are layered. `apply` and [`view`] depend on [`snapshot`], `read` (queries) and `rows` (row
 //! updates). Those modules depend on `state`, which depends on the row types, such as [`config_entry`].
+//!
+//! # Entry points
+//!
+//! * Access control: `TokenAuthorizer` evaluates the rules of a token. `revocation` checks the credentials of revoked
+//!   machines.
+//! * Sessions: `session::invalidate` starts a lock-delay, and `kv::lock` checks the lock-delay.
+//! * Namespaces: `config_entry::namespaces` converts the service references in config entries.
+//! * Gateways: `gateway::bind` binds routes to listeners. `route_status` and `gateway_status` report what is not
+//!   served.
+//! * Canaries: `plan_canary` starts a canary, and `next_action` chooses its next step.
+//! * Peering: `exported_service` returns the data that a peer receives. `CatalogState::imported` returns a peer's
+//!   catalog.
+//!
+//! # Adding a command
+//!
+//! 1. Add the message to `command.proto`, and to the commands of `Stamped`.
+//! 2. Write a module in `apply/` that applies the command, and call it from `Catalog::dispatch`. The module must finish
+//!    validating the command before it changes any state.
+//! 3. Raise `CLUSTER_VERSION_MAX`, and return the new version from `required_cluster_version`. An older server would
+//!    stop when it reads the unknown command.
+//! 4. In the server's `command_kinds`, state who may propose the command, and whether the command is accepted under
+//!    overload or on a full disk.
+//!
+//! # Adding a field to a record
+//!
+//! For example, to add a field to `Service`:
+//!
+//! 1. Add the field to the message in `types.proto`, with a new number. Log entries, snapshots, hashes and comparisons
+//!    use the whole message, so they need no change. `HASH_FORM`, the version of the hash by which servers compare
+//!    their states, stays the same.
+//! 2. Add the field to the JSON formats. `json::input` reads requests, and `json::records` writes responses. Agents
+//!    read and store registrations with `service_parse`, and list the keys of definition files in `definition_keys`.
+//!    `filter::selectors` makes a field available to filters, and `effect::table` lists the fields of config entries
+//!    that take effect. Also add the field to the `BodySchema` in `agent/http`, or requests that set the field get a
+//!    warning.
+//! 3. An older server would drop the field, and then stop because its state differs from the other servers' states.
+//!    Raise `CLUSTER_VERSION_MAX`, return the new version from `required_cluster_version` for commands that set the
+//!    field, and reject or omit the field while `CatalogState::cluster_version` is lower.
+//! 4. Older client agents receive the record without the field (`RecordSchema`, ADR 47), and so ignore the setting. A
+//!    setting that denies requests must not be ignored: add it to [`protection`].
 #![forbid(unsafe_code)]
 
 pub mod acl;

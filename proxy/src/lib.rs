@@ -17,6 +17,22 @@
 //! data plane in a process separate from the agent.
 //!
 //! This crate never queries a server or reads the catalog. All of its input comes from the snapshot.
+//!
+//! # Gateways
+//!
+//! `ARCHITECTURE.md` follows a request between two sidecars. An ingress or API gateway differs in the first steps:
+//! `ProxyShard::serve_outside_client` accepts a connection from outside the mesh, `GatewayListeners::upstream` selects
+//! the upstream by host, `ParsedRequest::set_forwarded_headers` replaces the forwarding headers of untrusted clients,
+//! and `RequestTokens::verify_route_tokens` verifies the tokens that the route requires.
+//!
+//! A terminating gateway differs in the last steps: `ProxyShard::serve_mesh_caller` selects the service by TLS server
+//! name, and `EndpointConnector::dial_external` connects to an instance outside the mesh. A mesh gateway forwards most
+//! connections without terminating TLS (`pass_through`).
+//!
+//! # Windows authentication
+//!
+//! `ForwardedLogin` detects a login with NTLM, Negotiate or Kerberos. `RequestPins` then pins the upstream connection
+//! to the client or rejects the request, and `PinnedConnections` keeps the client's pinned connections (ADR 62).
 #![forbid(unsafe_code)]
 
 mod address;

@@ -2,6 +2,13 @@
 //!
 //! This crate orders committed payloads and makes them durable. Payloads are opaque bytes. Name resolution and TLS are
 //! left to the caller, and no openraft types are exposed.
+//!
+//! # Entry points
+//!
+//! * Elections: openraft counts the votes. `VoteRecord` delays the vote of a restarted server, and `NewerLogCheck`
+//!   rejects a candidate whose log lacks entries that another voter has.
+//! * Overload: `ProposalPermits` limits the number of proposals in flight.
+//! * Snapshots: `SnapshotStore` writes and verifies them, and `CompactionLimits` decides when the next snapshot is due.
 
 #![forbid(unsafe_code)]
 

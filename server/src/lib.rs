@@ -21,6 +21,35 @@
 //! * `agents`, `rpc`: services for client agents and for other servers
 //! * `recover`, `simulation`: offline recovery after quorum loss, and the standalone state for the simulator
 //! * `server`, `start`, `primary_follower`: the public handle, its startup, and its methods for secondary datacenters
+//!
+//! # Consistent reads
+//!
+//! Unless a request allows stale results, `ServerCore::barrier` first brings the local state up to date. On a follower,
+//! `ReadIndexRounds` sends one request to the leader for all waiting reads. The leader confirms its leadership with a
+//! quorum, and the follower applies the log up to the index in the reply. The request contains the follower's own vote,
+//! which completes a quorum among three servers. In a larger cluster, the leader also collects other votes
+//! (`FollowerVotes`). If no leader is reachable within `performance.rpc_hold_timeout`, the read fails with
+//! `ReadError::NoLeader`.
+//!
+//! # Entry points
+//!
+//! * Servers that join or return: `Membership`. `decide_admission` rejects a server with another cluster's data, and
+//!   `leader::autopilot` promotes learners to voters.
+//! * Client agents: `AgentAdmission` checks that an agent belongs to this cluster, `AgentAccess` authorizes its
+//!   registrations, and `permitted_schema` limits its views.
+//! * Failed members: `leader::reconcile` writes the `serfHealth` check once `FailureGrace` allows the write.
+//! * Sessions: `ClusterTime` is the clock for TTLs and lock-delays, and `leader::sessions` invalidates expired
+//!   sessions.
+//! * A leader with a wrong clock, a full disk or no quorum: `AgreedClock`, `leader::fitness` and `QuorumHistory` (ADR
+//!   59).
+//! * Leaf certificates: `CertificateAuthority` signs them. `leader::revocations` derives the cut-off times before which
+//!   a service's certificates are rejected (ADR 70).
+//! * Secrets in config entries: `ServerCore::seal_keys` encrypts them before they are proposed.
+//! * Peering: `ServerPeerings` creates and redeems tokens, and `PeerSession` runs either end of the connection.
+//!   `PeerExports` finds the data that the peer lacks, and `PeerImports` writes the data that arrives.
+//! * Observations: `ObservationStore` keeps the agents' reports, and `ObservationRounds` collects them from all
+//!   servers.
+//! * Archives: `snapshot::save` and `snapshot::restore`.
 
 #![forbid(unsafe_code)]
 

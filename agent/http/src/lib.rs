@@ -22,6 +22,24 @@
 //! 4. If Consul has no such endpoint, add the endpoint to `tests/python/docs/consul-endpoints.txt` as `own`. Run
 //!    `python3 -m tests.python.docs.generate` to regenerate the API reference from the table. Describe new reason ids
 //!    on the errors page of the reference.
+//!
+//! # Blocking queries
+//!
+//! A handler passes its query to `blocking::read` as a closure. `BlockingWait::run` runs the closure on the newest
+//! state, while `ReadTrace` records the topics that the result depends on. If the result is not newer than the client's
+//! index, `WatchHub::watch` registers these topics and the closure runs again, so that no change is missed. Only then
+//! does the query sleep. After each wake-up, `ApiCall::renew_permissions` resolves the token again.
+//!
+//! # Entry points
+//!
+//! * Namespaces: `RequestedNamespace` is the namespace of a request. `AclRequestBody` and `narrowing_fields` reject
+//!   body fields that would otherwise be dropped.
+//! * Overload: `ReadBacklog` decides when `deferred_connection` leaves new connections unread, and `WriteQueue` queues
+//!   writes.
+//! * Other datacenters: `HttpApi::forward_to_datacenter` forwards requests with `dc`. In a secondary datacenter,
+//!   `forward_to_primary` forwards changes to shared data, and `PrimaryRevocation` forwards revocations.
+//! * Migration from Consul: `ConsulData` defines the data that Consul owns, and `MigrationRequest` forwards requests
+//!   for that data.
 
 mod api;
 mod auth;

@@ -6,6 +6,13 @@
 //!
 //! Traffic is forwarded and authorized by [`weft_proxy`], and certificates are signed by the servers. See ADR 22
 //! (proxies in a separate process), ADR 27 (transparent proxies) and ADR 33 (reports to the servers).
+//!
+//! # Entry points
+//!
+//! * Discovery chains: `ChainResolver` builds the routes of weft's proxies, and `compile_chain` builds the graph that
+//!   the HTTP API returns to other programs.
+//! * Leaf certificates: `LeafCertificates` requests and renews them.
+//! * Mesh gateways: `MeshGatewayCompiler` maps TLS server names to destinations (ADR 49).
 
 pub mod central_config;
 mod chain;
