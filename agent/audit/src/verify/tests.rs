@@ -212,7 +212,8 @@ proptest! {
     ) {
         let intact = sample_lines(25);
         let mut lines = intact.clone();
-        let (from, to) = (from.index(lines.len()), to.index(lines.len()));
+        let from = from.index(lines.len());
+        let to = to.index(lines.len());
         let line = if is_copy { lines[from].clone() } else { lines.remove(from) };
         lines.insert(to, line);
         prop_assert_eq!(fault_of(&lines.concat()).is_some(), lines != intact);

@@ -500,7 +500,8 @@ proptest! {
             let trust = MeshTrust { domain: TrustDomain::parse(name).unwrap(), ..trust() };
             Arc::new(PeerTrustPlan { name: name.into(), trust: Arc::new(trust) })
         });
-        let (leaf, trust) = (leaf(), trust());
+        let leaf = leaf();
+        let trust = trust();
         let tls = TlsMaterial::new(&leaf, &trust, &peers);
         let access = CallerAccess::new(&plan, &tls, &mut EnvoyResources::default()).rules();
         let domain = if peer.is_empty() { DOMAIN } else { peer };

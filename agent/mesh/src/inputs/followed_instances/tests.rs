@@ -158,7 +158,8 @@ proptest! {
     fn incremental_result_matches_full_recomputation(
         rounds in prop::collection::vec((prop::collection::vec(any_sidecar(), 0..4), any::<bool>()), 1..16)
     ) {
-        let (followed, mut catalog) = (FollowedInstances::default(), Catalog::new());
+        let followed = FollowedInstances::default();
+        let mut catalog = Catalog::new();
         for (sidecars, runs_here) in rounds {
             sidecars.iter().for_each(|sidecar| sidecar.apply(&mut catalog));
             check_round(&followed, &catalog, runs_here);

@@ -190,7 +190,8 @@ proptest! {
             prop_assert_eq!(plan.omitted, 0);
             let now = fixture.catalog.state();
             for service in SERVICES {
-                let (old, new) = (routes(&before, service), routes(now, service));
+                let old = routes(&before, service);
+                let new = routes(now, service);
                 match plan.routes.iter().find(|change| change.service == service) {
                     Some(change) => {
                         prop_assert_eq!((&change.before, &change.after), (&old, &new));
