@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use super::{GossipAction, GossipCore};
 use crate::error::GossipError;
-use crate::member::{CLUSTER_TAG, GossipMember, GossipMemberStatus, MemberTags, is_server, tag};
+use crate::member::{CLUSTER_TAG, GossipMemberStatus, MemberTags, is_server, tag};
+use crate::member_table::MemberTable;
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::{SyncState, WireStatus};
 
@@ -41,6 +42,56 @@ pub(super) struct ClusterMemory {
 struct LiveMember<'a> {
     peer: &'a SwimIdentity,
     tags: &'a MemberTags,
+}
+
+impl ClusterMemory {
+    /// Records the addresses of the servers of cluster `ours`, and the live servers that have no cluster ID yet.
+    fn remember_servers(&mut self, now: Duration, ours: &str, table: &MemberTable) {
+        let servers = table.records().filter(|record| record.member.is_server());
+        let mut own = BTreeSet::new();
+        let mut is_any_alive = false;
+        for record in servers {
+            let is_alive = record.member.status == GossipMemberStatus::Alive;
+            if record.member.cluster().is_empty() && is_alive {
+                self.new_servers.insert(record.peer.id, now);
+            } else if record.member.cluster() == ours {
+                own.insert(record.peer.address);
+                is_any_alive |= is_alive;
+            }
+        }
+        self.new_servers
+            .retain(|_, seen| now < *seen + NEW_SERVER_FOR);
+        if is_any_alive {
+            self.servers = own;
+        }
+    }
+
+    /// Returns `true` if `members` indicate that `cluster` has replaced the cluster `ours`.
+    fn is_successor(
+        &self,
+        now: Duration,
+        ours: &str,
+        cluster: &str,
+        members: &[LiveMember<'_>],
+        table: &MemberTable,
+    ) -> bool {
+        if ours.is_empty() || cluster.is_empty() {
+            return false;
+        }
+        let servers = members.iter().filter(|member| member.is_server_of(cluster));
+        let addresses: Vec<_> = servers.clone().map(|server| server.peer.address).collect();
+        let has_addresses = addresses
+            .iter()
+            .any(|address| self.servers.contains(address));
+        let was_formed_here = servers
+            .filter_map(|server| self.new_servers.get(&server.peer.id))
+            .any(|seen| now < *seen + NEW_SERVER_FOR);
+        let is_declared = members
+            .iter()
+            .any(|member| member.cluster() == cluster && tag(member.tags, REPLACES_TAG) == ours);
+        (has_addresses || was_formed_here || is_declared)
+            && !has_live_server(table, ours, &addresses)
+    }
 }
 
 impl LiveMember<'_> {
@@ -98,7 +149,8 @@ impl GossipCore {
         let Some(sender) = state.rows.first() else {
             return Ok(());
         };
-        let is_unbound = tag(&self.tags, CLUSTER_TAG).is_empty();
+        let ours = tag(&self.tags, CLUSTER_TAG);
+        let is_unbound = ours.is_empty();
         if self.is_client_agent() && (is_unbound || self.is_foreign(&sender.tags)) {
             let alive = state
                 .rows
@@ -111,11 +163,14 @@ impl GossipCore {
                 })
                 .collect();
             let theirs = tag(&sender.tags, CLUSTER_TAG);
-            if self.is_successor(now, theirs, &members) {
+            if self
+                .clusters
+                .is_successor(now, ours, theirs, &members, &self.table)
+            {
                 self.follow(now, theirs, true);
             } else if !theirs.is_empty()
                 && (is_unbound || self.clusters.accepted == Some(from))
-                && !self.has_own_servers(&[])
+                && !has_live_server(&self.table, ours, &[])
             {
                 self.follow(now, theirs, false);
             }
@@ -150,70 +205,21 @@ impl GossipCore {
             return;
         }
         let ours = tag(&self.tags, CLUSTER_TAG).to_owned();
-        self.remember_servers(now, &ours);
-        let members: Vec<_> = self.live_members().collect();
+        self.clusters.remember_servers(now, &ours, &self.table);
+        let members: Vec<_> = live_members(&self.table).collect();
         let servers = members.iter().filter(|member| is_server(member.tags));
         let mut clusters = servers
             .map(LiveMember::cluster)
             .filter(|id| !id.is_empty() && *id != ours);
-        let next = clusters.find(|id| ours.is_empty() || self.is_successor(now, id, &members));
+        let next = clusters.find(|id| {
+            ours.is_empty()
+                || self
+                    .clusters
+                    .is_successor(now, &ours, id, &members, &self.table)
+        });
         if let Some(next) = next.map(str::to_owned) {
             self.follow(now, &next, true);
         }
-    }
-
-    fn remember_servers(&mut self, now: Duration, ours: &str) {
-        let servers = self
-            .table
-            .records()
-            .filter(|record| record.member.is_server());
-        let mut own = BTreeSet::new();
-        let mut is_any_alive = false;
-        for record in servers {
-            let is_alive = record.member.status == GossipMemberStatus::Alive;
-            if record.member.cluster().is_empty() && is_alive {
-                self.clusters.new_servers.insert(record.peer.id, now);
-            } else if record.member.cluster() == ours {
-                own.insert(record.peer.address);
-                is_any_alive |= is_alive;
-            }
-        }
-        self.clusters
-            .new_servers
-            .retain(|_, seen| now < *seen + NEW_SERVER_FOR);
-        if is_any_alive {
-            self.clusters.servers = own;
-        }
-    }
-
-    /// Returns `true` if `members` indicate that `cluster` has replaced this member's cluster.
-    fn is_successor(&self, now: Duration, cluster: &str, members: &[LiveMember<'_>]) -> bool {
-        let ours = tag(&self.tags, CLUSTER_TAG);
-        let memory = &self.clusters;
-        if ours.is_empty() || cluster.is_empty() {
-            return false;
-        }
-        let servers = members.iter().filter(|member| member.is_server_of(cluster));
-        let addresses: Vec<_> = servers.clone().map(|server| server.peer.address).collect();
-        let has_addresses = addresses
-            .iter()
-            .any(|address| memory.servers.contains(address));
-        let was_formed_here = servers
-            .filter_map(|server| memory.new_servers.get(&server.peer.id))
-            .any(|seen| now < *seen + NEW_SERVER_FOR);
-        let is_declared = members
-            .iter()
-            .any(|member| member.cluster() == cluster && tag(member.tags, REPLACES_TAG) == ours);
-        (has_addresses || was_formed_here || is_declared) && !self.has_own_servers(&addresses)
-    }
-
-    /// Returns `true` if a server of this member's cluster is alive at an address that is not in `taken`.
-    fn has_own_servers(&self, taken: &[SocketAddr]) -> bool {
-        let ours = tag(&self.tags, CLUSTER_TAG);
-        !ours.is_empty()
-            && self
-                .live_members()
-                .any(|member| member.is_server_of(ours) && !taken.contains(&member.peer.address))
     }
 
     /// Switches this client agent to `cluster`. If `is_successor` is true, also advertises that `cluster` replaces the
@@ -241,16 +247,85 @@ impl GossipCore {
     fn is_client_agent(&self) -> bool {
         tag(&self.tags, "role") == "node"
     }
+}
 
-    fn live_members(&self) -> impl Iterator<Item = LiveMember<'_>> {
-        let is_alive = |member: &GossipMember| member.status == GossipMemberStatus::Alive;
-        let records = self
-            .table
-            .records()
-            .filter(move |record| is_alive(&record.member));
-        records.map(|record| LiveMember {
+/// Returns `true` if a server of `cluster` is alive at an address that is not in `taken`.
+fn has_live_server(table: &MemberTable, cluster: &str, taken: &[SocketAddr]) -> bool {
+    !cluster.is_empty()
+        && live_members(table)
+            .any(|member| member.is_server_of(cluster) && !taken.contains(&member.peer.address))
+}
+
+fn live_members(table: &MemberTable) -> impl Iterator<Item = LiveMember<'_>> {
+    table
+        .records()
+        .filter(|record| record.member.status == GossipMemberStatus::Alive)
+        .map(|record| LiveMember {
             peer: &record.peer,
             tags: &record.member.tags,
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::test_support::{peer, server_tags, table_of};
+
+    const NOW: Duration = Duration::ZERO;
+
+    /// Returns a table with a live server, node 1, of the cluster "old", and a memory that has recorded that server.
+    fn old_cluster() -> (ClusterMemory, MemberTable) {
+        let mut table = table_of(&[1]);
+        table.set_tags(&peer(1).id, (1, 1), server_tags("old"));
+        let mut memory = ClusterMemory::default();
+        memory.remember_servers(NOW, "old", &table);
+        (memory, table)
+    }
+
+    #[test]
+    fn cluster_at_address_of_failed_server_is_successor() {
+        let (mut memory, mut table) = old_cluster();
+        table.mark_down(NOW, &peer(1));
+        memory.remember_servers(NOW, "old", &table);
+        let tags = &server_tags("new");
+        for (n, expected) in [(1, true), (2, false)] {
+            let peer = &SwimIdentity {
+                id: [7; 16],
+                ..peer(n)
+            };
+            let members = [LiveMember { peer, tags }];
+            assert_eq!(
+                memory.is_successor(NOW, "old", "new", &members, &table),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn declared_replacement_is_successor_only_after_old_servers_fail() {
+        let (memory, mut table) = old_cluster();
+        let mut tags = server_tags("new");
+        tags.insert(REPLACES_TAG.into(), "old".into());
+        let members = [LiveMember {
+            peer: &peer(2),
+            tags: &tags,
+        }];
+        assert!(!memory.is_successor(NOW, "old", "new", &members, &table));
+        table.mark_down(NOW, &peer(1));
+        assert!(memory.is_successor(NOW, "old", "new", &members, &table));
+    }
+
+    #[test]
+    fn cluster_formed_in_this_pool_is_successor_for_limited_time() {
+        let mut table = table_of(&[2]);
+        table.set_tags(&peer(2).id, (1, 1), server_tags(""));
+        let mut memory = ClusterMemory::default();
+        memory.remember_servers(NOW, "old", &table);
+        let members = [LiveMember {
+            peer: &peer(2),
+            tags: &server_tags("new"),
+        }];
+        assert!(memory.is_successor(NOW, "old", "new", &members, &table));
+        assert!(!memory.is_successor(NOW + NEW_SERVER_FOR, "old", "new", &members, &table));
     }
 }

@@ -63,15 +63,13 @@ impl GossipCore {
             .map(|record| {
                 let id = record.peer.id;
                 let (refutations, suspected) = states.get(&id).copied().unwrap_or_default();
-                let held = self
-                    .failure_detector
-                    .suspicions
-                    .get(&id)
-                    .filter(|_| suspected);
                 let has_failed = record.member.status == GossipMemberStatus::Failed;
-                let accusers = self.accusers(&id).filter(|_| suspected || has_failed);
+                let accusers = self
+                    .suspicions
+                    .accusers(&id)
+                    .filter(|_| suspected || has_failed);
                 let ago = |at: &Duration| now.saturating_sub(*at);
-                let probe = self.failure_detector.probed.get(&id);
+                let probe = self.probes.last_result(&id);
                 GossipMemberReport {
                     name: record.member.name.clone(),
                     id: record.member.id.clone(),
@@ -86,30 +84,18 @@ impl GossipCore {
                         .flatten()
                         .map(|(by, at)| (named(by), ago(at)))
                         .collect(),
-                    fails_in: held
-                        .and_then(|held| held.due())
+                    fails_in: self
+                        .suspicions
+                        .deadline(&id)
+                        .filter(|_| suspected)
                         .map(|due| due.saturating_sub(now)),
                     probed: probe.map(|seen| (ago(&seen.at), seen.took)),
                     missed_probes: probe.map_or(0, |seen| seen.missed),
                     rivals: self.table.rivals_of(&record.member.name, now),
                     clock_ahead_millis: None,
-                    coordinate: self.peer_coordinates.get(&id).copied(),
+                    coordinate: self.coordinates.peer(&id),
                 }
             })
             .collect()
-    }
-
-    fn accusers(&self, id: &NodeId) -> Option<&BTreeMap<NodeId, Duration>> {
-        let suspicion = self
-            .failure_detector
-            .suspicions
-            .get(id)
-            .map(|s| &s.accusers);
-        suspicion.or_else(|| {
-            self.failure_detector
-                .confirmed
-                .get(id)
-                .map(|(_, accusers)| accusers)
-        })
     }
 }

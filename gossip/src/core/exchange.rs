@@ -176,7 +176,9 @@ impl GossipCore {
             // Skip members that some nodes may have evicted. Including them would make digests differ permanently, so
             // every exchange would transfer the full state.
             if !record.member.status.is_active()
-                && self.may_be_removed_early(record.down_for(self.effects.now))
+                && self
+                    .departed
+                    .may_be_removed_early(record.down_for(self.effects.now))
             {
                 continue;
             }

@@ -57,6 +57,7 @@ impl GossipCore {
     fn is_quiet(&self) -> bool {
         self.swim.updates_backlog() == 0
             && self.swim.custom_broadcast_backlog() == 0
-            && !self.failure_detector.suspects_failure()
+            && self.suspicions.is_empty()
+            && !self.probes.suspects_failure()
     }
 }

@@ -11,20 +11,29 @@
 //! foca sends that report to every member that it declares down, and in reply to any message from such a member.
 //! Because these reports are lost during a network partition, each member also periodically attempts a state exchange
 //! with a failed member.
+//!
+//! State that is independent of foca's membership list belongs to separate types, such as `ProbeTracker`,
+//! `SuspicionTable` and `CoordinateTracker`. The methods of [`GossipCore`] connect these types to foca and to the
+//! member table. Simulations are replayed from a seed, so changing the order of actions or of RNG calls changes their
+//! results.
 
 mod cluster;
 mod coordinates;
 mod departed;
 mod diagnostics;
 mod exchange;
+mod failure_detection;
 mod idle_timers;
 mod name_conflicts;
 mod notices;
 mod periodic_tasks;
+mod probe_tracker;
 mod runtime;
 mod state_merge;
-mod suspicion;
+mod suspicion_table;
 mod tcp_probe;
+#[cfg(test)]
+mod test_support;
 mod user_events;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,17 +44,20 @@ use std::time::Duration;
 use foca::{Foca, OwnedNotification};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use weft_proto::coordinate::Coordinate;
-use weft_proto::duration_histogram::DurationHistogram;
 
+use self::cluster::ClusterMemory;
+use self::coordinates::CoordinateTracker;
+use self::departed::DepartedMembers;
+use self::name_conflicts::NameTakenReports;
+use self::probe_tracker::ProbeTracker;
 use self::runtime::{CoreTimer, FocaRuntime};
+use self::suspicion_table::SuspicionTable;
 use crate::config::{GossipCoreConfig, NAME_MAX_BYTES};
 use crate::error::GossipError;
 use crate::events::{UserEvent, UserEventLog};
 use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, MemberTags};
 use crate::member_table::{MemberTable, member_of};
 use crate::swim_identity::{NodeId, SwimIdentity};
-use crate::vivaldi::Vivaldi;
 use crate::wire::{
     CodecState, CodecStateHandle, GossipNotice, KIND_LEAVE, NoticeHandler, ObservedProbes,
     WireCodec, check_tags, lock,
@@ -55,7 +67,7 @@ pub use crate::wire::SyncState;
 pub use coordinates::CoordinateCounts;
 pub use diagnostics::GossipMemberReport;
 pub use exchange::ExchangeReply;
-pub use suspicion::{GossipCoreLoad, SwimCounts};
+pub use failure_detection::{GossipCoreLoad, SwimCounts};
 pub use tcp_probe::TcpProbe;
 
 /// Message kinds. The kind is the first byte of a datagram body.
@@ -133,22 +145,16 @@ pub struct GossipCore {
     scaled_for: usize,
     incarnation_bumped_at: Option<Duration>,
     extra_round_at: Option<Duration>,
-    vivaldi: Vivaldi,
-    probe: Option<coordinates::CoordinateProbe>,
-    coordinate_counts: CoordinateCounts,
-    /// Coordinates of other members, as of the last probe of each member.
-    peer_coordinates: BTreeMap<NodeId, Coordinate>,
-    clusters: cluster::ClusterMemory,
-    failure_detector: suspicion::FailureDetector,
+    /// Only `alive` and `dead` are counted here. [`Self::swim_counts`] fills in the other counters.
     counts: SwimCounts,
-    probe_durations: Arc<DurationHistogram>,
     /// New members for which no tags have been received yet.
     untagged: BTreeSet<NodeId>,
-    departed: departed::DepartedMembers,
-    started: Duration,
-    /// Time of the first report that another live member has our name.
-    name_taken_since: Option<Duration>,
-    name_taken_reported: bool,
+    probes: ProbeTracker,
+    suspicions: SuspicionTable,
+    coordinates: CoordinateTracker,
+    clusters: ClusterMemory,
+    departed: DepartedMembers,
+    name_taken: NameTakenReports,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,15 +211,9 @@ impl GossipCore {
         );
         let mut core = Self {
             tags: config.tags.clone(),
-            config,
             swim,
             shared,
-            effects: FocaRuntime {
-                now,
-                probe_interval_factor: 1,
-                first_probe: rng.random_range(0.1..1.0),
-                ..FocaRuntime::default()
-            },
+            effects: FocaRuntime::new(now, rng.random_range(0.1..1.0)),
             table: MemberTable::default(),
             rng,
             tags_version: 1,
@@ -222,19 +222,15 @@ impl GossipCore {
             scaled_for: 1,
             incarnation_bumped_at: None,
             extra_round_at: None,
-            vivaldi: Vivaldi::default(),
-            probe: None,
-            coordinate_counts: CoordinateCounts::default(),
-            peer_coordinates: BTreeMap::new(),
-            failure_detector: suspicion::FailureDetector::default(),
-            clusters: cluster::ClusterMemory::default(),
             counts: SwimCounts::default(),
-            probe_durations: Arc::default(),
             untagged: BTreeSet::new(),
-            departed: departed::DepartedMembers::default(),
-            started: now,
-            name_taken_since: None,
-            name_taken_reported: false,
+            probes: ProbeTracker::default(),
+            suspicions: SuspicionTable::new(id.into_bytes(), config.timing.clone()),
+            coordinates: CoordinateTracker::new(id.into_bytes(), config.peer_coordinates),
+            clusters: ClusterMemory::default(),
+            departed: DepartedMembers::new(&config),
+            name_taken: NameTakenReports::new(now),
+            config,
         };
         core.start();
         Ok(core)
@@ -327,7 +323,7 @@ impl GossipCore {
         if self.phase == MembershipPhase::Left {
             return true;
         }
-        let was_probing = self.failure_detector.unanswered_probe().is_some();
+        let was_probing = self.probes.unanswered_probe().is_some();
         let is_valid = match body.split_first() {
             Some((&KIND_SWIM, data)) => match self.swim.handle_data(data, &mut self.effects) {
                 Ok(()) => true,
@@ -337,12 +333,15 @@ impl GossipCore {
                 }
             },
             Some((&KIND_NOTICE, data)) => self.handle_notice(from, data),
-            Some((&KIND_COORDINATE, data)) => self.handle_coordinate(from, data),
+            Some((&KIND_COORDINATE, data)) => {
+                self.coordinates
+                    .handle_message(from, data, &self.table, &mut self.rng)
+            }
             Some((&KIND_NACK, data)) => self.handle_nack(from, data),
             _ => false,
         };
         self.settle();
-        if was_probing && self.failure_detector.unanswered_probe().is_none() {
+        if was_probing && self.probes.unanswered_probe().is_none() {
             self.skip_indirect_probe();
         }
         is_valid
@@ -532,7 +531,7 @@ impl GossipCore {
                     }
                 }
                 OwnedNotification::Rejoin(peer) => self.renewed(peer),
-                OwnedNotification::Active => self.clear_suspicion_timers(),
+                OwnedNotification::Active => self.suspicions.clear_timers(),
                 OwnedNotification::Idle | OwnedNotification::Defunct => {}
             }
         }

@@ -20,6 +20,33 @@ const NAME_TAKEN_DELAY: Duration = Duration::from_secs(10);
 /// Average number of members per sweep that notify a node of its name conflict.
 const NAME_CONFLICT_REPORTERS: f64 = 3.0;
 
+/// Tracks the reports that another live member has this node's name.
+#[derive(Debug)]
+pub(super) struct NameTakenReports {
+    node_started: Duration,
+    first_report: Option<Duration>,
+    has_requested_stop: bool,
+}
+
+impl NameTakenReports {
+    pub(super) fn new(node_started: Duration) -> Self {
+        Self {
+            node_started,
+            first_report: None,
+            has_requested_stop: false,
+        }
+    }
+
+    /// Records a report and returns `true` if this node must stop. Returns `true` at most once.
+    fn record(&mut self, now: Duration) -> bool {
+        if now >= self.node_started + NAME_CONFLICT_STARTUP_PERIOD {
+            return false;
+        }
+        let since = *self.first_report.get_or_insert(now);
+        now >= since + NAME_TAKEN_DELAY && !std::mem::replace(&mut self.has_requested_stop, true)
+    }
+}
+
 impl GossipCore {
     /// Notifies nodes that have the same name as another live node. Each member does so with a small probability per
     /// sweep.
@@ -40,20 +67,39 @@ impl GossipCore {
 
     /// Handles a member's report that the live node at `holder` has this node's name.
     pub(super) fn handle_name_taken(&mut self, from: SocketAddr, holder: SocketAddr) {
-        let now = self.effects.now;
-        let newcomer = now < self.started + NAME_CONFLICT_STARTUP_PERIOD;
         let is_from_member = self.table.id_at(from).is_some();
-        if !newcomer || !is_from_member || self.phase != MembershipPhase::Running {
+        if !is_from_member || self.phase != MembershipPhase::Running {
             return;
         }
-        let since = *self.name_taken_since.get_or_insert(now);
-        if now >= since + NAME_TAKEN_DELAY
-            && !std::mem::replace(&mut self.name_taken_reported, true)
-        {
+        if self.name_taken.record(self.effects.now) {
             self.effects.actions.push_back(GossipAction::NameTaken {
                 name: self.config.name.clone(),
                 holder,
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STARTED: Duration = Duration::from_secs(1_000);
+
+    #[test]
+    fn lasting_conflict_requests_stop_once() {
+        let mut reports = NameTakenReports::new(STARTED);
+        let first = STARTED + NAME_TAKEN_DELAY;
+        assert!(!reports.record(first));
+        assert!(!reports.record(first + NAME_TAKEN_DELAY / 2));
+        assert!(reports.record(first + NAME_TAKEN_DELAY));
+        assert!(!reports.record(first + NAME_TAKEN_DELAY * 2));
+    }
+
+    #[test]
+    fn conflict_after_startup_period_does_not_request_stop() {
+        let mut reports = NameTakenReports::new(STARTED);
+        assert!(!reports.record(STARTED));
+        assert!(!reports.record(STARTED + NAME_CONFLICT_STARTUP_PERIOD));
     }
 }

@@ -6,8 +6,12 @@ use std::time::Duration;
 
 use foca::{Notification, OwnedNotification, Runtime, Timer, TimerToken};
 
+use super::probe_tracker::IndirectProbe;
 use super::{GossipAction, KIND_SWIM};
-use crate::swim_identity::{NodeId, SwimIdentity};
+use crate::swim_identity::SwimIdentity;
+
+/// A timer's deadline and sequence number, which identify the timer in the queue.
+pub(super) type TimerKey = (Duration, u64);
 
 #[derive(Debug)]
 pub(super) enum CoreTimer {
@@ -19,7 +23,7 @@ pub(super) enum CoreTimer {
     /// Request tags that have not arrived.
     Tags,
     /// Deadline for an indirect probe requested by another member, after which a nack is sent.
-    NackDeadline((NodeId, SocketAddr, u8)),
+    NackDeadline(IndirectProbe),
 }
 
 /// Implementation of foca's `Runtime` that records its effects for later processing.
@@ -27,28 +31,37 @@ pub(super) enum CoreTimer {
 pub(super) struct FocaRuntime {
     pub(super) now: Duration,
     pub(super) actions: VecDeque<GossipAction>,
-    pub(super) timers: BTreeMap<(Duration, u64), CoreTimer>,
-    pub(super) sequence: u64,
+    pub(super) timers: BTreeMap<TimerKey, CoreTimer>,
+    sequence: u64,
     pub(super) notes: Vec<OwnedNotification<SwimIdentity>>,
-    /// Suspicion timers requested by foca. [`GossipCore::start_suspicions`] schedules them.
+    /// Suspicion timers requested by foca. `GossipCore::start_suspicions` schedules them.
     pub(super) suspected: Vec<Timer<SwimIdentity>>,
     /// Multiplier for probe intervals and timeouts. Equals the local health score plus 1 (Lifeguard).
     pub(super) probe_interval_factor: u32,
     /// foca's timer token for the current probe cycle. `first_probe` is the delay before the first probe of a cycle, as
     /// a fraction of the probe interval.
-    pub(super) probe_token: Option<TimerToken>,
-    pub(super) first_probe: f64,
+    probe_token: Option<TimerToken>,
+    first_probe: f64,
     /// foca's gossip timer and the time at which it last fired. Only set while the timer is paused because there is
     /// nothing to send.
     pub(super) paused_gossip: Option<(Duration, Timer<SwimIdentity>)>,
 }
 
 impl FocaRuntime {
+    pub(super) fn new(now: Duration, first_probe: f64) -> Self {
+        Self {
+            now,
+            probe_interval_factor: 1,
+            first_probe,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn after(&mut self, delay: Duration, due: CoreTimer) {
         self.at(self.now + delay, due);
     }
 
-    pub(super) fn at(&mut self, at: Duration, due: CoreTimer) -> (Duration, u64) {
+    pub(super) fn at(&mut self, at: Duration, due: CoreTimer) -> TimerKey {
         self.sequence += 1;
         self.timers.insert((at, self.sequence), due);
         (at, self.sequence)
@@ -77,10 +90,7 @@ impl FocaRuntime {
     }
 
     /// Postpones all failure detection timers by `late`. Returns a map from the old to the new timer keys.
-    pub(super) fn postpone(
-        &mut self,
-        late: Duration,
-    ) -> BTreeMap<(Duration, u64), (Duration, u64)> {
+    pub(super) fn postpone(&mut self, late: Duration) -> BTreeMap<TimerKey, TimerKey> {
         let ours = |due: &CoreTimer| match due {
             CoreTimer::Swim(timer) => matches!(
                 timer,
@@ -91,7 +101,7 @@ impl FocaRuntime {
             CoreTimer::NackDeadline(_) => true,
             _ => false,
         };
-        let keys: Vec<(Duration, u64)> = self
+        let keys: Vec<TimerKey> = self
             .timers
             .iter()
             .filter(|(_, due)| ours(due))

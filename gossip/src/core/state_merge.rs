@@ -177,7 +177,9 @@ impl GossipCore {
             && (self.is_expired(status, down_seconds)
                 || (self.table.get(&peer.id).is_none()
                     && !is_server(&tags)
-                    && !self.has_room_for_departed(down_for))
+                    && !self
+                        .departed
+                        .has_room(self.swim.iter_membership_state().len(), down_for))
                 || self.table.is_pruned(&peer))
         {
             return;

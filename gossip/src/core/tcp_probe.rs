@@ -47,7 +47,7 @@ impl TcpProbe {
 impl GossipCore {
     /// Requests a TCP probe if the current probe has not been acknowledged yet.
     pub(super) fn probe_over_tcp(&mut self) {
-        if let Some((peer, number)) = self.failure_detector.unanswered_probe() {
+        if let Some((peer, number)) = self.probes.unanswered_probe() {
             let probe = TcpProbe {
                 peer: peer.clone(),
                 number,
@@ -61,7 +61,7 @@ impl GossipCore {
     /// Handles a successful TCP probe. Returns `true` if the probe was still unacknowledged over UDP.
     pub fn handle_tcp_ack(&mut self, now: Duration, probe: &TcpProbe) -> bool {
         self.set_time(now);
-        if self.failure_detector.unanswered_probe() != Some((&probe.peer, probe.number)) {
+        if self.probes.unanswered_probe() != Some((&probe.peer, probe.number)) {
             return false;
         }
         let member = self
