@@ -35,7 +35,7 @@ impl MemoryLog {
 impl MemoryLogState {
     fn first(&self) -> u64 {
         self.entries.front().map_or_else(
-            || super::batching::next_index(self.state.purged),
+            || super::bounds::next_index(self.state.purged),
             |e| e.position.index,
         )
     }
@@ -55,7 +55,7 @@ impl LogStore for MemoryLog {
     fn append(&self, entries: Vec<LogEntry>, flushed: FlushCallback) -> io::Result<()> {
         {
             let mut inner = self.inner.lock();
-            super::batching::check_follows(inner.state.last, &entries)?;
+            super::bounds::check_follows(inner.state.last, &entries)?;
             for entry in entries {
                 inner.state.last = Some(entry.position);
                 inner.body_bytes += entry.body.len() as u64;
@@ -69,7 +69,7 @@ impl LogStore for MemoryLog {
     fn truncate_after(&self, last: Option<LogPosition>, flushed: FlushCallback) -> io::Result<()> {
         {
             let mut inner = self.inner.lock();
-            let keep_before = super::batching::next_index(last);
+            let keep_before = super::bounds::next_index(last);
             while inner
                 .entries
                 .back()
@@ -82,7 +82,7 @@ impl LogStore for MemoryLog {
                 .back()
                 .map(|e| e.position)
                 .or(inner.state.purged);
-            super::batching::lower_committed(&mut inner.state);
+            super::bounds::lower_committed(&mut inner.state);
         }
         flushed(Ok(()));
         Ok(())

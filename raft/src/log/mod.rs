@@ -7,7 +7,9 @@
 //! two on-disk stores share the frontend in `batching` and differ only in their storage engine.
 
 mod batching;
+mod bounds;
 pub mod disk;
+mod engine;
 pub mod error;
 pub mod memory;
 pub mod sled_store;

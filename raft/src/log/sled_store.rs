@@ -24,11 +24,10 @@ use sled::Batch as SledBatch;
 use weft_base::platform;
 use weft_proto::clock::{Clock, SystemClock};
 
-use super::batching::{
-    EntryFetcher, LogBounds, LogChange, LogEngine, LogFrontend, LogStoreLimits, RecordLocation,
-    RecoveredLog, WriteBatch,
-};
+use super::batching::{LogFrontend, LogStoreLimits};
+use super::bounds::{LogBounds, next_index};
 use super::disk::{DiskLock, DiskSpace, FileDisk, LogDisk, lock_dir};
+use super::engine::{EntryFetcher, LogChange, LogEngine, RecordLocation, RecoveredLog, WriteBatch};
 use super::error::LogError;
 use super::stats::{LogStats, StatsReading};
 use super::{EntryKind, FlushCallback, LogEntry, LogPosition, LogState, LogStore, LogUsage};
@@ -203,7 +202,7 @@ impl SledStore {
                 .and_then(|value| decode_position(&value)))
         };
         let purged = position(PURGED)?;
-        let first = super::batching::next_index(purged);
+        let first = next_index(purged);
         let mut tail = LogBounds {
             state: LogState {
                 purged,
@@ -422,7 +421,7 @@ impl SledEngine {
     fn truncate(&mut self, last: Option<LogPosition>, batch: &mut SledBatch) -> io::Result<()> {
         self.store.db.apply_batch(std::mem::take(batch))?;
         self.tail.truncate(last);
-        let keep_before = super::batching::next_index(last).max(self.tail.first);
+        let keep_before = next_index(last).max(self.tail.first);
         batch.insert(COMMITTED, encode_position(self.tail.state.committed));
         self.store
             .remove(key(keep_before, 0)..key(u64::MAX, u32::MAX))
@@ -465,7 +464,7 @@ impl LogEngine for SledEngine {
     }
 
     fn free_unused_space(&mut self) -> io::Result<()> {
-        let below = super::batching::next_index(self.tail.state.purged);
+        let below = next_index(self.tail.state.purged);
         if below > self.removed_below {
             self.store.remove(key(0, 0)..key(below, 0))?;
             self.removed_below = below;

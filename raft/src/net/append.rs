@@ -13,9 +13,10 @@ use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::client::{LIVENESS_CHECK_INTERVAL, PeerTransport, RpcResult, unreachable};
+use super::client::{RpcResult, unreachable};
 use super::conn::RaftConnection;
 use super::convert;
+use super::transport::{LIVENESS_CHECK_INTERVAL, PeerTransport};
 use crate::peer::RaftId;
 use crate::types::{Types, corrupt};
 use crate::wire::{self, frame::Kind};

@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::client::{PeerLink, PeerTransport};
+use super::client::PeerLink;
+use super::transport::PeerTransport;
 use crate::config::RaftNodeConfig;
 use crate::log::LogPosition;
 use crate::peer::Peer;

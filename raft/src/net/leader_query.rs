@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::client::{PeerLink, PeerTransport};
+use super::client::PeerLink;
+use super::transport::PeerTransport;
 use crate::config::RaftNodeConfig;
 use crate::peer::{Peer, RaftId};
 use crate::types::new_vote;

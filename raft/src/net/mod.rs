@@ -20,6 +20,7 @@ mod newer_log;
 mod peer_filter;
 mod server;
 mod snapshot_transfer;
+mod transport;
 
 use std::io;
 
@@ -28,12 +29,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::peer::Peer;
 
-pub(crate) use client::{PeerLinkFactory, PeerTransport};
+pub(crate) use client::PeerLinkFactory;
 pub(crate) use follower_votes::FollowerVotes;
 pub(crate) use leader_query::LeaderQuery;
 pub(crate) use server::{
     AcceptorDependencies, LONG_SILENCE_HEARTBEATS, OpenraftHandle, RaftAcceptor, ReadIndexSource,
 };
+pub(crate) use transport::PeerTransport;
 
 /// A byte stream between two servers, already authenticated and encrypted as the cluster requires.
 pub trait RaftStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}

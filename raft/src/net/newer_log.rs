@@ -14,7 +14,8 @@ use futures::future::join_all;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::timeout;
 
-use super::client::{PeerLink, PeerTransport};
+use super::client::PeerLink;
+use super::transport::PeerTransport;
 use crate::config::RaftNodeConfig;
 use crate::peer::{Peer, RaftId};
 use crate::runtime::spawn;

@@ -18,10 +18,10 @@ use parking_lot::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use weft_proto::clock::Clock;
 
-use super::client::PeerTransport;
 use super::conn::RaftConnection;
 use super::newer_log::NewerLogCheck;
 use super::peer_filter::PeerFilter;
+use super::transport::PeerTransport;
 use super::{RaftStream, convert, snapshot_transfer};
 use crate::config::RaftNodeConfig;
 use crate::metrics::{PeerRequestKind, RaftMetrics};

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 
+use super::state::WriterWork;
 use super::*;
 use crate::log::EntryKind;
+use crate::log::bounds::LogBounds;
+use crate::log::engine::{RecordLocation, WriteBatch};
 
 /// Generous timeout that only expires if the writer thread has panicked.
 const LONG: Duration = Duration::from_secs(30);

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_proto::clock::Clock;
 
-use super::super::batching::{
-    BATCH_BYTES_MAX, LogBounds, LogChange, LogEngine, RecordLocation, WriteBatch,
-};
+use super::super::bounds::{LogBounds, next_index};
 use super::super::disk::{DiskFile, DiskLock, LogDisk};
+use super::super::engine::{BATCH_BYTES_MAX, LogChange, LogEngine, RecordLocation, WriteBatch};
 use super::super::stats::LogStats;
 use super::super::{LogEntry, LogPosition};
 use super::format::{
@@ -324,7 +323,7 @@ impl WalEngine {
 
     /// Removes or recycles the oldest segment if all its entries are purged. Returns `true` if a segment was dropped.
     fn drop_oldest(&mut self) -> io::Result<bool> {
-        let purged_next = super::super::batching::next_index(self.tail.state.purged);
+        let purged_next = next_index(self.tail.state.purged);
         let useless = self.segments.len() > 1
             && self
                 .segments

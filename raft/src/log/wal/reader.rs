@@ -8,8 +8,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::super::LogEntry;
-use super::super::batching::{EntryFetcher, RecordLocation};
 use super::super::disk::{DiskFile, LogDisk};
+use super::super::engine::{EntryFetcher, RecordLocation};
 use super::super::error::LogError;
 use super::format::{ChecksumSeed, RECORD_HEADER, RecordType, entry_kind, record_size};
 

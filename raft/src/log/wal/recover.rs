@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::LogState;
-use super::super::batching::{LogBounds, RecordLocation, RecoveredLog};
+use super::super::bounds::LogBounds;
 use super::super::disk::{DiskFile, LogDisk};
+use super::super::engine::{RecordLocation, RecoveredLog};
 use super::super::error::LogError;
 use super::format::{
     ALIGN, ChecksumSeed, HEADER_BLOCK, PAGE, RECORD_HEADER, RecordError, RecordHeader, RecordType,
