@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use openraft::EntryPayload;
-use openraft::storage::{ApplyResponder, EntryResponder};
+use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use weft_proto::clock::Clock;
@@ -18,7 +18,7 @@ use weft_proto::clock::Clock;
 use crate::metrics::RaftMetrics;
 use crate::snapshot::SnapshotContent;
 use crate::state_machine::{CommittedEntry, FrozenState, StateMachine};
-use crate::types::{LogId, OpaqueBytes, StoredMembership, Types, term_of};
+use crate::types::{LogId, OpaqueBytes, RaftEntry, StoredMembership, Types, term_of};
 
 /// Maximum number of entries handed to the state machine at once.
 pub(crate) const BATCH_ENTRIES_MAX: usize = 4_096;
@@ -239,7 +239,7 @@ pub(crate) struct ApplyBatch {
 }
 
 impl ApplyBatch {
-    pub(crate) fn push(&mut self, (entry, responder): EntryResponder<Types>) {
+    pub(crate) fn push(&mut self, entry: RaftEntry, responder: EntryReplySender) {
         let id = entry.log_id;
         match entry.payload {
             EntryPayload::Normal(body) => {

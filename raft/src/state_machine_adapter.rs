@@ -145,10 +145,14 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     {
         while let Some(first) = entries.next().await {
             let mut batch = ApplyBatch::default();
-            batch.push(first?);
+            let (entry, responder) = first?;
+            batch.push(entry, responder);
             while !batch.is_full() {
                 match entries.next().now_or_never() {
-                    Some(Some(entry)) => batch.push(entry?),
+                    Some(Some(next)) => {
+                        let (entry, responder) = next?;
+                        batch.push(entry, responder);
+                    }
                     Some(None) | None => break,
                 }
             }
