@@ -72,10 +72,12 @@ impl ClusterClient {
         &mut self,
         command: Command,
     ) -> Result<outcome::Result, UnansweredWrite> {
-        let link = (self.machine, self.leader);
-        let written = self.network.call(link, REPLY_LIMIT, |server| async move {
-            server.catalog.propose(&server.raft, command).await
-        });
+        let written = self.network.call(
+            self.machine,
+            self.leader,
+            REPLY_LIMIT,
+            |server| async move { server.catalog.propose(&server.raft, command).await },
+        );
         let failure = match written.await {
             Ok(Ok(v1::Outcome {
                 result: Some(result),
@@ -142,11 +144,13 @@ impl ClusterClient {
     /// Reads the catalog state from a random server, including every write that completed before this call. Returns
     /// `None` if the read fails.
     pub(super) async fn read_state(&mut self) -> Option<Arc<CatalogState>> {
-        let link = (self.machine, self.network.random_server(&mut self.rng));
-        let found = self.network.call(link, REPLY_LIMIT, |server| async move {
-            server.reads.barrier(REPLY_LIMIT).await.ok()?;
-            Some(server.catalog.state())
-        });
+        let to = self.network.random_server(&mut self.rng);
+        let found = self
+            .network
+            .call(self.machine, to, REPLY_LIMIT, |server| async move {
+                server.reads.barrier(REPLY_LIMIT).await.ok()?;
+                Some(server.catalog.state())
+            });
         found.await.ok().flatten()
     }
 
@@ -164,13 +168,13 @@ impl ClusterClient {
             let micros = self.rng.random_range(0..PREEMPTION_MICROS);
             Duration::from_micros(if is_long { micros } else { 0 })
         };
-        let pauses = (pause(), pause());
-        let link = (self.machine, to);
+        let pause_before = pause();
+        let pause_after = pause();
         let found = self
             .network
-            .call(link, REPLY_LIMIT, move |server| async move {
+            .call(self.machine, to, REPLY_LIMIT, move |server| async move {
                 if by_lease {
-                    read_by_lease(&server, &key, pauses).await
+                    read_by_lease(&server, &key, pause_before, pause_after).await
                 } else {
                     server.reads.barrier(REPLY_LIMIT).await.ok()?;
                     Some(server.catalog.entry(&key))
@@ -184,11 +188,12 @@ impl ClusterClient {
 async fn read_by_lease(
     server: &SimulatedServer,
     key: &[u8],
-    (before, after): (Duration, Duration),
+    pause_before: Duration,
+    pause_after: Duration,
 ) -> Option<Option<Arc<KvEntry>>> {
     let term = server.reads.begin_lease_read()?;
-    sleep(before).await;
+    sleep(pause_before).await;
     let entry = server.catalog.entry(key);
-    sleep(after).await;
+    sleep(pause_after).await;
     server.reads.end_lease_read(term).then_some(entry)
 }

@@ -95,7 +95,7 @@ pub(super) async fn reconcile_members(network: SimulatedNetwork, wanted: WantedS
         let Some(step) = next_step(&status, &wanted.0.lock()) else {
             continue;
         };
-        let changed = network.call((OPERATOR, leader), STEP_LIMIT, move |leader| async move {
+        let changed = network.call(OPERATOR, leader, STEP_LIMIT, move |leader| async move {
             match step {
                 MembershipStep::Settle => leader.raft.settle_membership().await,
                 MembershipStep::Add(number) => leader.raft.add_learner(peer(number)).await,

@@ -171,7 +171,8 @@ impl SimulatedNetwork {
     /// Simulates an RPC from machine `from` that runs `work` on server `to`. Waits up to `limit` for the reply.
     pub(super) async fn call<T, F>(
         &self,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         limit: Duration,
         work: impl FnOnce(SimulatedServer) -> F + Send + 'static,
     ) -> Result<T, CallFailure>

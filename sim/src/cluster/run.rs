@@ -195,10 +195,9 @@ impl ClusterRun {
             self.add_server(number).await?;
         }
         let mut client = self.client(CLIENTS_FROM);
-        let link = (client.machine, 0);
         let formed = self
             .network
-            .call(link, AGREEMENT_LIMIT, |server| async move {
+            .call(client.machine, 0, AGREEMENT_LIMIT, |server| async move {
                 let peers = (0..SERVERS).map(peer).collect();
                 server.raft.bootstrap(peers).await
             });

@@ -137,7 +137,7 @@ fn read_index_sender(from: u64, network: SimulatedNetwork) -> ReadIndexSender {
         let network = network.clone();
         async move {
             let to = number_of(&query.leader)?;
-            let reply = network.call((from, to), READ_INDEX_LIMIT, move |leader| async move {
+            let reply = network.call(from, to, READ_INDEX_LIMIT, move |leader| async move {
                 leader.raft.expedite_commits();
                 match query.vote {
                     Some(vote) => leader.raft.read_index_for(query.follower, vote).await,
@@ -169,8 +169,8 @@ async fn watch_clock(number: u64, server: SimulatedServer, network: SimulatedNet
         let status = server.raft.status();
         let mut hellos = BTreeMap::new();
         for voter in status.other_members().filter(|member| member.voter) {
-            let link = (number, number_of(&voter.peer).unwrap_or_default());
-            let hello = network.call(link, CLOCK_INTERVAL, |other| async move {
+            let to = number_of(&voter.peer).unwrap_or_default();
+            let hello = network.call(number, to, CLOCK_INTERVAL, |other| async move {
                 other.catalog.hello()
             });
             hellos.extend(hello.await.map(|hello| (voter.peer.id, hello)));
