@@ -119,7 +119,7 @@ impl LanTiming {
     }
 
     /// Returns the timer delay above which this node is assumed to have been suspended or starved of CPU.
-    pub(crate) fn late(&self) -> Duration {
+    pub(crate) fn stall_threshold(&self) -> Duration {
         (self.probe_timeout / 2).max(Duration::from_millis(50))
     }
 

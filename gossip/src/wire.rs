@@ -214,7 +214,7 @@ impl CodecState {
     /// Returns `true` if an update about `peer` may be applied, and counts a new peer towards the member limit.
     pub(crate) fn admit(&mut self, peer: &SwimIdentity) -> bool {
         if peer.id == self.own.id {
-            self.note_own(peer);
+            self.record_own_identity(peer);
             return true;
         }
         if !peer.is_well_formed() || !self.allowed_networks.contains(peer.address) {
@@ -231,7 +231,7 @@ impl CodecState {
         true
     }
 
-    fn note_own(&mut self, peer: &SwimIdentity) {
+    fn record_own_identity(&mut self, peer: &SwimIdentity) {
         let other = *peer != self.own && peer.incarnation >= self.own.incarnation;
         if other
             && self

@@ -67,7 +67,7 @@ impl GossipCore {
             buckets: self.digest(),
             events: lock(&self.shared).events.digest(),
         };
-        framed(ASK, &plain(&digest))
+        framed(ASK, &to_postcard(&digest))
     }
 
     /// Handles a received frame of an exchange, as its initiator or as its responder.
@@ -148,12 +148,12 @@ impl GossipCore {
             vec![SAME]
         } else {
             let mut ours = self.sync_state(now);
-            ours.keep(differing, events);
+            ours.retain_buckets(differing, events);
             let request = DifferingBuckets {
                 buckets: differing,
                 events,
             };
-            let mut body = plain(&request);
+            let mut body = to_postcard(&request);
             body.extend_from_slice(&ours.encode());
             framed(DIFFER, &body)
         };
@@ -207,7 +207,7 @@ impl GossipCore {
         theirs: SyncState,
     ) -> ExchangeReply {
         let mut ours = self.sync_state(now);
-        ours.keep(request.buckets, request.events);
+        ours.retain_buckets(request.buckets, request.events);
         let outcome = self.merge(now, from, theirs);
         ExchangeReply {
             frame: outcome.is_ok().then(|| framed(REST, &ours.encode())),
@@ -218,7 +218,7 @@ impl GossipCore {
 
 impl SyncState {
     /// Retains only the rows in `buckets` and the sender's row. Clears the user events unless `events` is true.
-    fn keep(&mut self, buckets: u64, events: bool) {
+    fn retain_buckets(&mut self, buckets: u64, events: bool) {
         let own = self.rows[0].peer.id;
         self.rows
             .retain(|row| row.peer.id == own || buckets & (1 << bucket(&row.peer.id)) != 0);
@@ -239,6 +239,6 @@ fn framed(kind: u8, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn plain(value: &impl Serialize) -> Vec<u8> {
+fn to_postcard(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("plain data always encodes")
 }

@@ -352,7 +352,7 @@ impl GossipCore {
         self.set_time(now);
         let due = self.next_timer().unwrap_or(now);
         let late = now.saturating_sub(due);
-        if late > self.config.timing.late() {
+        if late > self.config.timing.stall_threshold() {
             self.on_late_timers(late);
         }
         while let Some(entry) = self.effects.timers.first_entry() {

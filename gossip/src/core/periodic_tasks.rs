@@ -110,29 +110,29 @@ impl GossipCore {
                 return;
             }
         }
-        let held: BTreeSet<NodeId> = self
+        let stored: BTreeSet<NodeId> = self
             .swim
             .iter_membership_state()
             .map(|m| m.id().id)
             .collect();
         let own = self.swim.identity().id;
         let mut shared = lock(&self.shared);
-        if shared.known.len() > held.len() {
-            shared.known.retain(|id| held.contains(id));
+        if shared.known.len() > stored.len() {
+            shared.known.retain(|id| stored.contains(id));
         }
-        if shared.newest.len() > 2 * (held.len() + 1) {
+        if shared.newest.len() > 2 * (stored.len() + 1) {
             shared
                 .newest
-                .retain(|(_, id), _| *id == own || held.contains(id));
+                .retain(|(_, id), _| *id == own || stored.contains(id));
         }
     }
 
     pub(super) fn forget_swim(&mut self, peer: SwimIdentity) {
-        let held = self
+        let member = self
             .swim
             .iter_membership_state()
             .find(|m| m.id().id == peer.id && m.state() == State::Down);
-        let Some(id) = held.map(|m| m.id().clone()) else {
+        let Some(id) = member.map(|m| m.id().clone()) else {
             return;
         };
         if let Err(error) = self

@@ -131,7 +131,7 @@ impl GossipCore {
         let should_relay = self.swim.num_members() > 0;
         // foca's member lookup is linear, so for a large state, pass it only the rows that contain changes.
         let large = state.rows.len() > SMALL_STATE_ROWS;
-        let held: BTreeMap<NodeId, foca::Member<SwimIdentity>> = self
+        let swim_members: BTreeMap<NodeId, foca::Member<SwimIdentity>> = self
             .swim
             .iter_membership_state()
             .filter(|_| large)
@@ -145,7 +145,7 @@ impl GossipCore {
             if self.is_foreign(&row.tags) {
                 continue;
             }
-            let known = held.get(&row.peer.id);
+            let known = swim_members.get(&row.peer.id);
             self.merge_row(row, known, should_relay);
             self.settle();
         }
@@ -193,12 +193,12 @@ impl GossipCore {
             }
             return;
         }
-        let held = self.table.get(&peer.id);
-        let held_active = held
+        let record = self.table.get(&peer.id);
+        let is_known_active = record
             .is_some_and(|r| r.member.status.is_active() && r.peer.incarnation >= peer.incarnation);
         let state = match status {
             WireStatus::Alive | WireStatus::Leaving => State::Alive,
-            WireStatus::Failed if held_active => State::Suspect,
+            WireStatus::Failed if is_known_active => State::Suspect,
             WireStatus::Left | WireStatus::Failed => State::Down,
         };
         if status == WireStatus::Left {

@@ -108,7 +108,7 @@ impl ClockSkewTable {
         }
     }
 
-    pub(super) fn note(&mut self, id: String, skew: ClockSkew) {
+    pub(super) fn record(&mut self, id: String, skew: ClockSkew) {
         self.by_id.insert(id, skew);
     }
 
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn skew_measurement_is_dropped_when_member_fails() {
         let mut table = ClockSkewTable::default();
-        table.note("1".into(), ClockSkew::between(0, 5_000, 0));
+        table.record("1".into(), ClockSkew::between(0, 5_000, 0));
         table.member_changed(&member(1, GossipMemberStatus::Alive));
         assert_eq!(table.worst_millis(), 5_000);
         table.member_changed(&member(1, GossipMemberStatus::Failed));

@@ -111,7 +111,7 @@ pub async fn refuse_duplicate_id(
     let mut named = BTreeSet::new();
     for answer in answers.into_iter().flatten() {
         if let Some(process) = answer.mine {
-            return Err(taken(&id, process.address, own));
+            return Err(id_taken_error(&id, process.address, own));
         }
         named.extend(answer.at.into_iter().take(RESPONSE_ADDRESSES_MAX));
     }
@@ -126,7 +126,7 @@ pub async fn refuse_duplicate_id(
         .flatten()
         .find_map(|response| response.mine)
     {
-        Some(process) => Err(taken(&id, process.address, own)),
+        Some(process) => Err(id_taken_error(&id, process.address, own)),
         None => Ok(()),
     }
 }
@@ -141,7 +141,7 @@ fn framer_of(config: &mut GossipDriverConfig) -> Result<FrameCipher, GossipError
     ))
 }
 
-fn taken(id: &uuid::Uuid, elsewhere: SocketAddr, own: SocketAddr) -> GossipError {
+fn id_taken_error(id: &uuid::Uuid, elsewhere: SocketAddr, own: SocketAddr) -> GossipError {
     GossipError::IdTaken {
         id: id.to_string(),
         elsewhere,

@@ -39,7 +39,7 @@ pub(super) async fn exchange_with(
         let failed = |cause| GossipError::Exchange { peer, cause };
         let mut stream = TcpStream::connect(peer).await.map_err(failed)?;
         published.metrics.streams_opened.add(1);
-        let open = opening(full, commands).await?;
+        let open = request_opening_frame(full, commands).await?;
         write(&mut stream, peer, &open, published).await?;
         let frame = read(&mut stream, peer, published).await?;
         exchange_frames(&mut stream, peer, frame, commands, published).await
@@ -141,7 +141,7 @@ async fn with_exchange_timeout(
     }
 }
 
-async fn opening(
+async fn request_opening_frame(
     full: bool,
     commands: &mpsc::Sender<DriverCommand>,
 ) -> Result<Vec<u8>, GossipError> {

@@ -84,13 +84,13 @@ impl Gossip {
             KeyringKey::parse(key)?;
         }
         if action == KeyAction::Use {
-            let mut held = self
+            let mut report = self
                 .request_all_members(KeyAction::List, "", Some(key))
                 .await;
-            if !held.errors.is_empty() {
-                held.keys.clear();
-                held.primary.clear();
-                return Ok(held);
+            if !report.errors.is_empty() {
+                report.keys.clear();
+                report.primary.clear();
+                return Ok(report);
             }
         }
         Ok(self.request_all_members(action, key, None).await)
@@ -144,15 +144,16 @@ impl Gossip {
                 error: with_cause(&error),
                 keys: Vec::new(),
             });
-            for held in &answer.keys {
-                *report.keys.entry(held.clone()).or_default() += 1;
+            for key in &answer.keys {
+                *report.keys.entry(key.clone()).or_default() += 1;
             }
             if let Some(primary) = answer.keys.first() {
                 *report.primary.entry(primary.clone()).or_default() += 1;
             }
             if !answer.error.is_empty() {
                 report.errors.insert(name, answer.error);
-            } else if needed.is_some_and(|key| answer.keys.iter().all(|held| held != key)) {
+            } else if needed.is_some_and(|key| answer.keys.iter().all(|installed| installed != key))
+            {
                 let lacks = "gossip key is not installed; install it first (nothing was changed)";
                 report.errors.insert(name, lacks.to_owned());
             }

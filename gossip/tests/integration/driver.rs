@@ -343,7 +343,7 @@ async fn user_event_reaches_all_subscribers_on_all_members() {
     }
     let refused = b.fire([8; 16], vec![0; 513]).await.unwrap_err();
     assert_eq!(refused.reason(), "gossip.event_too_large");
-    wait_until("the figures", || {
+    wait_until("the metrics", || {
         let metrics = b.metrics();
         metrics.events_fired.get() == 1
             && metrics.events_refused.get() == 1

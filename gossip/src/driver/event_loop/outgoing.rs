@@ -107,7 +107,7 @@ impl GossipEventLoop {
         if !current.is_some_and(|m| m.id == member.id && m.status == GossipMemberStatus::Alive) {
             return;
         }
-        self.clocks.note(member.id.clone(), skew);
+        self.clocks.record(member.id.clone(), skew);
         let metrics = &self.published.metrics;
         metrics.clock_skew_millis.set(self.clocks.worst_millis());
         let now = self.clock.monotonic();
