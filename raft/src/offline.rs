@@ -70,7 +70,8 @@ impl<M: StateMachine> OfflineServer<M> {
         let Some(end) = store.state().last else {
             return Ok(None);
         };
-        let snapshots = SnapshotStore::open(snapshot_dir).map_err(cannot("open the snapshots"))?;
+        let snapshots =
+            SnapshotStore::open(snapshot_dir).map_err(start_error("open the snapshots"))?;
         let recovered =
             startup::recover_through(store.as_ref(), &snapshots, &mut machine, Some(end))?;
         let last = recovered.applied.max(Some(from_position(end)));
@@ -87,7 +88,7 @@ impl<M: StateMachine> OfflineServer<M> {
     pub fn survey(&self) -> Result<OfflineSurvey, RaftStartError> {
         let state = self.store.state();
         let vote = state.vote.as_ref().map(decode_vote).transpose();
-        let vote = vote.map_err(cannot("read the vote"))?;
+        let vote = vote.map_err(start_error("read the vote"))?;
         let membership = self.recovered.membership.membership();
         let voters: BTreeSet<_> = membership.voter_ids().collect();
         let members = membership.nodes().map(|(id, node)| SurveyedMember {
@@ -142,8 +143,8 @@ impl<M: StateMachine> OfflineServer<M> {
         let frozen = self.machine.freeze();
         self.snapshots
             .write(meta, |to| frozen.write(to))
-            .map_err(cannot("write the snapshot"))?;
-        self.purge_log().map_err(cannot("shorten the log"))
+            .map_err(start_error("write the snapshot"))?;
+        self.purge_log().map_err(start_error("shorten the log"))
     }
 
     /// Purges the whole log, which the snapshot covers.
@@ -167,7 +168,7 @@ impl<M: StateMachine> OfflineServer<M> {
     }
 }
 
-fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> RaftStartError {
+fn start_error(what: &'static str) -> impl FnOnce(io::Error) -> RaftStartError {
     move |cause| RaftStartError::Io {
         what: what.to_owned(),
         cause,

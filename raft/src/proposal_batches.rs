@@ -22,7 +22,7 @@ use crate::types::{OpaqueBytes, Types};
 /// proposals, so that network, disks and state machines still work in parallel.
 const BATCHES_IN_FLIGHT: usize = 2;
 /// Maximum time that a batch is delayed. Bounds the added latency when commits are slow, for example across regions.
-const HOLD_MAX: Duration = Duration::from_millis(5);
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Capacity of the proposal queue. Callers wait when the queue is full.
 const QUEUE_MAX: usize = 4_096;
 
@@ -47,14 +47,14 @@ struct BatchProgress {
     /// Number of proposals that are awaiting a result, including proposals not yet submitted to openraft.
     in_flight: AtomicUsize,
     /// Number of proposals that have not been handed to openraft.
-    held: AtomicUsize,
+    unsubmitted: AtomicUsize,
     completed: Notify,
 }
 
 impl BatchProgress {
     fn is_complete(&self) -> bool {
-        let held = self.held.load(Ordering::SeqCst);
-        held > 0 && held * BATCHES_IN_FLIGHT >= self.in_flight.load(Ordering::SeqCst)
+        let unsubmitted = self.unsubmitted.load(Ordering::SeqCst);
+        unsubmitted > 0 && unsubmitted * BATCHES_IN_FLIGHT >= self.in_flight.load(Ordering::SeqCst)
     }
 
     fn notify_if_complete(&self) {
@@ -91,7 +91,7 @@ impl ProposalQueue {
         let (responder, result) = ProgressResponder::complete_only();
         self.shared.in_flight.fetch_add(1, Ordering::SeqCst);
         let _in_flight = InFlightGuard(&self.shared);
-        self.shared.held.fetch_add(1, Ordering::SeqCst);
+        self.shared.unsubmitted.fetch_add(1, Ordering::SeqCst);
         room.send((body, responder));
         self.shared.notify_if_complete();
         result.await.ok()
@@ -130,10 +130,10 @@ impl ProposalBatcher {
                 }
             };
             // If the timeout expires, submit the incomplete batch.
-            timeout(HOLD_MAX, completed).await.ok();
+            timeout(BATCH_DELAY_MAX, completed).await.ok();
             batch.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(QUEUE_MAX));
         }
-        shared.held.fetch_sub(batch.len(), Ordering::SeqCst);
+        shared.unsubmitted.fetch_sub(batch.len(), Ordering::SeqCst);
         true
     }
 }
@@ -193,7 +193,7 @@ mod tests {
         let _alone = start(&queue, 1).await;
         let begun = Instant::now();
         assert!(batcher.next_batch(&mut third).await);
-        assert_eq!((third.len(), begun.elapsed()), (1, HOLD_MAX));
+        assert_eq!((third.len(), begun.elapsed()), (1, BATCH_DELAY_MAX));
 
         let _last = start(&queue, 1).await;
         let mut next = Box::pin(batcher.next_batch(&mut fourth));
@@ -210,9 +210,9 @@ mod tests {
     #[tokio::test]
     async fn pending_proposal_fails_when_raft_stops() {
         let (queue, batcher) = ProposalQueue::new();
-        let mut held = start(&queue, 1).await;
+        let mut pending = start(&queue, 1).await;
         drop(batcher);
-        assert!(held.remove(0).await.is_none());
+        assert!(pending.remove(0).await.is_none());
         assert!(queue.write(OpaqueBytes::default()).await.is_none());
     }
 }

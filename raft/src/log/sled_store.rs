@@ -459,7 +459,7 @@ impl LogEngine for SledEngine {
             batch.insert(COMMITTED, encode_position(committed));
         }
         self.store.db.apply_batch(batch)?;
-        self.stats.wrote(bytes);
+        self.stats.record_write(bytes);
         self.make_durable()
     }
 

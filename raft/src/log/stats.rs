@@ -82,7 +82,7 @@ impl LogStats {
         self.fsync_buckets[bucket(&FSYNC_BOUNDS_MICROS, micros)].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn wrote(&self, bytes: u64) {
+    pub(super) fn record_write(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Relaxed);
     }
 

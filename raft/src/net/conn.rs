@@ -296,7 +296,7 @@ mod tests {
         RaftId(uuid::Uuid::from_u128(n))
     }
 
-    fn opening(me: u128, them: u128, cluster: &str) -> HelloParameters {
+    fn hello_parameters(me: u128, them: u128, cluster: &str) -> HelloParameters {
         HelloParameters {
             me: id(me),
             them: id(them),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     /// Builds the peer filter of server 2, with servers 1 and 2 as Raft members and server 5 in the gossip pool.
-    fn gate() -> PeerFilter {
+    fn peer_filter() -> PeerFilter {
         let gate = PeerFilter::new(id(2));
         gate.set_members([id(1), id(2)].into());
         gate.set_pool([id(5)].into());
@@ -321,7 +321,7 @@ mod tests {
         io::Result<(RaftConnection, RaftId)>,
     ) {
         let (near, far) = duplex(1_000);
-        let gate = gate();
+        let gate = peer_filter();
         tokio::join!(
             RaftConnection::dialed(Box::new(near), &opening),
             RaftConnection::accepted(Box::new(far), &gate, "dc1", LIMIT)
@@ -334,14 +334,14 @@ mod tests {
     ) {
         let (near, far) = duplex(1_000_000);
         let accepting = tokio::spawn(async move {
-            RaftConnection::accepted(Box::new(far), &gate(), "dc1", LIMIT).await
+            RaftConnection::accepted(Box::new(far), &peer_filter(), "dc1", LIMIT).await
         });
         (near, accepting)
     }
 
     #[tokio::test]
     async fn handshake_succeeds_and_large_frame_arrives_intact() {
-        let (near, far) = handshake(opening(1, 2, "dc1")).await;
+        let (near, far) = handshake(hello_parameters(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, from) = far.unwrap();
         assert_eq!(from, id(1));
@@ -357,10 +357,10 @@ mod tests {
     #[tokio::test]
     async fn rejected_handshake_reports_reason_on_both_sides() {
         for (opening, reason) in [
-            (opening(1, 3, "dc1"), "raft_wrong_server"),
-            (opening(1, 2, "dc2"), "raft_wrong_cluster"),
-            (opening(2, 2, "dc1"), "raft_duplicate_id"),
-            (opening(3, 2, "dc1"), "raft_unknown_server"),
+            (hello_parameters(1, 3, "dc1"), "raft_wrong_server"),
+            (hello_parameters(1, 2, "dc2"), "raft_wrong_cluster"),
+            (hello_parameters(2, 2, "dc1"), "raft_duplicate_id"),
+            (hello_parameters(3, 2, "dc1"), "raft_unknown_server"),
         ] {
             let (near, far) = handshake(opening).await;
             let refusal = near.err().unwrap().to_string();
@@ -371,7 +371,7 @@ mod tests {
 
     #[tokio::test]
     async fn handshake_accepts_gossip_pool_server_that_is_not_raft_member() {
-        let (near, far) = handshake(opening(5, 2, "dc1")).await;
+        let (near, far) = handshake(hello_parameters(5, 2, "dc1")).await;
         assert!(near.is_ok());
         assert_eq!(far.unwrap().1, id(5));
     }
@@ -398,7 +398,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_frame_is_rejected_before_buffering() {
-        let (near, far) = handshake(opening(1, 2, "dc1")).await;
+        let (near, far) = handshake(hello_parameters(1, 2, "dc1")).await;
         let mut near = near.unwrap();
         let (mut far, _) = far.unwrap();
         let data = bytes::Bytes::from(vec![9; LIMIT + 1]);

@@ -80,7 +80,7 @@ impl RaftNode {
     }
 }
 
-fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> RaftStartError {
+fn start_error(what: &'static str) -> impl FnOnce(io::Error) -> RaftStartError {
     move |cause| RaftStartError::Io {
         what: what.to_owned(),
         cause,
@@ -114,7 +114,7 @@ impl RaftNodeStartup {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, RaftStartError> {
         let openraft_config = config.to_openraft()?;
-        let snapshots = open_snapshots().map_err(cannot("open the snapshots"))?;
+        let snapshots = open_snapshots().map_err(start_error("open the snapshots"))?;
         let snapshots = Arc::new(snapshots);
         let recovered = startup::recover(store.as_ref(), &snapshots, &mut machine)?;
         let applied_next = recovered.applied.as_ref().map_or(0, |id| id.index + 1);
@@ -131,7 +131,7 @@ impl RaftNodeStartup {
         };
         let machine =
             StateMachineAdapter::start(machine, recovered.applied, recovered.membership, shared)
-                .map_err(cannot("start the apply thread"))?;
+                .map_err(start_error("start the apply thread"))?;
         let transport = PeerTransport::new(&config, dialer);
         Ok(Self {
             reads_on: tokio::runtime::Handle::try_current().ok(),
@@ -151,7 +151,7 @@ impl RaftNodeStartup {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(cannot("build the raft runtime"))?;
+            .map_err(start_error("build the raft runtime"))?;
         let (started, node) = std::sync::mpsc::sync_channel(1);
         let (finished, done) = oneshot::channel();
         let thread = move || {
@@ -175,7 +175,7 @@ impl RaftNodeStartup {
         std::thread::Builder::new()
             .name("weft-raft".into())
             .spawn(thread)
-            .map_err(cannot("start the raft thread"))?;
+            .map_err(start_error("start the raft thread"))?;
         node.recv()
             .unwrap_or_else(|_| Err(RaftStartError::Raft("the raft thread panicked".into())))
     }

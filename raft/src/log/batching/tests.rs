@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Waits until the writer has drained the queue and is blocked in the engine.
-    fn taken(&self) {
+    fn wait_until_drained(&self) {
         while !self.front.shared.inner.lock().queue.is_empty() {
             std::thread::yield_now();
         }
@@ -172,7 +172,7 @@ fn at(index: u64) -> LogPosition {
 fn entry_is_cached_until_written_to_disk() {
     let world = World::new();
     world.append(0, &["a"]);
-    world.taken();
+    world.wait_until_drained();
     world.append(1, &["b", "c"]);
     world.write(1);
     assert_eq!(world.cached(), 2, "the first needs no memory any more");
@@ -186,7 +186,7 @@ fn entry_is_cached_until_written_to_disk() {
 fn truncation_during_write_does_not_expose_old_entries() {
     let world = World::new();
     world.append(0, &["a", "old b", "old c"]);
-    world.taken();
+    world.wait_until_drained();
     let cut = world.front.truncate_after(Some(at(0)), world.flushed());
     cut.unwrap();
     world.append(1, &["new b"]);
@@ -200,7 +200,7 @@ fn truncation_during_write_does_not_expose_old_entries() {
 fn queued_truncation_only_affects_earlier_appends() {
     let world = World::new();
     world.append(0, &["a"]);
-    world.taken();
+    world.wait_until_drained();
     world.append(1, &["old b", "old c"]);
     world
         .front
@@ -217,7 +217,7 @@ fn queued_truncation_only_affects_earlier_appends() {
 fn purge_during_write_keeps_remaining_entries_readable() {
     let world = World::new();
     world.append(0, &["a", "b", "c"]);
-    world.taken();
+    world.wait_until_drained();
     world.front.purge(at(0), world.flushed()).unwrap();
     world.write(1);
     assert_eq!(world.read(1, 3), ["b", "c"]);

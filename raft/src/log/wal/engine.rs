@@ -192,7 +192,7 @@ impl WalEngine {
             .pending
             .write(&*segment.file, segment.end, padded - end)?;
         segment.end = end;
-        self.stats.wrote(wrote);
+        self.stats.record_write(wrote);
         Ok(())
     }
 
@@ -354,7 +354,7 @@ impl WalEngine {
             renamed => renamed?,
         }
         self.sync_dir()?;
-        self.spares.give(SpareFile {
+        self.spares.add(SpareFile {
             name,
             file: Arc::clone(&segment.file),
             capacity: segment.header.capacity,

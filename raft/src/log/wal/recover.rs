@@ -402,8 +402,8 @@ impl ScanWindow {
         at: u64,
         len: u64,
     ) -> Result<&[u8], LogError> {
-        let held = self.start..self.start + self.bytes.len() as u64;
-        if self.epoch != segment.header.epoch || at < held.start || at + len > held.end {
+        let buffered = self.start..self.start + self.bytes.len() as u64;
+        if self.epoch != segment.header.epoch || at < buffered.start || at + len > buffered.end {
             let size = len.max(WINDOW as u64).min(segment.header.capacity - at);
             self.bytes
                 .resize(usize::try_from(size).unwrap_or(usize::MAX), 0);

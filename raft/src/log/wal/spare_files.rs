@@ -74,7 +74,7 @@ impl SpareFilePool {
         state.ready.len() < READY_MAX && !state.busy && state.wanted.is_none()
     }
 
-    pub(super) fn give(&self, spare: SpareFile) {
+    pub(super) fn add(&self, spare: SpareFile) {
         self.shared.state.lock().ready.push(spare);
     }
 
@@ -151,7 +151,7 @@ fn run_helper_thread(disk: &dyn LogDisk, shared: &SpareFileQueue) {
                 shared.changed.wait(&mut state);
             }
         };
-        let made = make(disk, number, capacity, shared)
+        let made = create_spare(disk, number, capacity, shared)
             .inspect_err(|_| remove_unfinished(disk, &spare_name(number)));
         let mut state = shared.state.lock();
         state.busy = false;
@@ -171,7 +171,7 @@ fn remove_unfinished(disk: &dyn LogDisk, name: &str) {
     disk.remove(name).ok();
 }
 
-fn make(
+fn create_spare(
     disk: &dyn LogDisk,
     number: u64,
     capacity: u64,

@@ -270,7 +270,7 @@ fn log_recovers_from_power_cut_at_every_disk_operation() {
     whole.plan(FaultPlan::default());
     let _ = workload(&mut SeededRandom::new(77), &whole);
     let changes = whole.changes();
-    assert!(changes > 100, "the story made {changes} changes only");
+    assert!(changes > 100, "the workload made only {changes} changes");
     let base = (LogState::default(), Vec::new());
     for change in 0..changes {
         for seed in (0..3).filter(|seed| is_long_form() || *seed == change % 3) {
