@@ -105,7 +105,7 @@ impl SimulatedAgent {
     pub fn join(&mut self, now: Duration, to: SocketAddr, out: &mut HostOutbox) {
         out.streams.push((to, self.core.exchange_open(now, true)));
         self.core.add_seeds([to]);
-        self.carry_out(now, out);
+        self.perform_actions(now, out);
     }
 
     /// Returns this agent's member list entry for agent `n`.
@@ -122,14 +122,14 @@ impl SimulatedAgent {
     }
 
     /// Performs the actions that the core has requested.
-    pub fn carry_out(&mut self, now: Duration, out: &mut HostOutbox) {
+    pub fn perform_actions(&mut self, now: Duration, out: &mut HostOutbox) {
         while let Some(action) = self.core.poll() {
             match action {
                 GossipAction::Send { to, body } => out.datagrams.push((to, body)),
                 GossipAction::Sync { peer } => out
                     .streams
                     .push((peer, self.core.exchange_open(now, false))),
-                GossipAction::Event(event) => self.note(now, &event),
+                GossipAction::Event(event) => self.record_event(now, &event),
                 GossipAction::UserEvent(_) => {}
                 GossipAction::LeaveDone | GossipAction::NameTaken { .. } => self.left = true,
                 // Skip the TCP fallback probe, because simulated network faults affect TCP and UDP alike.
@@ -141,7 +141,7 @@ impl SimulatedAgent {
         }
     }
 
-    fn note(&mut self, at: Duration, event: &MemberEvent) {
+    fn record_event(&mut self, at: Duration, event: &MemberEvent) {
         let (kind, member) = match event {
             MemberEvent::Joined(m) => (MemberEventKind::Joined, m),
             MemberEvent::Updated(m) => (MemberEventKind::Updated, m),
@@ -162,7 +162,7 @@ impl SimulatedAgent {
 impl SimulatedNode for SimulatedAgent {
     fn on_datagram(&mut self, now: Duration, from: SocketAddr, data: &[u8], out: &mut HostOutbox) {
         self.core.handle_packet(now, from, data);
-        self.carry_out(now, out);
+        self.perform_actions(now, out);
     }
 
     fn on_frame(
@@ -174,13 +174,13 @@ impl SimulatedNode for SimulatedAgent {
     ) -> Option<Vec<u8>> {
         let answered = self.core.exchange(now, from, data);
         self.refused += usize::from(answered.outcome.is_err());
-        self.carry_out(now, out);
+        self.perform_actions(now, out);
         answered.frame
     }
 
     fn on_timer(&mut self, now: Duration, out: &mut HostOutbox) {
         self.core.handle_timers(now);
-        self.carry_out(now, out);
+        self.perform_actions(now, out);
     }
 
     fn next_timer(&self) -> Option<Duration> {

@@ -57,7 +57,7 @@ pub fn run(seed: u64) -> Result<(), String> {
         run.check_invariants()?;
     }
     run.heal();
-    run.agree()?;
+    run.wait_for_convergence()?;
     run.check_stable()
 }
 
@@ -133,13 +133,13 @@ impl FaultRun {
                 let tags = agent::tags(number, *version);
                 self.world.act(n, |agent, now, out| {
                     agent.core.set_tags(now, tags).expect("they fit");
-                    agent.carry_out(now, out);
+                    agent.perform_actions(now, out);
                 });
             }
             10 => {
                 self.world.act(n, |agent, now, out| {
                     agent.core.leave(now);
-                    agent.carry_out(now, out);
+                    agent.perform_actions(now, out);
                 });
                 self.world.run(Duration::from_secs(1));
                 let running = self.world.hosts[n].node.as_ref();
@@ -147,7 +147,7 @@ impl FaultRun {
                 self.may_be_left.insert(number, running);
                 self.world.crash(n);
             }
-            _ => self.force_out(n),
+            _ => self.force_leave(n),
         }
     }
 
@@ -161,7 +161,7 @@ impl FaultRun {
 
     /// Simulates `force-leave` on agent `n` for a member that it considers failed, even if that member is actually
     /// alive.
-    fn force_out(&mut self, n: usize) {
+    fn force_leave(&mut self, n: usize) {
         let prune = self.world.rng.random_bool(0.5);
         let failed = self.world.hosts[n].node.as_ref().and_then(|agent| {
             let members = agent.core.members();
@@ -178,7 +178,7 @@ impl FaultRun {
             self.world.act(n, |agent, now, out| {
                 let done = agent.core.force_leave(now, &name, prune);
                 done.expect("it was failed a moment ago");
-                agent.carry_out(now, out);
+                agent.perform_actions(now, out);
             });
         }
     }
@@ -271,7 +271,7 @@ impl FaultRun {
         None
     }
 
-    fn agree(&mut self) -> Result<(), String> {
+    fn wait_for_convergence(&mut self) -> Result<(), String> {
         let end = self.world.now() + AGREEMENT_LIMIT;
         while let Some(difference_text) = self.first_difference() {
             if self.world.now() >= end {

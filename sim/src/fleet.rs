@@ -105,7 +105,7 @@ impl SimulatedFleet {
         for host in leaving {
             self.world.act(*host, |member, now, out| {
                 member.core.leave(now);
-                member.carry_out(now, out);
+                member.perform_actions(now, out);
             });
         }
         self.world.run(STEP * 2);

@@ -80,7 +80,7 @@ fn main() -> anyhow::Result<()> {
         joins_and_failures(&args, &mut rows)?;
         loss(&args, &mut rows);
     }
-    gray(&args, &mut rows);
+    gray_failures(&args, &mut rows);
     if let Some(path) = &args.results {
         let section = format!(
             "\n## {}\n\n`weft-sim --agents {} --seed {} --samples {} --minutes {}`\n\n{COLUMNS}{rows}",
@@ -97,16 +97,16 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn row(rows: &mut String, name: &str, figures: &str, goal: &str) {
+fn row(rows: &mut String, name: &str, results: &str, goal: &str) {
     if rows.is_empty() {
         print!("{COLUMNS}");
     }
-    let line = format!("| {name} | {figures} | {goal} |");
+    let line = format!("| {name} | {results} | {goal} |");
     println!("{line}");
     let _ = writeln!(rows, "{line}");
 }
 
-fn spread(mut of: Vec<Duration>) -> String {
+fn format_percentiles(mut of: Vec<Duration>) -> String {
     of.sort();
     let at = |share| scenario::percentile(&of, share).as_secs_f64();
     format!("p50 {:.2} s, p99 {:.2} s", at(0.5), at(0.99))
@@ -142,16 +142,21 @@ fn joins_and_failures(args: &SimArguments, rows: &mut String) -> anyhow::Result<
     row(
         rows,
         "join until all see it and it sees all",
-        &spread(joins),
+        &format_percentiles(joins),
         "p99 ≤ 3 s",
     );
     row(
         rows,
         "crash until the last agent says failed",
-        &spread(last),
+        &format_percentiles(last),
         "p50 ≤ 4 s, p99 ≤ 10 s",
     );
-    row(rows, "crash until an agent says failed", &spread(known), "");
+    row(
+        rows,
+        "crash until an agent says failed",
+        &format_percentiles(known),
+        "",
+    );
     Ok(())
 }
 
@@ -178,7 +183,7 @@ fn loss(args: &SimArguments, rows: &mut String) {
     );
 }
 
-fn gray(args: &SimArguments, rows: &mut String) {
+fn gray_failures(args: &SimArguments, rows: &mut String) {
     let mut world = scenario::pool(args.seed, args.agents, |_| {});
     world.network.loss = 0.02;
     let gray = scenario::measure_unhealthy(&mut world, Duration::from_secs(60 * args.minutes));

@@ -60,7 +60,7 @@ pub fn pool(
             taken.outcome.expect("a state of the same pool");
         }
         let n = world.add(agent::address(n), agent);
-        world.act(n, |agent, now, out| agent.carry_out(now, out));
+        world.act(n, |agent, now, out| agent.perform_actions(now, out));
     }
     world.run(Duration::from_secs(10));
     clear_events(&mut world);

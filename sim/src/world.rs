@@ -109,7 +109,7 @@ enum SimulatedEvent {
         to: SocketAddr,
         data: Vec<u8>,
         /// True if the datagram is queued in the socket buffer of a paused host.
-        held: bool,
+        is_buffered: bool,
     },
     Frame {
         from: SocketAddr,
@@ -206,7 +206,7 @@ impl<N: SimulatedNode> World<N> {
             waiting: 0,
         });
         self.host_numbers.insert(address, n);
-        self.arm(n);
+        self.schedule_wakeup(n);
         n
     }
 
@@ -217,7 +217,7 @@ impl<N: SimulatedNode> World<N> {
         host.wakes_at = None;
         host.waiting = 0;
         host.paused_until = Duration::ZERO;
-        self.arm(n);
+        self.schedule_wakeup(n);
     }
 
     /// Stops host `n` abruptly, without sending any further messages.
@@ -247,7 +247,7 @@ impl<N: SimulatedNode> World<N> {
     /// Moves the clock of host `n` forward.
     pub fn advance_clock(&mut self, n: usize, time: Duration) {
         self.hosts[n].ahead += time;
-        self.arm(n);
+        self.schedule_wakeup(n);
     }
 
     /// Calls `act` on the node of host `n`, like an operator command, and sends the resulting messages.
@@ -260,8 +260,8 @@ impl<N: SimulatedNode> World<N> {
         let now = self.time_at(n);
         let node = self.hosts[n].node.as_mut().expect("the host runs");
         let answer = act(node, now, &mut out);
-        self.carry(n, out);
-        self.arm(n);
+        self.send_outbox(n, out);
+        self.schedule_wakeup(n);
         answer
     }
 
@@ -313,8 +313,8 @@ impl<N: SimulatedNode> World<N> {
                 from,
                 to,
                 data,
-                held,
-            } => self.deliver(from, to, data, held),
+                is_buffered,
+            } => self.deliver(from, to, data, is_buffered),
             SimulatedEvent::Frame { from, to, data } => self.deliver_frame(from, to, data),
         }
     }
@@ -327,7 +327,7 @@ impl<N: SimulatedNode> World<N> {
             host.wakes_at = None;
         }
         if host.paused_until > now {
-            self.arm(n);
+            self.schedule_wakeup(n);
             return;
         }
         let mut out = HostOutbox::default();
@@ -336,12 +336,12 @@ impl<N: SimulatedNode> World<N> {
         {
             node.on_timer(local, &mut out);
         }
-        self.carry(n, out);
-        self.arm(n);
+        self.send_outbox(n, out);
+        self.schedule_wakeup(n);
     }
 
     /// Delivers a datagram. Like the real driver, handles expired timers before datagrams from the socket buffer.
-    fn deliver(&mut self, from: SocketAddr, to: SocketAddr, data: Vec<u8>, held: bool) {
+    fn deliver(&mut self, from: SocketAddr, to: SocketAddr, data: Vec<u8>, is_buffered: bool) {
         let Some(n) = self.host_numbers.get(&to).copied() else {
             return;
         };
@@ -350,7 +350,7 @@ impl<N: SimulatedNode> World<N> {
         let side = self.host_numbers.get(&from).map(|n| self.hosts[*n].side);
         let is_cut = self.is_cut(from, to);
         let host = &mut self.hosts[n];
-        if held {
+        if is_buffered {
             host.waiting = host.waiting.saturating_sub(1);
         }
         if host.node.is_none() || is_cut || side.is_some_and(|side| side != host.side) {
@@ -372,8 +372,8 @@ impl<N: SimulatedNode> World<N> {
             }
             node.on_datagram(local, from, &data, &mut out);
         }
-        self.carry(n, out);
-        self.arm(n);
+        self.send_outbox(n, out);
+        self.schedule_wakeup(n);
     }
 
     fn deliver_frame(&mut self, from: SocketAddr, to: SocketAddr, data: Vec<u8>) {
@@ -408,11 +408,11 @@ impl<N: SimulatedNode> World<N> {
         if let Some(answer) = answer {
             self.frame(n, from, answer);
         }
-        self.carry(n, out);
-        self.arm(n);
+        self.send_outbox(n, out);
+        self.schedule_wakeup(n);
     }
 
-    fn carry(&mut self, n: usize, out: HostOutbox) {
+    fn send_outbox(&mut self, n: usize, out: HostOutbox) {
         for (to, data) in out.datagrams {
             self.datagram(n, to, data);
         }
@@ -453,13 +453,13 @@ impl<N: SimulatedNode> World<N> {
         from: SocketAddr,
         to: SocketAddr,
         data: Vec<u8>,
-        held: bool,
+        is_buffered: bool,
     ) {
         let datagram = SimulatedEvent::Datagram {
             from,
             to,
             data,
-            held,
+            is_buffered,
         };
         self.push(at, datagram);
     }
@@ -482,7 +482,7 @@ impl<N: SimulatedNode> World<N> {
         self.network.latency + Duration::from_micros(self.rng.random_range(0..=jitter))
     }
 
-    fn arm(&mut self, n: usize) {
+    fn schedule_wakeup(&mut self, n: usize) {
         let host = &mut self.hosts[n];
         let Some(timer) = host.node.as_ref().and_then(SimulatedNode::next_timer) else {
             return;

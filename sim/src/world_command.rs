@@ -71,7 +71,7 @@ pub(crate) fn run(args: &WorldArguments) -> anyhow::Result<()> {
         / 3_600.0;
     let mut trace = DefaultHasher::new();
     passed.iter().for_each(|it| it.trace.hash(&mut trace));
-    let sum = |figure: fn(&ClusterReport) -> u64| passed.iter().map(|it| figure(it)).sum::<u64>();
+    let sum = |counter: fn(&ClusterReport) -> u64| passed.iter().map(|it| counter(it)).sum::<u64>();
     let mut faults = FaultCounts::default();
     passed.iter().for_each(|it| faults += it.faults);
     println!(

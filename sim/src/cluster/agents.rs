@@ -31,7 +31,7 @@ pub(super) const AGENTS_FROM: u64 = 3_000;
 /// Anti-entropy interval. Shorter than the default, so that the catalog converges soon after the faults stop.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an agent retries a request while there is no leader.
-const HOLD_TIME: Duration = Duration::from_secs(7);
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SERVICES_MAX: u64 = 5;
 
@@ -146,7 +146,7 @@ impl Backend for AgentBackend {
     async fn write(&self, command: Command) -> Result<v1::Outcome, WriteError> {
         let mut client = self.client.lock().fork();
         let begun = Instant::now();
-        while begun.elapsed() < HOLD_TIME {
+        while begun.elapsed() < NO_LEADER_TIMEOUT {
             match client.write(command.clone()).await {
                 Ok(result) => {
                     return Ok(v1::Outcome {
@@ -166,7 +166,7 @@ impl Backend for AgentBackend {
     async fn barrier(&self, _: ReadConsistency) -> Result<StateFreshness, ReadError> {
         let mut client = self.client.lock().fork();
         let begun = Instant::now();
-        while begun.elapsed() < HOLD_TIME {
+        while begun.elapsed() < NO_LEADER_TIMEOUT {
             if let Some(state) = client.read_state().await {
                 *self.state.lock() = state;
                 return Ok(StateFreshness {

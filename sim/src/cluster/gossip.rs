@@ -105,7 +105,7 @@ impl GossipPool {
         self.with_host(machine, |world, host| {
             world.act(host, |member, now, out| {
                 member.core.leave(now);
-                member.carry_out(now, out);
+                member.perform_actions(now, out);
             });
         });
         sleep(LEAVE_DELAY).await;

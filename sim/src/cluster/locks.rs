@@ -21,7 +21,7 @@ const LOCKS: u64 = 2;
 const ATTEMPTS_MAX: usize = 1_000;
 
 /// An interval during which a session held a lock.
-pub(super) struct LockHold {
+pub(super) struct LockInterval {
     lock: u64,
     session: String,
     /// Start of the interval, taken after the client received the reply to its lock request.
@@ -47,8 +47,8 @@ pub(super) fn create_session(id: String) -> Command {
 pub(super) async fn use_locks(
     mut client: ClusterClient,
     end: Instant,
-) -> Result<Vec<LockHold>, String> {
-    let mut holds = Vec::new();
+) -> Result<Vec<LockInterval>, String> {
+    let mut intervals = Vec::new();
     for number in 0.. {
         if Instant::now() >= end {
             break;
@@ -56,7 +56,7 @@ pub(super) async fn use_locks(
         let session = format!("locker-{}-{number}", client.machine);
         if client.write(create_session(session.clone())).await.is_ok() {
             let lock = client.rng.random_range(0..LOCKS);
-            holds.extend(hold(&mut client, lock, &session).await?);
+            intervals.extend(acquire_and_release(&mut client, lock, &session).await?);
         }
         // Always destroy the session. This resolves requests with an unknown outcome, because a destroyed session
         // cannot acquire a lock.
@@ -64,15 +64,15 @@ pub(super) async fn use_locks(
         client.write_until_done(&destroy, ATTEMPTS_MAX).await?;
         sleep(Duration::from_millis(client.rng.random_range(1..100))).await;
     }
-    Ok(holds)
+    Ok(intervals)
 }
 
 /// Tries to acquire a lock and holds it for a random time.
-async fn hold(
+async fn acquire_and_release(
     client: &mut ClusterClient,
     lock: u64,
     session: &str,
-) -> Result<Option<LockHold>, String> {
+) -> Result<Option<LockInterval>, String> {
     let entry = KvEntry {
         key: Bytes::from(format!("lock-{lock}")),
         value: Bytes::copy_from_slice(session.as_bytes()),
@@ -97,7 +97,7 @@ async fn hold(
         // Ignore errors, because destroying the session also releases the lock.
         client.write_key(KvVerb::Unlock, entry).await.ok();
     }
-    Ok(Some(LockHold {
+    Ok(Some(LockInterval {
         lock,
         session: session.to_owned(),
         from,
@@ -106,9 +106,9 @@ async fn hold(
 }
 
 /// Checks that each lock had at most one holder at any time. Fails if two intervals overlap.
-pub(super) fn check_holds(mut holds: Vec<LockHold>) -> Result<(), String> {
-    holds.sort_by_key(|hold| (hold.lock, hold.from));
-    for pair in holds.windows(2) {
+pub(super) fn check_mutual_exclusion(mut intervals: Vec<LockInterval>) -> Result<(), String> {
+    intervals.sort_by_key(|interval| (interval.lock, interval.from));
+    for pair in intervals.windows(2) {
         let first = &pair[0];
         let second = &pair[1];
         if first.lock == second.lock && second.from < first.until {
@@ -126,18 +126,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_lock_holds_are_detected() {
+    fn overlapping_lock_intervals_are_detected() {
         let begun = Instant::now();
-        let hold = |lock, from, until| LockHold {
+        let interval = |lock, from, until| LockInterval {
             lock,
             session: format!("from {from}"),
             from: begun + Duration::from_secs(from),
             until: begun + Duration::from_secs(until),
         };
         assert_eq!(
-            check_holds(vec![hold(1, 3, 5), hold(1, 1, 3), hold(2, 2, 4)]),
+            check_mutual_exclusion(vec![
+                interval(1, 3, 5),
+                interval(1, 1, 3),
+                interval(2, 2, 4)
+            ]),
             Ok(())
         );
-        assert!(check_holds(vec![hold(1, 3, 5), hold(2, 1, 2), hold(1, 1, 4)]).is_err());
+        assert!(
+            check_mutual_exclusion(vec![
+                interval(1, 3, 5),
+                interval(2, 1, 2),
+                interval(1, 1, 4)
+            ])
+            .is_err()
+        );
     }
 }

@@ -64,7 +64,7 @@ impl Outage {
 pub fn survive(outage: Outage, seed: u64) -> Result<Duration, String> {
     simulate(seed, move |mut world| async move {
         let process = world.boot().await?;
-        world.agree().await?;
+        world.wait_for_convergence().await?;
         let mut holders: Vec<u64> = world.agents.iter().map(|agent| agent.machine).collect();
         for machine in &holders {
             let mut client = world.client(*machine);
@@ -247,10 +247,10 @@ async fn renew_session(mut client: ClusterClient) {
 async fn within(
     limit: Duration,
     otherwise: &str,
-    holds: impl Fn() -> bool,
+    condition: impl Fn() -> bool,
 ) -> Result<Duration, String> {
     let begun = Instant::now();
-    while !holds() {
+    while !condition() {
         if begun.elapsed() > limit {
             return Err(format!("{otherwise} within {limit:?}"));
         }

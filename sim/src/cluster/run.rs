@@ -17,7 +17,7 @@ use super::agents::{AGENTS_FROM, ServiceAgent};
 use super::client::{CLIENTS_FROM, ClusterClient};
 use super::faults::FaultCounts;
 use super::gossip::GossipPool;
-use super::locks::{SESSION_NODE, check_holds, create_session, use_locks};
+use super::locks::{SESSION_NODE, check_mutual_exclusion, create_session, use_locks};
 use super::members::{WantedServers, reconcile_members};
 use super::network::SimulatedNetwork;
 use super::server::{ServerDisk, SimulatedServer, peer, server_tags};
@@ -159,17 +159,17 @@ impl ClusterRun {
             }
         }
         let mut operations = Vec::new();
-        let mut holds = Vec::new();
+        let mut intervals = Vec::new();
         for user in users {
             operations.extend(user.await.map_err(|end| format!("a client ended: {end}"))?);
         }
         for locker in lockers {
-            let held = locker.await;
-            holds.extend(held.map_err(|end| format!("a client ended: {end}"))??);
+            let outcome = locker.await;
+            intervals.extend(outcome.map_err(|end| format!("a client ended: {end}"))??);
         }
-        self.agree().await?;
-        self.report.lock_holds = holds.len() as u64;
-        check_holds(holds)?;
+        self.wait_for_convergence().await?;
+        self.report.lock_holds = intervals.len() as u64;
+        check_mutual_exclusion(intervals)?;
         self.check_keys(operations)?;
         self.report.simulated = self.begun.elapsed();
         self.report.trace = self.network.trace();
@@ -239,7 +239,7 @@ impl ClusterRun {
 
     /// Waits until the cluster has converged: the members are exactly the desired servers, and all are voters with the
     /// same state. The gossip pool and the agents must also be in sync with that state.
-    pub(super) async fn agree(&mut self) -> Result<(), String> {
+    pub(super) async fn wait_for_convergence(&mut self) -> Result<(), String> {
         let end = Instant::now() + AGREEMENT_LIMIT;
         loop {
             let servers = self.network.servers();
