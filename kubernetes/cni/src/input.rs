@@ -1,4 +1,4 @@
-//! What the container runtime writes to the plugin's standard input.
+//! The network configuration that the container runtime writes to the plugin's standard input.
 
 use std::net::IpAddr;
 
@@ -22,12 +22,12 @@ struct EarlierResult {
 
 #[derive(Deserialize)]
 struct AssignedAddress {
-    /// With the length of its prefix.
+    /// An IP address in CIDR notation.
     address: String,
 }
 
 impl PluginInput {
-    /// The addresses that the earlier plugins have given to the pod.
+    /// Returns the addresses that the earlier plugins assigned to the pod.
     pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         self.prev_result
             .iter()

@@ -1,7 +1,8 @@
-//! The chained CNI plugin: notes the network of each new pod, and holds a pod of the mesh until the node's agent has captured it.
+//! The chained CNI plugin. It records the network namespace of each new pod, and blocks the start of a mesh pod until
+//! the node's agent has captured the pod's traffic.
 //!
-//! Never: changes a network, lets a pod outside the mesh wait for more than a second, or fails a `DEL`.
-//! Source: CNI specification 1.1.
+//! The plugin does not modify any network, delays a pod outside the mesh by at most one second, and never fails a
+//! `DEL`. See the CNI specification 1.1.
 #![forbid(unsafe_code)]
 
 mod input;
@@ -20,20 +21,22 @@ use weft_pod_records::node_files::{
 
 use crate::input::PluginInput;
 
-/// The error code for an invalid environment variable.
+/// CNI error code for an invalid environment variable.
 const INVALID_VARIABLE: u32 = 4;
-/// The error code on which the runtime tries again.
+/// CNI error code that makes the container runtime retry later.
 const TRY_AGAIN: u32 = 11;
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
-/// In another namespace, the agent is asked only in case the label is new.
+/// Timeout for pods in namespaces outside the mesh. The plugin still queries the agent for these pods, in case the mesh
+/// label was just added.
 const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A pod of the mesh waits for an agent that restarts: this often, with this pause.
+/// Number of connection retries and the delay between them. Retries let a mesh pod wait for an agent that is
+/// restarting.
 const CONNECT_PAUSES: (u32, Duration) = (100, Duration::from_millis(100));
 
-/// One call of the plugin.
+/// The inputs of one plugin invocation.
 struct PluginCall {
     config: PluginInput,
-    /// `CNI_ARGS`.
+    /// The value of `CNI_ARGS`.
     arguments: String,
     sandbox: String,
     namespace: PathBuf,
@@ -56,7 +59,7 @@ fn main() -> ExitCode {
         run_dir: RUN_DIR.into(),
         state_dir: STATE_DIR.into(),
     };
-    // The directory is missing after a reboot, until the installer runs.
+    // Errors are ignored because the directory does not exist between a reboot and the installer's next run.
     let _ = std::fs::File::create(call.run_dir.join(PLUGIN_CALLED));
     let version = &call.config.cni_version;
     match command.as_str() {
@@ -102,7 +105,7 @@ impl PluginCall {
             .unwrap_or_default()
     }
 
-    /// `None`: the runtime names no pod.
+    /// Returns the path of the pod's sandbox file, or `None` if the runtime passed no valid pod UID.
     fn sandbox_file(&self) -> Option<PathBuf> {
         let uid = self.argument("K8S_POD_UID");
         (!uid.is_empty()
@@ -112,7 +115,7 @@ impl PluginCall {
         .then(|| self.run_dir.join(SANDBOXES).join(uid))
     }
 
-    /// Errors: why the pod must not start.
+    /// Handles the `ADD` command. Returns an error with the reason if the pod must not start.
     fn add(&self) -> Result<(), String> {
         let namespace = self.argument("K8S_POD_NAMESPACE");
         let noted = self.note_sandbox();
@@ -138,7 +141,8 @@ impl PluginCall {
             Err(error) if is_listed => {
                 Err(format!("weft-agent on this node does not respond: {error}"))
             }
-            // The agent notes the namespace before it begins to capture the pod.
+            // Retry if the list of mesh namespaces has changed, because the agent adds a namespace to the list before
+            // it starts to capture the pod.
             Err(_)
                 if std::fs::read_to_string(self.state_dir.join(MESH_NAMESPACES))
                     .is_ok_and(|now| now != listed) =>
@@ -181,7 +185,8 @@ impl PluginCall {
         }
     }
 
-    /// Runtimes name it by the link /var/run.
+    /// Returns the path of the network namespace without the `/var` prefix. Runtimes refer to `/run` through the
+    /// `/var/run` symlink.
     fn namespace_path(&self) -> PathBuf {
         self.namespace
             .strip_prefix("/var")
@@ -195,11 +200,12 @@ impl PluginCall {
         let noted = std::fs::read(&file)
             .ok()
             .and_then(|json| serde_json::from_slice::<PodSandbox>(&json).ok());
-        // The pod may have a newer sandbox.
+        // Keep the file if it describes a newer sandbox of the same pod.
         if noted.is_some_and(|noted| noted.id == self.sandbox) {
             let _ = std::fs::remove_file(file);
         }
-        // Also for a pod that is older than this plugin. The agent answers when the pod's proxy has closed its tunnels.
+        // Notify the agent even if there is no sandbox file, because the pod may predate the plugin's installation. The
+        // agent responds once the pod's proxy has closed its tunnels.
         let _ = self.ask_agent(&self.namespace_path().to_string_lossy(), OTHER_TIMEOUT, 0);
     }
 }
@@ -224,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_of_the_mesh_depends_on_the_agent() {
+    fn agent_failure_blocks_only_pods_in_mesh_namespaces() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(call(dir.path(), "mail", "a").add(), Ok(()));
         let agent = UnixListener::bind(dir.path().join(AGENT_SOCKET)).unwrap();
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_earlier_sandbox_leaves_the_newer_one() {
+    fn deleting_old_sandbox_keeps_file_of_newer_sandbox() {
         let dir = tempfile::tempdir().unwrap();
         let first = call(dir.path(), "weft", "a");
         let second = call(dir.path(), "weft", "b");

@@ -1,6 +1,7 @@
-//! The controller's loops.
+//! Starts the controller and runs its reconciliation loops.
 //!
-//! Owns: what is watched, and when weft is read again. Never: writes without the lease, or before every watch is complete.
+//! The controller writes only while it holds the lease, and only after the watches that it needs have completed their
+//! initial list.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -35,10 +36,10 @@ use crate::watches::{ClusterWatches, WatchedKind};
 use crate::weft_api::WeftApi;
 use crate::{nodes, service_mirror};
 
-/// Interval at which weft is read again, to undo what others have changed.
+/// Interval between full reads of weft's state, which let the controller revert changes made by others.
 pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Changes that arrive together lead to one plan.
+/// Delay before planning, so that a burst of changes results in a single plan.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Selects the EndpointSlices that Kubernetes does not derive from a selector.
 const NOT_OF_SELECTORS: &str =
@@ -92,7 +93,7 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
         api_extensions: vec![
             watches.built_in::<ValidatingWebhookConfiguration, _>(all()),
             watches.built_in::<MutatingWebhookConfiguration, _>(all()),
-            // The schema of one definition can have a megabyte.
+            // Use small pages, because the schema of a single CRD can be a megabyte in size.
             watches.built_in::<CustomResourceDefinition, _>(all().page_size(10)),
             watches.built_in::<APIService, _>(all()),
         ],
@@ -173,7 +174,7 @@ impl ClusterController {
                 Some(watches) => watches.objects()?,
                 None => GatewayObjects::default(),
             },
-            // They only lead to warnings, so the plan does not wait for them.
+            // API extensions only produce warnings, so planning does not wait for their watches.
             api_extensions: self
                 .api_extensions
                 .iter()
@@ -263,7 +264,8 @@ impl GatewayWatches {
     }
 }
 
-/// The first IPv4 name server in a `resolv.conf`. Queries to an IPv6 one are not captured.
+/// Returns the first IPv4 name server in a `resolv.conf`. IPv6 name servers are skipped because queries to them are not
+/// captured.
 fn ipv4_resolver(settings: &str) -> Option<Ipv4Addr> {
     settings
         .lines()
@@ -275,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_resolver_is_skipped() {
+    fn ipv6_name_servers_in_resolv_conf_are_skipped() {
         assert_eq!(ipv4_resolver("nameserver fd00::a\n"), None);
         assert_eq!(
             ipv4_resolver("nameserver fd00::a\nnameserver 10.96.0.10\n"),

@@ -1,4 +1,4 @@
-//! Warnings about objects, as Kubernetes Events.
+//! Reports warnings about objects as Kubernetes Events.
 
 use k8s_openapi::api::core::v1::{self as core, Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -10,7 +10,8 @@ use crate::kube_api::{KubeApi, unless_exists};
 use crate::objects::custom::CustomKind;
 use crate::plan::{ObjectReference, ObjectWarning, content_hash};
 
-/// Creates an Event and logs it. Its name is a hash of the warning, so repeating the call, also in another controller, adds no second Event.
+/// Creates an Event and logs it. The Event's name is a hash of the warning, so repeated calls from any controller
+/// replica create no duplicates.
 pub(crate) async fn emit(
     kube: &KubeApi,
     warning: &ObjectWarning,
@@ -55,7 +56,7 @@ pub(crate) async fn emit(
     Ok(())
 }
 
-/// A time in whole seconds, as Kubernetes stores it.
+/// Converts a time to a Kubernetes timestamp, which has a resolution of one second.
 pub(crate) fn kubernetes_time(at: UnixMillis) -> Time {
     Time(Timestamp::from_second((at.get() / 1_000).cast_signed()).unwrap_or_default())
 }

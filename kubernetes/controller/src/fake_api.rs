@@ -43,7 +43,7 @@ impl FakeKube {
         )
     }
 
-    /// The next request, which must have `part` in its method and URI.
+    /// Returns the next request, and asserts that its method and URI contain `part`.
     pub(crate) async fn expect(&mut self, part: &str) -> FakeRequest {
         let request = timeout(Duration::from_mins(1), self.0.next())
             .await
@@ -72,7 +72,7 @@ impl FakeRequest {
 
     pub(crate) fn stream(self, status: u16) -> FakeBody {
         let (sender, body) = mpsc::unbounded();
-        // The client may have given up.
+        // The client may have dropped the request.
         let _ = self
             .responder
             .send(Response::builder().status(status).body(body).unwrap());
@@ -80,11 +80,11 @@ impl FakeRequest {
     }
 }
 
-/// The body of a response. It ends when this is dropped.
+/// A streaming response body, which ends when this value is dropped.
 pub(crate) struct FakeBody(mpsc::UnboundedSender<String>);
 
 impl FakeBody {
-    /// Sends an event of a watch, with its type first, as Kubernetes does.
+    /// Sends a watch event. The `type` field comes first, as in responses from Kubernetes.
     pub(crate) fn event(&self, kind: &str, object: &Value) {
         self.send(format!("{{\"type\":{kind:?},\"object\":{object}}}\n"));
     }
@@ -94,7 +94,7 @@ impl FakeBody {
     }
 }
 
-/// Follows tokio's paused time.
+/// A clock that follows tokio's paused time.
 pub(crate) struct PausedTestClock(pub(crate) Instant);
 
 impl Clock for PausedTestClock {

@@ -1,4 +1,5 @@
-//! The agent's side of [`crate::login`]: runs before each start of its pod, and writes a configuration file.
+//! The client side of [`crate::login`]. It runs before each start of an agent's pod, and writes the agent's
+//! configuration file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::login::PORT;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// An agent that has joined before starts without the controller after this many attempts.
+/// Number of failed attempts after which an agent that has joined before starts with its previous settings.
 const ATTEMPTS_WITH_SETTINGS: u32 = 3;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 

@@ -1,4 +1,5 @@
-//! Makes the cluster's keys, once. A Secret can be created only once, so two controllers agree.
+//! Generates the cluster's keys on first start and stores them in Secrets. Only one request to create a Secret can
+//! succeed, so concurrent controllers end up with the same keys.
 
 use std::path::Path;
 
@@ -18,15 +19,15 @@ use crate::kube_api::{KubeApi, create_or_merge, metadata, unless_exists};
 use crate::objects::TextMap;
 use crate::options::ControllerOptions;
 
-/// Nothing renews these certificates.
+/// Validity of the generated certificates, in days. The certificates are never renewed.
 const DAYS: u32 = 3_650;
 const DOMAIN: &str = "consul";
-/// The chart allows no more.
+/// Maximum number of servers that the Helm chart allows.
 const SERVERS_MAX: usize = 7;
-/// The name in the certificate with which the controller admits agents.
+/// The DNS name in the certificate of the controller's login endpoint.
 pub(crate) const LOGIN_NAME: &str = "weft-controller";
 
-/// What the controller needs to call the servers.
+/// Returns the credentials that the controller uses to call the servers.
 pub(crate) async fn for_servers(
     kube: &KubeApi,
     options: &ControllerOptions,
@@ -43,7 +44,10 @@ pub(crate) async fn for_servers(
     }
 }
 
-/// `tls.crt` and `tls.key` for the logins of agents. These get the CA from a ConfigMap, because a node may read all of a Secret that it mounts.
+/// Returns `tls.crt` and `tls.key` for the login endpoint, and creates them if necessary.
+///
+/// The CA certificate is published to agents in a ConfigMap, because a node can read every key of a Secret that it
+/// mounts.
 pub(crate) async fn for_logins(kube: &KubeApi, now: UnixMillis) -> anyhow::Result<TextMap> {
     let create = || {
         let ca = new_ca(now)?;
@@ -209,7 +213,8 @@ fn named<const N: usize>(files: [(&str, String); N]) -> TextMap {
         .collect()
 }
 
-/// Derives the token for the pods of each node, so that any controller can hand it out and none stores it.
+/// The key from which each node's pod token is derived. Any controller replica can compute a token, so the controller
+/// does not store tokens.
 #[derive(Clone)]
 pub(crate) struct NodeTokenKey(pub(crate) String);
 

@@ -17,10 +17,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(crate) struct KubeApi {
-    /// Its requests have a timeout, so it cannot watch.
+    /// Client for ordinary requests. It applies a timeout, so it cannot be used for watches.
     pub(crate) client: kube::Client,
     pub(crate) watch_client: kube::Client,
-    /// weft's own namespace.
+    /// The namespace in which weft is installed.
     pub(crate) namespace: String,
 }
 
@@ -52,14 +52,14 @@ impl KubeApi {
         }
     }
 
-    /// The objects of a kind in weft's namespace.
+    /// Returns the API for objects of kind `K` in weft's namespace.
     pub(crate) fn own_api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(
         &self,
     ) -> Api<K> {
         Api::default_namespaced(self.client.clone())
     }
 
-    /// The data of a Secret in weft's namespace.
+    /// Returns the data of a Secret in weft's namespace, or `None` if the Secret does not exist.
     pub(crate) async fn secret(&self, name: &str) -> anyhow::Result<Option<TextMap>> {
         let context = || format!("cannot read the Secret {name}");
         let secret = self.own_api::<Secret>().get_opt(name).await;
@@ -74,7 +74,7 @@ impl KubeApi {
     }
 }
 
-/// Turns the error that an object exists already into `None`.
+/// Maps an "already exists" error to `None`.
 pub(crate) fn unless_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(None),
@@ -82,7 +82,7 @@ pub(crate) fn unless_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T
     }
 }
 
-/// Turns the error that an object or its kind does not exist into `None`.
+/// Maps a "not found" error for an object or its kind to `None`.
 pub(crate) fn unless_missing<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
@@ -90,7 +90,7 @@ pub(crate) fn unless_missing<T>(result: kube::Result<T>) -> kube::Result<Option<
     }
 }
 
-/// Creates an object, or merges it into the one that has its name.
+/// Creates an object, or applies it as a merge patch if an object with the same name exists.
 pub(crate) async fn create_or_merge<K>(api: &Api<K>, object: &K) -> kube::Result<()>
 where
     K: Resource + Clone + Debug + Serialize + DeserializeOwned,
@@ -113,7 +113,7 @@ pub(crate) async fn delete_if_present<K: Clone + Debug + DeserializeOwned>(
     unless_missing(api.delete(name, &DeleteParams::default()).await).map(drop)
 }
 
-/// Metadata with only a name.
+/// Returns object metadata that contains only a name.
 pub(crate) fn metadata(name: &str) -> ObjectMeta {
     ObjectMeta {
         name: Some(name.to_owned()),
@@ -129,7 +129,7 @@ mod tests {
     use crate::fake_api::FakeKube;
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_object_that_exists_is_merged_and_other_failures_are_errors() {
+    async fn create_and_delete_tolerate_only_already_exists_and_not_found() {
         let (kube, mut api) = FakeKube::start();
         let secrets = kube.own_api();
         let secret = Secret {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_response_that_never_ends_is_an_error() {
+    async fn request_times_out_when_response_body_never_ends() {
         let (kube, mut api) = FakeKube::start();
         let (secret, _body) = tokio::join!(kube.secret("keys"), async {
             api.expect("GET").await.stream(200)

@@ -1,13 +1,15 @@
-//! Reads from an object's `managedFields` when it got the label of the mesh.
+//! Determines from an object's `managedFields` when the mesh label was set.
 //!
-//! Source: Kubernetes docs, "Server-Side Apply", "Field management".
+//! See "Field management" under "Server-Side Apply" in the Kubernetes documentation.
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::objects::fields;
 
-/// The last write of the label's manager, so the label is at least this old. `None`: unknown, or there is no label.
+/// Time of the last write by the field manager that owns the mesh label. The label was set at or before this time.
+///
+/// The value is `None` if the time is unknown or the object has no mesh label.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "Vec<FieldManager>")]
 pub(crate) struct MeshLabelTime(pub(crate) Option<String>);

@@ -1,6 +1,7 @@
-//! Elects the controller that writes, by a Lease.
+//! Leader election among controller replicas, based on a Kubernetes Lease.
 //!
-//! Never: compares clocks. A lease is over when it has not changed for its duration.
+//! Clocks of different machines are never compared. A lease expires when a replica has observed no change to it for the
+//! lease duration.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::kube_api::{KubeApi, metadata};
 
 const NAME: &str = "weft-controller";
 const DURATION: Duration = Duration::from_secs(15);
-/// Time from the start of the last successful renewal until the holder stops: well before another one may begin.
+/// Time after the start of the last successful renewal at which the leader steps down. It is well below `DURATION`,
+/// after which another replica may take over.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(11);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -29,12 +31,13 @@ pub(crate) struct ControllerLease<'a> {
 enum LeaseWrite {
     Written,
     HeldByOther,
-    /// The lease has changed between the read and the write.
+    /// The lease changed between the read and the write.
     Conflict,
 }
 
 impl ControllerLease<'_> {
-    /// Waits until this controller has the lease. Returns the monotonic time from which it counts.
+    /// Waits until this controller acquires the lease. Returns the monotonic time at which the successful attempt
+    /// started.
     pub(crate) async fn acquire(&self) -> Duration {
         let mut seen = None;
         let mut seen_since = Duration::ZERO;
@@ -59,7 +62,7 @@ impl ControllerLease<'_> {
         }
     }
 
-    /// Renews the lease, and returns when it is lost. `renewed`: the result of [`Self::acquire`].
+    /// Renews the lease until it is lost. `renewed` is the time returned by [`Self::acquire`].
     pub(crate) async fn hold(&self, mut renewed: Duration) {
         loop {
             let left = (renewed + RENEWAL_TIMEOUT).saturating_sub(self.clock.monotonic());
@@ -70,13 +73,16 @@ impl ControllerLease<'_> {
         }
     }
 
-    /// Lets the other controller begin at once. If that fails, it waits for the lease's end.
+    /// Releases the lease so that another replica can take over immediately. If the release fails, the other replicas
+    /// wait for the lease to expire.
     pub(crate) async fn release(&self) {
         let _ = timeout(RETRY_PAUSE, self.write("", |_| false)).await;
     }
 
-    /// Returns when the successful attempt began, because others may see the write long before its response arrives. `None`: another
-    /// controller has the lease.
+    /// Renews the lease at time `due`, and retries on errors. Returns `None` if another replica holds the lease.
+    ///
+    /// On success, returns the time at which the attempt started, because other replicas may see the write long before
+    /// the response arrives.
     async fn renew(&self, due: Duration) -> Option<Duration> {
         sleep(due.saturating_sub(self.clock.monotonic())).await;
         loop {
@@ -91,7 +97,8 @@ impl ControllerLease<'_> {
         }
     }
 
-    /// Sets the lease's holder, if the lease is missing, this controller's, or `is_over`.
+    /// Sets the lease's holder if the lease does not exist, belongs to this controller, or has expired according to
+    /// `is_over`.
     async fn write(
         &self,
         holder: &str,
@@ -127,7 +134,7 @@ impl ControllerLease<'_> {
     }
 }
 
-/// Empty: the lease was released.
+/// Returns the holder of the lease, or an empty string if the lease was released.
 fn holder_of(lease: &Lease) -> &str {
     lease
         .spec

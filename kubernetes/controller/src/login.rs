@@ -1,6 +1,7 @@
-//! Admits the agents of nodes: exchanges the token of an agent's pod for a join token, and the token for the pods of its node.
+//! The login endpoint for node agents. It exchanges the service account token of an agent's pod for a join token and
+//! the ACL token for the node's pods.
 //!
-//! Never: takes the name of the node from the request. Kubernetes confirms it.
+//! The node name comes from a Kubernetes TokenReview, never from the request itself.
 
 use std::convert::Infallible;
 use std::io;
@@ -76,7 +77,7 @@ impl AgentLogins {
             let (stream, _) = listener.accept().await?;
             let acceptor = acceptor.clone();
             let logins = logins.clone();
-            // An agent without an answer asks again.
+            // Connection errors and timeouts are ignored, because the agent retries.
             tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
                 let _permit = permit;
                 let stream = acceptor.accept(stream).await.ok()?;
@@ -105,7 +106,7 @@ impl AgentLogins {
         Ok(response)
     }
 
-    /// The agent's configuration.
+    /// Authenticates an agent by the token in `body`, and returns the agent's configuration.
     async fn admit(&self, body: Incoming) -> anyhow::Result<Value> {
         let token = weft_outbound::read_body(body, TOKEN_BYTES_MAX)
             .await
@@ -133,7 +134,8 @@ impl AgentLogins {
         let request = NodeJoinRequest { node, ttl: "10m" };
         let created: NodeJoinToken = self.weft.put("/v1/operator/join-token", &request).await?;
         tracing::info!(node.name = node, "admitted an agent");
-        // The agent's own token reads only `default`, and pods look up names of all namespaces.
+        // DNS uses the pod token, because pods look up names in all namespaces and the agent's own token can read only
+        // `default`.
         Ok(
             json!({"join_token": created.token, "acl": {"tokens": {"dns": secret}}, "kubernetes": {"cluster": self.cluster, "token": secret}}),
         )
@@ -157,7 +159,7 @@ fn listen(ipv6: io::Result<TcpSocket>, port: u16) -> io::Result<TcpListener> {
     })
 }
 
-/// The node of an agent's pod.
+/// Verifies that the reviewed token belongs to an agent's pod, and returns the name of the pod's node.
 fn reviewed_node(status: TokenReviewStatus, namespace: &str) -> anyhow::Result<String> {
     ensure!(
         status.authenticated == Some(true)
@@ -183,7 +185,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn agents_connect_by_ipv4_and_where_the_kernel_has_it_by_ipv6() {
+    async fn listener_is_dual_stack_and_falls_back_to_ipv4() {
         let connect = |address: &str, listener: &TcpListener| {
             std::net::TcpStream::connect((address, listener.local_addr().unwrap().port()))
         };
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_pod_of_an_agent_gets_a_node() {
+    fn token_review_accepts_only_agent_tokens_with_a_node_name() {
         let reviewed_node = |status: &Value, namespace| {
             reviewed_node(TokenReviewStatus::deserialize(status).unwrap(), namespace)
         };

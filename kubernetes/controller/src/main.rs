@@ -1,7 +1,8 @@
-//! `weft-kubernetes`: the controller, and the small jobs of the Helm chart (ADR 56). It is a program of its own, so that users on virtual
-//! machines do not pay for it.
+//! `weft-kubernetes` contains the controller and the small jobs of the Helm chart (ADR 56). It is a separate binary, so
+//! that the binary for virtual machines does not include the Kubernetes dependencies.
 //!
-//! `objects` has what is read from Kubernetes, `plan` decides what weft should have, and `apply` writes the difference.
+//! `objects` defines the data that is read from Kubernetes, `plan` computes weft's desired state, and `apply` writes
+//! the differences.
 #![forbid(unsafe_code)]
 
 mod apply;
@@ -67,7 +68,7 @@ async fn main() -> ExitCode {
         .with_ansi(false)
         .with_env_filter(filter)
         .init();
-    // Only fails if one is installed already.
+    // This fails only if a crypto provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let result = match command {
         KubernetesCommand::Controller(options) => controller::run(options).await,
@@ -91,7 +92,8 @@ async fn main() -> ExitCode {
     }
 }
 
-/// The first process of a container gets no signal that it does not handle.
+/// Runs `work` until it completes or SIGTERM arrives. The handler is required because PID 1 in a container ignores
+/// signals that it does not handle.
 async fn until_terminated(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

@@ -1,4 +1,4 @@
-//! The fields of Kubernetes objects that the controller uses. Others are dropped when an object is read.
+//! The fields of Kubernetes objects that the controller uses. All other fields are dropped during deserialization.
 
 pub(crate) mod custom;
 pub(crate) mod gateway_api;
@@ -17,7 +17,8 @@ use crate::plan::ApiExtension;
 
 pub(crate) type TextMap = BTreeMap<String, String>;
 
-/// Declares a struct in which any field may be missing or `null`. Names are in Kubernetes' camelCase, unless another case is given first.
+/// Declares a struct in which any field may be missing or `null`. Field names are deserialized from camelCase, unless
+/// the first argument specifies another case.
 macro_rules! fields {
     ($name:ident $fields:tt) => { $crate::objects::fields!("camelCase" $name $fields); };
     ($case:literal $name:ident { $($(#[$attribute:meta])* $field:ident: $kind:ty),* $(,)? }) => {
@@ -30,7 +31,7 @@ macro_rules! fields {
 }
 pub(crate) use fields;
 
-/// Go writes an empty list or map as `null`.
+/// Deserializes `null` as the default value, because Go encodes an empty list or map as `null`.
 pub(crate) fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     input: D,
 ) -> Result<T, D::Error> {
@@ -40,14 +41,14 @@ pub(crate) fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
 fields!(ObjectMetadata { name: String, namespace: String, uid: String, generation: u64, labels: TextMap, annotations: TextMap, creation_timestamp: String, deletion_timestamp: Option<String>, #[serde(rename = "managedFields")] mesh_label_time: MeshLabelTime });
 
 impl ObjectMetadata {
-    /// An annotation of consul-k8s.
+    /// Returns the trimmed value of the annotation `consul.hashicorp.com/NAME`.
     pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
         self.annotations
             .get(&format!("{CONSUL_GROUP}/{name}"))
             .map(|value| value.trim())
     }
 
-    /// `NAMESPACE/NAME`.
+    /// Returns `NAMESPACE/NAME`.
     pub(crate) fn path(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
@@ -118,7 +119,8 @@ impl WatchedPod {
             .filter(|port| is_tcp(&port.protocol))
     }
 
-    /// Why the scheduler has not placed it. `None`: it has, or has not tried yet.
+    /// Returns the reason why the scheduler failed to place the pod, or `None` if the pod is scheduled or no attempt
+    /// has been made.
     pub(crate) fn scheduling_failure(&self) -> Option<&str> {
         let mut conditions = self.status.conditions.iter();
         let failed =
@@ -126,7 +128,7 @@ impl WatchedPod {
         self.spec.node_name.is_empty().then_some(&failed.reason)
     }
 
-    /// A port that is given by its number or its name.
+    /// Resolves a port number or the name of a container port to a port number.
     pub(crate) fn port(&self, port: &IntOrString) -> Option<u16> {
         match port {
             IntOrString::String(name) => name.parse().ok().or_else(|| {
@@ -165,7 +167,7 @@ fields!(WatchedServiceSpec {
     session_affinity: String,
     internal_traffic_policy: String,
     traffic_distribution: String,
-    /// The addresses in its owner's EndpointSlices, and whether each is ready.
+    /// The addresses in the Service's manually managed EndpointSlices, and whether each address is ready.
     #[serde(skip)]
     listed_addresses: BTreeMap<String, bool>
 });
@@ -199,7 +201,8 @@ impl WatchedService {
         }
     }
 
-    /// A Service without a selector has the addresses and ports of the EndpointSlices that its owner writes.
+    /// Returns the Service with the addresses and target ports of its manually managed EndpointSlices. A Service with a
+    /// selector is returned unchanged.
     pub(crate) fn with_slices(self: &Arc<Self>, slices: &[Arc<WatchedSlice>]) -> Arc<Self> {
         let is_own = |slice: &&Arc<WatchedSlice>| {
             slice.metadata.namespace == self.metadata.namespace
@@ -267,7 +270,7 @@ fn is_tcp(protocol: &str) -> bool {
     matches!(protocol, "" | "TCP")
 }
 
-/// Everything that is watched, each kind with the oldest object first.
+/// A snapshot of all watched objects. Each list is sorted oldest first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterObjects {
     pub(crate) namespaces: Vec<Arc<NamedObject>>,

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_a_host_and_a_port() {
+    fn server_flag_accepts_only_host_and_port() {
         assert_eq!(server("[::1]:8501").as_deref(), Ok("[::1]:8501"));
         for invalid in ["https://s1:8501", "s1:8501/a", "u@s1:8501", "s1:x", ":8501"] {
             assert!(server(invalid).is_err(), "{invalid}");

@@ -1,6 +1,8 @@
-//! Gives each service outside Kubernetes a headless Service in weft's namespace, with its healthy instances as endpoints.
+//! Mirrors each service outside Kubernetes as a headless Service in weft's namespace, with its healthy instances as
+//! endpoints.
 //!
-//! Never: changes a Service without its label, or mirrors what a controller has registered.
+//! Only Services with the `weft/mirrored` label are modified. Instances that a controller has registered are not
+//! mirrored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -21,13 +23,13 @@ use crate::weft_api::catalog::ResponseNode;
 const LABEL: &str = "weft/mirrored";
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The most that an EndpointSlice takes.
+/// Maximum number of endpoints that Kubernetes allows in an EndpointSlice.
 const ENDPOINTS_MAX: usize = 1_000;
 
-/// The addresses of a service's instances, by their port.
+/// The addresses of a service's instances, keyed by port.
 type MirroredEndpoints = BTreeMap<u16, BTreeSet<Ipv4Addr>>;
 
-/// Without a `source`, the mirrored Services are deleted.
+/// Mirrors the services of `source` periodically. If `source` is `None`, deletes all mirrored Services.
 pub(crate) async fn follow(
     kube: &KubeApi,
     source: Option<&WeftApi>,
@@ -85,7 +87,8 @@ async fn mirror(
     Ok(())
 }
 
-/// Writes a Service and the EndpointSlices that differ from `before`. Returns false if another Service has the name.
+/// Writes a Service and the EndpointSlices that differ from `before`. Returns `false` if a Service that is not a mirror
+/// has the same name.
 async fn write(
     kube: &KubeApi,
     name: &str,
@@ -134,8 +137,10 @@ async fn write(
     Ok(true)
 }
 
-/// A slice that is too large is halved by the next bit of the addresses. So a new instance moves no other one between two
-/// existing slices, where it could be missing from both for a moment.
+/// Distributes endpoints over EndpointSlices. An oversized slice is split in two by the next bit of the addresses.
+///
+/// Adding an instance therefore never moves another instance between existing slices, which could briefly leave it in
+/// neither slice.
 fn slices_of(service: &Service, endpoints: &MirroredEndpoints) -> Vec<EndpointSlice> {
     let mut slices = Vec::new();
     for (port, addresses) in endpoints {
@@ -187,7 +192,8 @@ fn slice(
     }
 }
 
-/// `nodes`: each with its services and checks. Leaves out the names and addresses that Kubernetes would refuse.
+/// Returns the healthy endpoints of each service outside Kubernetes. Names and addresses that Kubernetes would reject
+/// are omitted.
 fn endpoints(nodes: &[ResponseNode]) -> BTreeMap<String, MirroredEndpoints> {
     let mut found = BTreeMap::<_, MirroredEndpoints>::new();
     for node in nodes {
@@ -237,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_service_has_all_its_instances_in_stable_slices() {
+    fn large_service_is_split_into_stable_endpoint_slices() {
         let service = Service {
             metadata: metadata("db"),
             ..Service::default()

@@ -33,7 +33,8 @@ pub(crate) async fn run(options: &ControllerOptions) -> anyhow::Result<()> {
         }
     };
     let cleaned = tokio::time::timeout(TIMEOUT, cleaning).await;
-    // By now the controller has ended, which would write them again. They stop no pod, so the rest goes on without this.
+    // Remove the node and namespace labels now that the controller has stopped and cannot restore them. Leftover labels
+    // block no pods, so a failure is only logged.
     if let Err(error) = crate::nodes::remove_marks(&kube).await {
         tracing::warn!(%error, "cannot remove weft's labels from nodes and namespaces");
     }

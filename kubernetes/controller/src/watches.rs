@@ -1,6 +1,6 @@
-//! Keeps a copy of all objects of a kind.
+//! Maintains an in-memory cache of all objects of a kind.
 //!
-//! Never: shows a list that is not complete, or lets an unreadable object affect another one.
+//! The cache never exposes an incomplete list, and an object that fails to parse does not affect other objects.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,9 +26,9 @@ use crate::kube_api::KubeApi;
 use crate::objects::custom::CustomKind;
 use crate::objects::fields;
 
-/// New pods wait for the controller, so the longest pause is short.
+/// Backoff for failed watches. The maximum delay is short because new pods wait for the controller.
 const RETRIES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
-/// Interval at which a kind that is not installed is looked for.
+/// Interval between checks for a kind whose CRD is not installed.
 const MISSING_KIND_PAUSE: Duration = Duration::from_secs(15);
 
 /// Starts watches that report each change to `changed`.
@@ -37,7 +37,7 @@ pub(crate) struct ClusterWatches<'a> {
     pub(crate) changed: &'a watch::Sender<()>,
 }
 
-/// A struct with the fields of an object that are used. Changes of other fields are not reported.
+/// A struct with the fields of an object that the controller uses. Changes to other fields are not reported.
 pub(crate) trait WatchedFields:
     DeserializeOwned + PartialEq + Send + Sync + 'static
 {
@@ -82,11 +82,11 @@ impl ClusterWatches<'_> {
     }
 }
 
-/// The objects of a kind.
+/// The cached objects of one kind.
 pub(crate) struct WatchedKind<T>(SharedObjects<T>);
 
 impl<T> WatchedKind<T> {
-    /// The objects, the oldest first; `None`: they are not known yet.
+    /// Returns the objects, oldest first, or `None` if the initial list has not completed.
     pub(crate) fn list(&self) -> Option<Vec<Arc<T>>> {
         Some(self.0.lock().as_ref()?.values().cloned().collect())
     }
@@ -104,7 +104,7 @@ type SharedObjects<T> = Arc<Mutex<Option<ObjectsByAge<T>>>>;
 struct WatchWriter<T> {
     types: TypeMeta,
     current: SharedObjects<T>,
-    /// Replaces `current` when the list is complete.
+    /// The objects of the list in progress. They replace `current` when the list is complete.
     listed: ObjectsByAge<T>,
 }
 
@@ -139,7 +139,8 @@ impl<T: WatchedFields> WatchWriter<T> {
         false
     }
 
-    /// An unreadable object keeps its last readable version, because dropping it would delete what it configures.
+    /// Parses an object. On failure, returns the last valid version, because dropping the object would delete the weft
+    /// state that it configures.
     fn read(&self, object: &UnparsedObject) -> Option<Arc<T>> {
         match object
             .to_value(&self.types)
@@ -157,7 +158,8 @@ impl<T: WatchedFields> WatchWriter<T> {
     }
 }
 
-/// Not generic, so that kube's watcher is compiled once for all kinds.
+/// Runs a watch and passes its events to `sink`. This function is not generic, so that kube's watcher is compiled only
+/// once.
 async fn follow(
     api: Api<UnparsedObject>,
     selection: watcher::Config,
@@ -167,7 +169,7 @@ async fn follow(
     let mut events = start();
     let mut retries = RETRIES;
     loop {
-        // A watch that works may have no events.
+        // Reset the backoff after a period without errors, because a healthy watch may produce no events.
         let Ok(event) = timeout(retries.max(), events.next()).await else {
             retries.reset();
             continue;
@@ -180,7 +182,7 @@ async fn follow(
                 }
                 sink(event);
             }
-            // The kind's definition is not installed, so there are no objects.
+            // The kind's CRD is not installed, so report an empty list.
             Some(Err(watcher::Error::InitialListFailed(error))) if is_not_found(&error) => {
                 sink(Event::Init);
                 sink(Event::InitDone);
@@ -188,7 +190,8 @@ async fn follow(
             }
             Some(Err(error)) => {
                 tracing::warn!(path = api.resource_url(), %error, "a watch has failed; retrying");
-                // The definition was deleted. kube would repeat the watch, and never list again.
+                // The CRD was deleted. Restart the watcher, because kube would otherwise retry the watch forever
+                // without listing again.
                 if matches!(&error, watcher::Error::WatchStartFailed(why) if is_not_found(why)) {
                     events = start();
                 }
@@ -202,14 +205,15 @@ fn is_not_found(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.is_not_found())
 }
 
-/// An object as JSON text. With `DynamicObject` or `DeserializeGuard`, one spec that is nested too deeply for serde_json fails the whole list.
+/// An object stored as raw JSON. With `DynamicObject` or `DeserializeGuard`, a single spec that exceeds serde_json's
+/// recursion limit would fail the whole list.
 #[derive(Clone, Debug)]
 struct UnparsedObject {
     metadata: ObjectMeta,
     json: Box<RawValue>,
 }
 
-// `managedFields` is left out: it is as deeply nested as the spec.
+// `managedFields` is omitted because it is nested as deeply as the spec.
 fields!(ObjectIdentity {
     name: Option<String>,
     namespace: Option<String>,
@@ -231,7 +235,7 @@ impl UnparsedObject {
 
     fn to_value(&self, types: &TypeMeta) -> serde_json::Result<Value> {
         let mut object: DynamicObject = serde_json::from_str(self.json.get())?;
-        // The items of a list may lack their kind.
+        // Set the type explicitly, because the items of a list response may omit their kind.
         object.types = Some(types.clone());
         if let Some(annotations) = &mut object.metadata.annotations {
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");

@@ -1,4 +1,4 @@
-//! Requests to the HTTPS API of the servers.
+//! A client for the HTTPS API of the weft servers.
 
 pub(crate) mod catalog;
 
@@ -20,33 +20,36 @@ use weft_proto::service_name::is_default;
 use crate::objects::TextMap;
 use crate::options::ControllerOptions;
 
-/// Longer than the servers wait for a leader.
+/// Request timeout, which is longer than the time that the servers wait for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// Sends a request and reads its response. Tests replace the network here.
+/// A function that sends a request and reads its response. Tests substitute a fake.
 type WeftTransport =
     dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> + Send + Sync;
 
 #[derive(Clone)]
 pub(crate) struct WeftApi {
     servers: Vec<String>,
-    /// Rises when a server does not answer.
+    /// Number of requests that got no response. The count selects the server, so each failure moves on to the next
+    /// server.
     failures: Arc<AtomicUsize>,
     server_name: String,
     transport: Arc<WeftTransport>,
     token: String,
 }
 
-/// The servers have refused the content of a request; repeating it is of no use.
+/// An error indicating that the servers rejected the content of a request. Retrying the same request will not help.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServerRefusal(pub(crate) String);
 
-/// The outer error: the servers cannot answer now, or their response is unreadable.
+/// The result of a request that the servers may reject. The outer error means that the servers are unavailable or sent
+/// an invalid response.
 pub(crate) type RefusableResult<T> = anyhow::Result<Result<T, ServerRefusal>>;
 
 impl WeftApi {
-    /// `secret`: `ca.crt` and `token`; if the servers demand a client certificate, also `tls.crt` and `tls.key`.
+    /// Creates a client. `secret` must contain `ca.crt` and `token`, and also `tls.crt` and `tls.key` if the servers
+    /// require a client certificate.
     pub(crate) fn new(options: &ControllerOptions, secret: &TextMap) -> anyhow::Result<Self> {
         let field = |name: &str| {
             secret
@@ -79,7 +82,7 @@ impl WeftApi {
         })
     }
 
-    /// A client to which `server` responds.
+    /// Creates a client whose requests are handled by the function `server`.
     #[cfg(test)]
     pub(crate) fn fake(
         server: impl Fn(Request<Bytes>) -> (u16, String) + Send + Sync + 'static,
@@ -97,19 +100,19 @@ impl WeftApi {
         }
     }
 
-    /// Reads something that must exist.
+    /// Reads a resource, and fails if it does not exist.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         self.find(path)
             .await?
             .with_context(|| format!("GET {path}: not found"))
     }
 
-    /// Reads a list. As in Consul, an empty one may be `null`.
+    /// Reads a list. As in Consul, an empty list may be encoded as `null`.
     pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Vec<T>> {
         Ok(self.get::<Option<_>>(path).await?.unwrap_or_default())
     }
 
-    /// `None`: the status is 404.
+    /// Reads a resource, and returns `None` if the status is 404.
     pub(crate) async fn find<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
         accepted(path, self.try_call(Method::GET, path).await)
     }
@@ -126,7 +129,7 @@ impl WeftApi {
         accepted(path, self.try_delete(path).await)
     }
 
-    /// Succeeds also if there is nothing to delete.
+    /// Deletes a resource. A missing resource is not an error.
     pub(crate) async fn try_delete(&self, path: &str) -> RefusableResult<()> {
         Ok(self
             .send(Method::DELETE, path, Bytes::new())
@@ -134,7 +137,7 @@ impl WeftApi {
             .map(drop))
     }
 
-    /// A request without a body. `None`: the status is 404.
+    /// Sends a request without a body, and returns `None` if the status is 404.
     pub(crate) async fn try_call<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -159,7 +162,7 @@ impl WeftApi {
         })
     }
 
-    /// Returns the body; `None`: a `GET` or `DELETE` has the status 404.
+    /// Sends a request and returns the response body, or `None` if a `GET` or `DELETE` gets status 404.
     async fn send(
         &self,
         method: Method,
@@ -191,7 +194,8 @@ impl WeftApi {
             .get("x-weft-reason")
             .and_then(|reason| reason.to_str().ok())
             .unwrap_or_default();
-        // As Consul does, the servers answer much bad input with status 500.
+        // Like Consul, the servers return status 500 for many invalid inputs. The reason header distinguishes these
+        // cases from temporary failures.
         let is_temporary = reason.is_empty()
             || reason.ends_with("not_ready")
             || ["raft.", "rpc.", "acl.", "cluster.", "ca."]
@@ -213,12 +217,13 @@ fn decode<T: DeserializeOwned>(path: &str, body: &[u8]) -> anyhow::Result<T> {
     serde_json::from_slice(body).with_context(|| format!("{path}: unreadable response"))
 }
 
-/// Turns a refusal into an error.
+/// Converts a rejection by the servers into an ordinary error.
 fn accepted<T>(path: &str, result: RefusableResult<T>) -> anyhow::Result<T> {
     result?.map_err(|refusal| anyhow!("{path}: {}", refusal.0))
 }
 
-/// A path with the parameter for a namespace. That of `default` has none, so that older servers accept it.
+/// Appends the `ns` parameter to a path. The parameter is omitted for `default`, so that older servers accept the
+/// request.
 pub(crate) fn in_namespace(path: &str, namespace: &str) -> String {
     let separator = if path.contains('?') { '&' } else { '?' };
     if is_default(namespace) {
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unreadable_or_missing_list_is_not_an_empty_one() {
+    async fn invalid_or_missing_list_response_is_an_error() {
         for (status, body) in [
             (200, ""),
             (200, "<html>"),
@@ -261,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_differs_from_a_failure() {
+    async fn rejected_write_is_distinguished_from_failed_request() {
         let write = async |status| {
             responding(status, "why")
                 .try_write::<bool>(Method::PUT, "/", &1)

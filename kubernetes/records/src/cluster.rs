@@ -1,19 +1,19 @@
-//! What all agents of a Kubernetes cluster need to know.
+//! Cluster-wide records that every agent in a Kubernetes cluster reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-/// The keys of the Kubernetes cluster with this name.
+/// Builds the key/value store keys for the Kubernetes cluster with this name.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterKeys<'a>(pub &'a str);
 
 impl ClusterKeys<'_> {
     /// Prefix of the keys of all clusters.
     pub const ALL: &'static str = "weft/kubernetes/clusters/";
-    /// Prefix of the names of services, for all clusters. `shop/*` stands for a weft namespace. A value is the owner,
-    /// `CLUSTER/NAMESPACE`.
+    /// Prefix of the keys that record the owner of each service name, across all clusters. Each value is
+    /// `CLUSTER/NAMESPACE`. A name such as `shop/*` represents a whole weft namespace.
     pub const NAMES: &'static str = "weft/kubernetes/names/";
 
     #[must_use]
@@ -21,37 +21,38 @@ impl ClusterKeys<'_> {
         format!("{}{}/", Self::ALL, self.0)
     }
 
-    /// Prefix of [`Self::settings`], [`Self::addresses`] and [`Self::routing`].
+    /// Returns the common prefix of [`Self::settings`], [`Self::addresses`] and [`Self::routing`].
     #[must_use]
     pub fn shared(self) -> String {
         format!("{}shared/", self.all())
     }
 
-    /// Has [`ClusterSettings`].
+    /// Returns the key that stores the [`ClusterSettings`].
     #[must_use]
     pub fn settings(self) -> String {
         format!("{}settings", self.shared())
     }
 
-    /// Has a part of the [`ClusterAddresses`].
+    /// Returns the key that stores one part of the [`ClusterAddresses`].
     #[must_use]
     pub fn addresses(self, part: &str) -> String {
         format!("{}addresses/{part}", self.shared())
     }
 
-    /// Has a part of the [`crate::routing::ClusterRouting`].
+    /// Returns the key that stores one part of the [`crate::routing::ClusterRouting`].
     #[must_use]
     pub fn routing(self, part: &str) -> String {
         format!("{}routing/{part}", self.shared())
     }
 
-    /// Prefix of the [`crate::PodRecord`]s of a node, which follow by their uid.
+    /// Returns the key prefix of a node's [`crate::PodRecord`]s. The pod's UID follows the prefix.
     #[must_use]
     pub fn pods(self, node: &str) -> String {
         format!("{}nodes/{node}/", self.all())
     }
 
-    /// Has the uids of the node's pods that were captured late, as a JSON list. The node's agent writes it, so it is outside [`Self::all`].
+    /// Returns the key that stores the UIDs of the node's pods that were captured late, as a JSON list. The key is
+    /// outside [`Self::all`] because the node's agent writes it.
     #[must_use]
     pub fn late_pods(self, node: &str) -> String {
         format!("weft/kubernetes/late/{}/{node}", self.0)
@@ -61,28 +62,29 @@ impl ClusterKeys<'_> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ClusterSettings {
-    /// The namespaces that have the label of the mesh, or a pod with it.
+    /// The namespaces that have the mesh label, or that contain a pod with the mesh label.
     pub mesh_namespaces: BTreeSet<String>,
     /// The cluster's DNS server.
     pub resolver: Option<Ipv4Addr>,
-    /// Calls to the Kubernetes API are not captured.
+    /// The addresses of the Kubernetes API. Connections to these addresses are not captured.
     pub api_addresses: Vec<IpAddr>,
 }
 
 /// The addresses of the Services and pods in the mesh. [`crate::routing`] has the other ports and addresses.
 pub type ClusterAddresses = BTreeMap<IpAddr, Vec<AddressPort>>;
 
-/// Where a call to a port leads.
+/// The mesh destination for calls to one port of an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AddressPort {
     pub port: u16,
-    /// A key. An agent without namespaces finds no instance of `shop/db`.
+    /// The namespace-qualified service name. An agent without namespace support finds no instances for a name such as
+    /// `shop/db`.
     pub service: String,
-    /// Empty: the default port of the service.
+    /// The named port of the service, or an empty string for its default port.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub named_port: String,
-    /// Only to the instance with this address, healthy or not.
+    /// Whether calls go only to the instance with this address, regardless of its health.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_instance: bool,
 }

@@ -1,8 +1,8 @@
-//! What the parts of weft on Kubernetes tell each other (ADR 56).
+//! The data that weft's components exchange on Kubernetes (ADR 56).
 //!
-//! Owns: the values that the controller writes to the key/value store for agents, and the files and the socket that an agent shares
-//! with the CNI plugin. Parts of different versions read them, so a new field needs a default.
-//! Never: does any IO.
+//! This crate defines the values that the controller writes to the key/value store for agents, and the files and socket
+//! that an agent shares with the CNI plugin. Components of different versions read this data, so every new field needs
+//! a default. The crate performs no I/O.
 #![forbid(unsafe_code)]
 
 mod cluster;
@@ -15,20 +15,23 @@ pub use pod::{
     CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService, PortProtocol,
 };
 
-/// Port in a pod to which the connections of its callers are redirected.
+/// The port inside a pod to which inbound connections are redirected.
 pub const CALLERS_PORT: u16 = 15_006;
-/// Key in the metadata of an instance that has the name of its pod.
+/// Instance metadata key for the name of the instance's pod.
 pub const POD_META: &str = "pod-name";
-/// Key in the metadata of an instance that has the Kubernetes namespace of its pod.
+/// Instance metadata key for the Kubernetes namespace of the instance's pod.
 pub const NAMESPACE_META: &str = "k8s-namespace";
-/// Key in the metadata of what a controller has written; the value is the name of its cluster.
+/// Metadata key that marks an object as written by a controller. The value is the name of the controller's cluster.
 pub const CLUSTER_META: &str = "weft-cluster";
-/// Key in the metadata of a pod's instance for its owner, `CLUSTER/NAMESPACE`. Containers have their Compose project in it.
+/// Instance metadata key for the instance's owner. The value is `CLUSTER/NAMESPACE` for a pod, and the Compose project
+/// for a container.
 pub const PROJECT_META: &str = "weft-project";
-/// The pods of a node are registered on one with this suffix, whose health does not depend on an agent.
+/// Suffix of the virtual catalog node on which a node's pods are registered. The health of a virtual node does not
+/// depend on an agent.
 pub const POD_NODE_SUFFIX: &str = "-virtual";
 
-/// The node whose agent runs the proxies of a node in the catalog. `has_meta`: whether its metadata has a key.
+/// Returns the name of the node whose agent runs the proxies for a catalog node. `has_meta` returns whether the catalog
+/// node's metadata contains a key.
 pub fn agent_node(node: &str, has_meta: impl FnOnce(&str) -> bool) -> &str {
     node.strip_suffix(POD_NODE_SUFFIX)
         .filter(|_| has_meta(CLUSTER_META))

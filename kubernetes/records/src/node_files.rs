@@ -5,31 +5,35 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Lost at a reboot, like the pods' network namespaces.
+/// Directory for runtime state. Like the pods' network namespaces, its contents are lost on reboot.
 pub const RUN_DIR: &str = "/run/weft-pods";
 pub const STATE_DIR: &str = "/var/lib/weft-pods";
-/// In [`STATE_DIR`]: the namespaces of the mesh, one per line. New pods of others start without an agent.
+/// Name of the file in [`STATE_DIR`] that lists the mesh namespaces, one per line. Pods in other namespaces can start
+/// without an agent.
 pub const MESH_NAMESPACES: &str = "mesh-namespaces";
-/// In [`RUN_DIR`]: a [`PodSandbox`] for each pod, named by its uid.
+/// Name of the directory in [`RUN_DIR`] that contains a [`PodSandbox`] file for each pod, named after the pod's UID.
 pub const SANDBOXES: &str = "sandboxes";
-/// In [`RUN_DIR`]. The plugin sends a line with a pod's uid, and gets [`MAY_START`] or a reason. For a deletion it sends
-/// the path of the network namespace, and waits until the agent closes the connection.
+/// Name of the agent's socket in [`RUN_DIR`].
+///
+/// For a new pod, the plugin sends a line with the pod's UID, and receives [`MAY_START`] or an error message. For a
+/// deleted pod, the plugin sends the path of the network namespace, and waits until the agent closes the connection.
 pub const AGENT_SOCKET: &str = "agent.sock";
 pub const MAY_START: &str = "start";
-/// In [`RUN_DIR`]. The plugin creates it at every call, which shows the installer that the container runtime finds the plugin.
+/// Name of the file in [`RUN_DIR`] that the plugin creates on every call. The installer uses the file to confirm that
+/// the container runtime can find the plugin.
 pub const PLUGIN_CALLED: &str = "plugin-called";
-/// The versions of the CNI specification that the plugin supports. Earlier ones have no chains.
+/// The versions of the CNI specification that the plugin supports. Earlier versions do not support plugin chaining.
 pub const CNI_VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
-/// The network of a pod, as the container runtime has made it.
+/// The network sandbox that the container runtime created for a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct PodSandbox {
-    /// The runtime's id. A pod gets another sandbox if the first one fails.
+    /// The sandbox ID assigned by the runtime. A pod gets a new sandbox if its previous sandbox fails.
     pub id: String,
     pub namespace: PathBuf,
-    /// The first IPv4 address. Agents of version 0.1 read only this one.
+    /// The first IPv4 address. Agents of version 0.1 read this field instead of `addresses`.
     pub address: Option<IpAddr>,
-    /// All addresses, of both families. Empty if a plugin of version 0.1 has noted the sandbox.
+    /// All IPv4 and IPv6 addresses. Empty if the file was written by version 0.1 of the plugin.
     pub addresses: Vec<IpAddr>,
 }

@@ -1,28 +1,30 @@
-//! What the agent of a node needs to know about a pod.
+//! The per-pod records that the controller writes for a node's agent.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Any pod of a node, also one outside the mesh: its record lets it start.
+/// Describes a pod on a node. Pods outside the mesh also have a record, which allows the agent to let them start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredPodRecord", into = "StoredPodRecord")]
 pub struct PodRecord {
-    /// `NAMESPACE/NAME`.
+    /// The pod's name, as `NAMESPACE/NAME`.
     pub name: String,
-    /// `None`: it has none yet, or that of its node.
+    /// The pod's primary address, or `None` if the pod has no address yet or uses the host network.
     pub address: Option<IpAddr>,
-    /// The IPv6 address of a pod that has both versions.
+    /// The IPv6 address of a dual-stack pod.
     pub second_address: Option<IpAddr>,
     pub is_terminating: bool,
-    /// It asked for the mesh before it started, so the CNI plugin should have held it.
+    /// Whether the pod opted in to the mesh before it started. If so, the CNI plugin should have blocked the pod until
+    /// it was captured.
     pub is_labelled_from_start: bool,
-    /// `None`: it does not ask for the mesh.
+    /// The pod's mesh settings, or `None` if the pod is outside the mesh.
     pub mesh: Option<MeshPod>,
 }
 
-/// Agents without namespaces read only `mesh`, so that has only names in `default`.
+/// The serialized form of a pod record. Agents without namespace support read only `mesh`, so that field contains only
+/// names in `default`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct StoredPodRecord {
@@ -34,7 +36,7 @@ struct StoredPodRecord {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_labelled_from_start: bool,
     mesh: Option<MeshPod>,
-    /// Replaces `mesh`.
+    /// The complete mesh settings, if they differ from `mesh`. Takes precedence over `mesh`.
     #[serde(skip_serializing_if = "Option::is_none")]
     namespaced_mesh: Option<MeshPod>,
 }
@@ -70,31 +72,37 @@ impl From<StoredPodRecord> for PodRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct MeshPod {
-    /// Why it cannot have the mesh; it is closed then.
+    /// The reason why the pod cannot join the mesh. If set, the pod's traffic is blocked.
     pub refusal: Option<String>,
-    /// The first is the one that it calls as.
+    /// The pod's service names. The first name is the pod's identity for outbound calls.
     pub services: Vec<PodService>,
-    /// Whether it also accepts callers without a certificate.
+    /// Whether the pod also accepts clients without a mesh certificate.
     pub is_permissive: bool,
-    /// Its one name is that of an API gateway, which listens in it. It is not captured.
+    /// Whether the pod belongs to an API gateway. The gateway listens in the pod's network namespace, and the pod's
+    /// traffic is not captured.
     pub is_gateway: bool,
     pub upstreams: Vec<LoopbackUpstream>,
     pub exceptions: CaptureExceptions,
-    /// `CLUSTER/NAMESPACE`: a name that it looks up means a service of this owner. Empty: the servers have no namespaces.
+    /// The pod's owner, `CLUSTER/NAMESPACE`, which scopes the service names that the pod looks up. Empty if the servers
+    /// do not support namespaces.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project: String,
-    /// The weft namespace of its Kubernetes namespace, also if its own names are in `default`. Empty: there is none.
+    /// The weft namespace of the pod's Kubernetes namespace, even if the pod's own names are in `default`. Empty if
+    /// there is no such weft namespace.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
 }
 
 impl MeshPod {
-    /// The names whose intentions decide about a call to this port at the pod's own address.
+    /// Returns the service names whose intentions apply to calls to this port at the pod's own address.
     pub fn names_at(&self, port: u16) -> impl Iterator<Item = &PodService> {
         self.services.iter().filter(move |name| name.guards(port))
     }
 
-    /// What an agent without namespaces may do for the pod. It must not call under another name than its first.
+    /// Returns the settings for agents without namespace support, which omit all names outside `default`.
+    ///
+    /// If the pod's first name is outside `default`, the pod is rejected, so that it cannot make calls with a different
+    /// identity.
     fn in_default_only(&self) -> Self {
         let is_in_default = |key: &str| !key.contains('/');
         let mut mesh = self.clone();
@@ -112,32 +120,33 @@ impl MeshPod {
     }
 }
 
-/// An upstream on the loopback address of a pod, with the fields of a registration.
+/// An upstream that listens on a pod's loopback address. The fields match those of an upstream in a service
+/// registration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct LoopbackUpstream {
-    /// A key: `db` or `shop/db`.
+    /// The namespace-qualified service name, such as `shop/db`, or just `db` in `default`.
     pub destination_name: String,
     pub destination_peer: String,
     pub datacenter: String,
     pub local_bind_port: u16,
 }
 
-/// A name of a pod in the mesh.
+/// One of the service names that a pod has in the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct PodService {
-    /// Id of the instance, without the namespace.
+    /// The instance ID, without the namespace.
     pub id: String,
-    /// A key: `db` or `shop/db`.
+    /// The namespace-qualified service name, such as `shop/db`, or just `db` in `default`.
     pub name: String,
-    /// The first is the default port.
+    /// The service's ports. The first is the default port.
     pub ports: Vec<PodPort>,
-    /// `Some`: at the pod's address, the name also guards every port but these.
+    /// If set, this name's intentions also apply to every port at the pod's address except the listed ports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub all_ports_except: Option<Vec<u16>>,
-    /// `Some`: the name stands for a further port of the Service with this key. The intentions of that Service apply until the
-    /// name has its own.
+    /// If set, this name represents an additional port of the given Service. That Service's intentions apply until this
+    /// name has intentions of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port_of: Option<String>,
 }
@@ -148,7 +157,7 @@ impl PodService {
         self.ports.iter().find(|own| own.port == number)
     }
 
-    /// Whether an intention for this name applies to a port at the pod's address.
+    /// Returns whether this name's intentions apply to a port at the pod's address.
     #[must_use]
     pub fn guards(&self, port: u16) -> bool {
         self.port(port).is_some()
@@ -168,7 +177,7 @@ pub struct PodPort {
     pub protocol: PortProtocol,
 }
 
-/// The protocol of a port while that of its service is an HTTP protocol. All ports of a TCP service are TCP.
+/// The protocol of a port when its service uses an HTTP-based protocol. All ports of a TCP service use TCP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PortProtocol {
     #[default]
@@ -179,7 +188,7 @@ pub enum PortProtocol {
 }
 
 impl PortProtocol {
-    /// Whether the port expects HTTP/2; `None`: it is carried as TCP.
+    /// Returns whether the port expects HTTP/2, or `None` if the port is proxied as plain TCP.
     #[must_use]
     pub const fn uses_http2(self, of_service: bool) -> Option<bool> {
         match self {
@@ -190,7 +199,7 @@ impl PortProtocol {
         }
     }
 
-    /// The tag of the address at which a pod's proxy accepts calls to a named port, in the catalog.
+    /// Returns the key of the tagged address in the catalog at which a pod's proxy accepts calls to a named port.
     #[must_use]
     pub fn address_tag(self, port: &str) -> String {
         match self {
@@ -200,13 +209,13 @@ impl PortProtocol {
     }
 }
 
-/// Connections that do not go through the proxy.
+/// Connections that bypass the proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct CaptureExceptions {
-    /// Open to the node's kubelet.
+    /// Ports that the node's kubelet can reach directly.
     pub probe_ports: Vec<u16>,
-    /// Open to all.
+    /// Ports that any client can reach directly.
     pub inbound_ports: Vec<u16>,
     pub outbound_ports: Vec<u16>,
     pub outbound_networks: Vec<IpNet>,

@@ -1,6 +1,7 @@
-//! What an agent needs in order to choose the pods for a call as kube-proxy does (ADR 66).
+//! The records that let an agent select the pods for a call in the same way as kube-proxy (ADR 66).
 //!
-//! Every agent has all of it, so that a first call needs no server. The controller writes none while a node runs an earlier version.
+//! Every agent has all the records, so even the first call to a Service needs no server request. The controller writes
+//! no routing records while any node runs a version that does not support them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,14 +13,14 @@ use crate::{PortProtocol, is_default};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ClusterRouting {
-    /// The name of the cluster. It is part of the keys, not of their values.
+    /// The name of the cluster. It is taken from the storage keys, and is not part of the stored values.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster: String,
-    /// By name.
+    /// The cluster's nodes, keyed by name.
     pub nodes: BTreeMap<String, RoutedNode>,
-    /// The Services in the mesh, by `NAMESPACE/NAME`.
+    /// The Services in the mesh, keyed by `NAMESPACE/NAME`.
     pub services: BTreeMap<String, RoutedService>,
-    /// The pods in the mesh, and the other endpoints of its Services.
+    /// The pods in the mesh, and any other endpoints of Services in the mesh.
     pub pods: Vec<RoutedPod>,
 }
 
@@ -35,7 +36,7 @@ impl ClusterRouting {
 #[serde(default, rename_all = "PascalCase")]
 pub struct RoutedNode {
     pub addresses: Vec<IpAddr>,
-    /// Empty: not known.
+    /// The node's topology zone, or an empty string if it is unknown.
     pub zone: String,
 }
 
@@ -43,14 +44,14 @@ pub struct RoutedNode {
 #[serde(default, rename_all = "PascalCase")]
 pub struct RoutedService {
     pub cluster_addresses: Vec<IpAddr>,
-    /// Its `externalIPs`, and the addresses of its load balancer that kube-proxy serves.
+    /// The Service's `externalIPs`, and the load balancer addresses that kube-proxy handles.
     #[serde(skip_serializing_if = "is_default")]
     pub external_addresses: Vec<IpAddr>,
     pub ports: Vec<RoutedPort>,
-    /// `sessionAffinity: ClientIP`.
+    /// Whether the Service has `sessionAffinity: ClientIP`.
     #[serde(skip_serializing_if = "is_default")]
     pub has_affinity: bool,
-    /// `internalTrafficPolicy: Local`.
+    /// Whether the Service has `internalTrafficPolicy: Local`.
     #[serde(skip_serializing_if = "is_default")]
     pub is_node_local: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -63,9 +64,9 @@ pub struct RoutedPort {
     pub port: u16,
     #[serde(skip_serializing_if = "is_default")]
     pub node_port: Option<u16>,
-    /// The key of its name in the mesh.
+    /// The namespace-qualified mesh service name for this port.
     pub service: String,
-    /// Empty: the default port of that service.
+    /// The named port of `service`, or an empty string for its default port.
     #[serde(skip_serializing_if = "is_default")]
     pub named_port: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -84,18 +85,19 @@ pub enum TrafficDistribution {
 #[serde(default, rename_all = "PascalCase")]
 pub struct RoutedPod {
     pub addresses: Vec<IpAddr>,
-    /// Empty for an endpoint that is no pod.
+    /// The name of the pod's node. Empty if the endpoint is not a pod.
     pub node: String,
     #[serde(skip_serializing_if = "is_default")]
     pub readiness: PodReadiness,
-    /// The key of the name for the ports that [`crate::ClusterAddresses`] does not list. `None`: it is outside the mesh.
+    /// The namespace-qualified service name for the ports that [`crate::ClusterAddresses`] does not list, or `None` if
+    /// the pod is outside the mesh.
     pub name: Option<String>,
-    /// Ports that bypass its proxy.
+    /// Ports that bypass the pod's proxy.
     #[serde(skip_serializing_if = "is_default")]
     pub open_ports: Vec<u16>,
     #[serde(skip_serializing_if = "is_default")]
     pub host_ports: Vec<RoutedHostPort>,
-    /// By `NAMESPACE/NAME`.
+    /// The Services that have this pod as an endpoint, keyed by `NAMESPACE/NAME`.
     #[serde(skip_serializing_if = "is_default")]
     pub services: BTreeMap<String, ServiceEndpoint>,
 }
@@ -106,7 +108,7 @@ pub struct RoutedPod {
 pub struct ServiceEndpoint {
     /// The target port for each port of the Service.
     pub ports: BTreeMap<u16, u16>,
-    /// `publishNotReadyAddresses`.
+    /// Whether the endpoint is used regardless of the pod's readiness, as with `publishNotReadyAddresses`.
     #[serde(skip_serializing_if = "is_default")]
     pub is_always_ready: bool,
 }
@@ -115,7 +117,7 @@ pub struct ServiceEndpoint {
 pub enum PodReadiness {
     #[default]
     Ready,
-    /// It is being deleted, and still passes its probes.
+    /// The pod is being deleted, but still passes its readiness probes.
     Terminating,
     NotReady,
 }
@@ -123,7 +125,7 @@ pub enum PodReadiness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RoutedHostPort {
-    /// `None`: all addresses of the node.
+    /// The host address to match, or `None` for all addresses of the node.
     pub address: Option<IpAddr>,
     pub port: u16,
     pub container_port: u16,

@@ -1,4 +1,4 @@
-//! The instances on the nodes that the controller has made.
+//! Reconciles the service instances on the catalog nodes that the controller created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,9 @@ const PASSING: &str = "Kubernetes health checks passing";
 
 pub(crate) struct StoredCatalog {
     nodes: BTreeSet<String>,
-    /// The nodes that were registered by other means, in lower case.
+    /// Lowercase names of the nodes that this controller did not register.
     other_nodes: BTreeSet<String>,
-    /// By node, and id with its namespace.
+    /// Registered instances, keyed by node name and namespace-qualified instance ID.
     instances: BTreeMap<(String, String), StoredInstance>,
 }
 
@@ -67,13 +67,14 @@ struct ReadinessCheck<'a> {
 #[serde(rename_all = "PascalCase")]
 struct InstanceDeregistration {
     node: String,
-    /// `None`: the whole node.
+    /// The instance to deregister, or `None` to deregister the whole node.
     #[serde(rename = "ServiceID", skip_serializing_if = "Option::is_none")]
     service_id: Option<String>,
 }
 
 impl StoredCatalog {
-    /// `namespaces`: those to read, `*` or `default`.
+    /// Reads this cluster's nodes and instances from the catalog. `namespaces` is `*` or `default`, and selects the
+    /// namespaces to read.
     pub(crate) async fn read(
         weft: &WeftApi,
         cluster: &str,
@@ -207,7 +208,7 @@ async fn read_node(
 ) -> anyhow::Result<Vec<((String, String), StoredInstance)>> {
     let [services, checks] = ["/v1/catalog/node-services", "/v1/health/node"]
         .map(|route| in_namespace(&format!("{route}/{}", escape(node)), namespaces));
-    // The response is `null` if the node is gone.
+    // The response is `null` if the node no longer exists.
     let services: Option<ResponseNodeServices> = weft.get(&services).await?;
     let checks: Vec<ResponseCheck> = weft.list(&checks).await?;
     let mut outputs: BTreeMap<_, _> = checks
@@ -239,7 +240,8 @@ async fn deregister(
 ) -> anyhow::Result<()> {
     let request = InstanceDeregistration { node, service_id };
     let path = in_namespace("/v1/catalog/deregister", &namespace);
-    // An instance that was refused may be in a namespace that does not exist.
+    // Ignore a rejection, because an instance whose registration was rejected may be in a namespace that does not
+    // exist.
     weft.try_write::<IgnoredAny>(Method::PUT, &path, &request)
         .await
         .map(drop)

@@ -1,4 +1,5 @@
-//! The config entries that come from resources. Each names its resource, and goes when that is gone.
+//! Reconciles the config entries that are generated from Kubernetes resources. Each entry records its source resource,
+//! and is deleted when that resource is deleted.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +19,9 @@ use crate::weft_api::{RefusableResult, ServerRefusal, WeftApi, in_namespace};
 type EntryKindAndName = (String, String);
 
 pub(super) struct ManagedEntries {
-    /// The content hash of each entry that has this cluster's mark.
+    /// The content hash of each entry that this cluster's controller owns.
     own: BTreeMap<EntryKindAndName, String>,
-    /// With the hash of what was refused; empty: its deletion.
+    /// Writes that the servers rejected, with the hash of the rejected content. The hash is empty for a deletion.
     refused: BTreeMap<EntryKindAndName, (String, ServerRefusal)>,
 }
 
@@ -33,7 +34,7 @@ fields!("PascalCase" ResponseEntry {
 });
 
 impl ManagedEntries {
-    /// `namespaces`: those to read, `*` or `default`.
+    /// Reads the entries that this cluster owns. `namespaces` is `*` or `default`, and selects the namespaces to read.
     pub(super) async fn read(
         weft: &WeftApi,
         cluster: &str,
@@ -72,7 +73,7 @@ impl ManagedEntries {
             })
             .collect();
         let mut has_changed = true;
-        // Entries depend on each other, so one that was refused gets another chance after each change.
+        // Entries depend on each other, so rejected entries are retried after every pass that changes something.
         while std::mem::take(&mut has_changed) {
             let gone = self
                 .own
@@ -101,7 +102,7 @@ impl ManagedEntries {
                     Ok(()) => _ = self.own.remove(&name),
                     Err(refusal) => {
                         if planned.is_none() {
-                            // There is no resource left that could show this in its status.
+                            // Log the error, because the resource whose status could report it has been deleted.
                             tracing::warn!(
                                 config.kind = name.0,
                                 config.name = name.1,
@@ -123,7 +124,8 @@ impl ManagedEntries {
             .refused
             .iter()
             .filter(|(name, (hash, _))| hashes.get(name) == Some(hash));
-        // An entry of the user comes before the protocol of a Service.
+        // Rejections of entries generated from a Service's protocol are not reported, because a user's own entry takes
+        // precedence.
         let refused: Vec<_> = refused
             .filter_map(|(name, (_, refusal))| {
                 Some((plan.entries.get(name)?.origin.clone(), refusal.0.clone()))
@@ -137,14 +139,14 @@ impl ManagedEntries {
     }
 }
 
-/// Writes an entry with this hash, or deletes it.
+/// Writes the `wanted` entry with its content hash, or deletes the entry if `wanted` is `None`.
 async fn write(
     weft: &WeftApi,
     cluster: &str,
     (kind, name): &EntryKindAndName,
     wanted: Option<(&WantedEntry, &str)>,
 ) -> RefusableResult<()> {
-    // The key in the path names the namespace. As a parameter, `*` would ask for a list.
+    // The namespace is passed as part of the name in the path, because `ns=*` in the query would request a list.
     let path = format!("/v1/config/{kind}/{}", escape(name));
     let stored: Option<Value> = match weft.try_call(Method::GET, &path).await? {
         Ok(stored) => stored,
@@ -188,7 +190,7 @@ async fn write(
     Ok(written.map(drop))
 }
 
-/// The fields of an entry, with the namespace of its `key` in a field of its own.
+/// Returns the fields of an entry, with `key` split into `Namespace` and `Name` unless the namespace is `default`.
 fn request_fields(key: &str, wanted: &WantedEntry) -> Map<String, Value> {
     let mut fields = wanted.entry.as_object().cloned().unwrap_or_default();
     let name = ServiceName::parse(key);
@@ -199,7 +201,7 @@ fn request_fields(key: &str, wanted: &WantedEntry) -> Map<String, Value> {
     fields
 }
 
-/// The entry with the ownership keys added to the user's metadata.
+/// Returns the entry with the ownership keys added to the user's metadata.
 fn marked(
     key: &str,
     wanted: &WantedEntry,
@@ -210,7 +212,8 @@ fn marked(
     let (mut only_meta, mut fields): (Map<_, _>, Map<_, _>) = request_fields(key, wanted)
         .into_iter()
         .partition(|(name, _)| same_name(name, "Meta"));
-    // Their parser reads the metadata of all kinds alike, and `mesh` needs no other field.
+    // Decode the metadata as a `mesh` entry. The parser treats metadata the same for all kinds, and `mesh` requires no
+    // other field.
     only_meta.insert("Kind".to_owned(), "mesh".into());
     let (_, _, body) = ParsedConfigEntry::decode("", &only_meta.into())?;
     let mut meta = body.meta().clone();
@@ -227,8 +230,10 @@ fn marked(
     Ok(fields.into())
 }
 
-/// Whether an earlier controller wrote `stored` for this resource. It let `spec.meta` replace the ownership keys, so the evidence is
-/// that the resource has this field, and the entry has exactly its content.
+/// Returns whether an older controller version wrote `stored` for this resource without the ownership keys.
+///
+/// Older versions let `spec.meta` overwrite those keys. Such an entry is recognized because the resource has a `meta`
+/// field and the entry's content matches the resource exactly.
 fn has_lost_mark(stored: &Value, key: &str, wanted: &WantedEntry) -> bool {
     let fields = request_fields(key, wanted);
     if fields.keys().any(|name| same_name(name, "Meta"))

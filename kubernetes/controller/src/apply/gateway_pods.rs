@@ -1,4 +1,5 @@
-//! The class `weft`, and the Deployment and the Service of each Gateway. Kubernetes deletes these together with their Gateway.
+//! Creates the `weft` GatewayClass, and a Deployment and a Service for each Gateway. Kubernetes garbage-collects the
+//! Deployment and the Service when their Gateway is deleted.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::objects::custom::GATEWAY_CLASS;
 use crate::plan::ClusterPlan;
 use crate::plan::gateway_api::{CONTROLLER_NAME, GATEWAY_LABEL, GatewayWorkload};
 
-/// What fails is tried again with the next plan.
+/// Applies the Gateway workloads of each new plan. Failed writes are retried with the next plan.
 pub(crate) async fn follow(
     controller: &ClusterController,
     mut plans: watch::Receiver<ClusterPlan>,
@@ -60,11 +61,12 @@ async fn create_class(kube: &KubeApi) -> kube::Result<()> {
         .data(json!({"spec": {"controllerName": CONTROLLER_NAME}}));
     let classes = Api::all_with(kube.client.clone(), &resource);
     let created = classes.create(&PostParams::default(), &class).await;
-    // The Gateway API need not be installed.
+    // Ignore "not found" errors, because the Gateway API may not be installed.
     unless_missing(unless_exists(created)).map(drop)
 }
 
-/// Applies the objects of a Gateway, or deletes them. Returns whether that has succeeded.
+/// Applies the Deployment and Service of a Gateway, or deletes them if `wanted` is `None`. Returns whether the writes
+/// succeeded.
 async fn write(
     kube: &KubeApi,
     (namespace, name): &(String, String),

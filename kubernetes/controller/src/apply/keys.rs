@@ -1,4 +1,4 @@
-//! The keys below a prefix.
+//! Reconciles the keys under a prefix of the key/value store.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::weft_api::WeftApi;
 
-/// Within the limits of a transaction.
+/// Maximum number of operations in one batch, chosen to stay within the servers' transaction limits.
 const OPERATIONS_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -24,7 +24,7 @@ struct IndexedValue {
 #[serde(rename_all = "PascalCase")]
 struct ResponseKey {
     key: String,
-    /// In base64.
+    /// The base64-encoded value.
     value: Option<String>,
     modify_index: u64,
 }
@@ -34,7 +34,7 @@ struct ResponseKey {
 struct KeyOperation {
     verb: &'static str,
     key: String,
-    /// In base64.
+    /// The base64-encoded value.
     #[serde(skip_serializing_if = "String::is_empty")]
     value: String,
     index: u64,
@@ -62,7 +62,8 @@ impl StoredKeys {
             let bytes = STANDARD
                 .decode(one.value.unwrap_or_default())
                 .with_context(|| format!("the value of {}", one.key))?;
-            // A value that is not text must not stop the controller, which replaces it.
+            // Decode lossily so that an invalid UTF-8 value does not stop the controller, which will overwrite the
+            // value.
             let value = String::from_utf8_lossy(&bytes).into_owned();
             let index = one.modify_index;
             stored.insert(one.key, IndexedValue { value, index });
@@ -70,7 +71,7 @@ impl StoredKeys {
         Ok(Self(stored))
     }
 
-    /// Only the keys with this suffix, so that [`Self::apply`] leaves the others alone.
+    /// Keeps only the keys with this suffix, so that [`Self::apply`] does not modify the other keys.
     pub(crate) fn ending_with(mut self, suffix: &str) -> Self {
         self.0.retain(|key, _| key.ends_with(suffix));
         self
@@ -80,13 +81,15 @@ impl StoredKeys {
         self.0.iter().map(|(key, stored)| (key, &stored.value))
     }
 
-    /// Fails if a key has changed meanwhile: the controller of another cluster may have taken a name.
+    /// Writes and deletes keys until the stored keys match `wanted`.
+    ///
+    /// Fails if a key was modified concurrently, for example because another cluster's controller claimed a name.
     pub(crate) async fn apply(
         &mut self,
         weft: &WeftApi,
         wanted: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        // In reverse, the shared keys come before those of the nodes.
+        // Iterate in reverse order so that the `shared/` keys are written before the `nodes/` keys.
         let changed = wanted
             .iter()
             .rev()

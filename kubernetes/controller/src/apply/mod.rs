@@ -1,7 +1,8 @@
-//! Writes the difference between a plan and what weft has.
+//! Reconciles weft's state with a plan by writing the differences.
 //!
-//! Owns: the order: a pod's record comes after its name, the intentions that its name changes, its node's right to that name, and the addresses that it may call.
-//! Never: deletes what it has not marked. After an error, everything is read again.
+//! The order of writes matters. A pod's record is written after its service name, the intentions affected by that name,
+//! its node's permission to use the name, and the addresses that the pod may call. The controller deletes only objects
+//! that carry its ownership marker. After an error, all state is read again.
 
 mod catalog;
 mod entries;
@@ -34,10 +35,10 @@ use crate::objects::{ClusterObjects, TextMap};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, NameOwners, OutsideServices, plan};
 use crate::weft_api::WeftApi;
 
-/// Interval at which the services outside Kubernetes are read, while a reference depends on them.
+/// Polling interval for the services outside Kubernetes. They are polled only while a name reference depends on them.
 const OUTSIDE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What weft has of a Kubernetes cluster.
+/// A cached copy of the state that weft stores for a Kubernetes cluster.
 pub(crate) struct StoredCluster {
     keys: StoredKeys,
     names: StoredKeys,
@@ -45,9 +46,9 @@ pub(crate) struct StoredCluster {
     port_names: StoredKeys,
     outside: OutsideServices,
     depends_on_outside: bool,
-    /// When `outside` is read again.
+    /// Monotonic time of the next refresh of `outside`.
     outside_due: Duration,
-    /// `None`: the servers have no namespaces yet.
+    /// The weft namespaces, or `None` if the servers do not support namespaces yet.
     namespaces: Option<StoredNamespaces>,
     access: NodeAccess,
     catalog: StoredCatalog,
@@ -60,7 +61,8 @@ impl StoredCluster {
         let weft = &controller.weft;
         let cluster = &controller.options.cluster;
         let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
-        // A server that lags behind may report an earlier version; the names must not move back then.
+        // A lagging server may report a cluster version without namespaces. If a namespace has already been claimed,
+        // keep using namespaces so that names do not move back to `default`.
         let is_placed = |(key, _): (&String, _)| key.ends_with(WILDCARD);
         let namespaces = if names.values().any(is_placed) || namespaces::are_available(weft).await?
         {
@@ -85,12 +87,12 @@ impl StoredCluster {
         })
     }
 
-    /// Returns when the services outside Kubernetes have changed, if the last plan depends on them.
+    /// Waits until the services outside Kubernetes change. Never returns if the last plan does not depend on them.
     pub(crate) async fn outside_change(&mut self, weft: &WeftApi, clock: &dyn Clock) {
         loop {
             tokio::time::sleep(self.outside_due.saturating_sub(clock.monotonic())).await;
             self.outside_due = clock.monotonic() + OUTSIDE_INTERVAL;
-            // After an error, the next attempt follows.
+            // Read errors are ignored, because the next iteration retries.
             if self.depends_on_outside
                 && let Ok(outside) = outside_services(weft).await
                 && outside != self.outside
@@ -101,7 +103,7 @@ impl StoredCluster {
         }
     }
 
-    /// Returns the plan, with what the servers have refused.
+    /// Computes and applies a plan. Returns the plan, including any rejections from the servers.
     pub(crate) async fn apply(
         &mut self,
         controller: &ClusterController,
@@ -135,7 +137,8 @@ impl StoredCluster {
         let mut planned = make(&self.outside);
         let has_new_names = (planned.names.keys()).any(|name| !namespaces.contains_key(name));
         if has_new_names {
-            // A machine may have registered a new name just now.
+            // Refresh before claiming new names, because a service outside Kubernetes may have just registered one of
+            // them.
             self.outside = outside_services(weft).await?;
             planned = make(&self.outside);
         }
@@ -152,7 +155,8 @@ impl StoredCluster {
         if let Some(stored) = &mut self.namespaces {
             stored.create(weft, cluster, &planned.namespaces).await?;
             if has_new_names {
-                // An intention that has named it in `default` moves before the pod runs. An error must not hold up the pods; it recurs below.
+                // Update the intentions that refer to a new name in `default` before the name's pod starts. Errors are
+                // ignored so that they do not block pods; the second `entries.apply` below reports them.
                 let _ = self.entries.apply(weft, cluster, &mut planned).await;
             }
         }
@@ -175,17 +179,17 @@ impl StoredCluster {
     }
 }
 
-/// Whether the metadata has the ownership mark of this cluster's controller.
+/// Returns whether the metadata has the ownership marker of this cluster's controller.
 fn is_marked(meta: &TextMap, cluster: &str) -> bool {
     meta.get(CLUSTER_META).is_some_and(|owner| owner == cluster)
 }
 
-/// The content hash in the metadata; empty if there is none.
+/// Returns the content hash from the metadata, or an empty string if there is none.
 fn stored_hash(meta: &TextMap) -> String {
     meta.get(HASH_META).cloned().unwrap_or_default()
 }
 
-/// The namespaces that lists are read from.
+/// Returns the namespace selector for list requests.
 const fn scope(has_namespaces: bool) -> &'static str {
     if has_namespaces {
         WILDCARD

@@ -1,4 +1,4 @@
-//! The weft namespaces of Kubernetes namespaces.
+//! Creates and deletes the weft namespaces that correspond to Kubernetes namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,13 @@ use crate::plan::CLUSTER_META;
 use crate::weft_api::WeftApi;
 use crate::weft_api::catalog::ResponseRecord;
 
-/// The first cluster version with namespaces.
+/// The first cluster version that supports namespaces.
 const CLUSTER_VERSION: u64 = 6;
 
 #[derive(Default)]
 pub(super) struct StoredNamespaces {
     all: BTreeSet<String>,
-    /// Those that this controller has created.
+    /// The namespaces that this controller created.
     own: BTreeSet<String>,
 }
 
@@ -35,7 +35,7 @@ struct NewNamespace<'a> {
     meta: BTreeMap<&'a str, &'a str>,
 }
 
-/// Whether the servers have namespaces. Older ones do not know the route.
+/// Returns whether the servers support namespaces. Older servers respond to the version request with 404.
 pub(super) async fn are_available(weft: &WeftApi) -> anyhow::Result<bool> {
     let status = weft.find::<ServersVersion>("/v1/operator/upgrade").await?;
     Ok(status.is_some_and(|status| status.cluster_version >= CLUSTER_VERSION))
@@ -53,7 +53,9 @@ impl StoredNamespaces {
         Ok(stored)
     }
 
-    /// One that is refused is tried again after the next read. Meanwhile its pods get the Event `NotRegistered`.
+    /// Creates the missing namespaces.
+    ///
+    /// A rejected namespace is retried after the next full read. Until then, its pods get a `NotRegistered` Event.
     pub(super) async fn create(
         &mut self,
         weft: &WeftApi,
@@ -81,7 +83,10 @@ impl StoredNamespaces {
         Ok(())
     }
 
-    /// The servers refuse to delete one in which others have instances or entries; it stays.
+    /// Deletes the namespaces that this controller created and that are not in `wanted`.
+    ///
+    /// A namespace that still contains instances or entries from other sources is kept, because the servers refuse to
+    /// delete it.
     pub(super) async fn delete_others(
         &mut self,
         weft: &WeftApi,

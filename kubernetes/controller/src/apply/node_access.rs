@@ -1,4 +1,5 @@
-//! The policy and the token with which an agent gets the certificates of its node's pods, and of no others.
+//! Manages the ACL policy and token of each node. They allow an agent to obtain certificates only for the pods on its
+//! own node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,14 @@ use crate::objects::fields;
 use crate::plan::content_hash;
 use crate::weft_api::WeftApi;
 
-/// An agent gets a new token at each start. The one before stays, in case the new one has not arrived.
+/// Number of agent tokens kept per node. An agent gets a new token at each start, and the previous token stays valid in
+/// case the agent did not receive the new token.
 const AGENT_TOKENS_KEPT: usize = 2;
 
 pub(super) struct NodeAccess {
-    /// By node.
+    /// ACL policies, keyed by node name.
     policies: BTreeMap<String, StoredNodePolicy>,
-    /// Accessor ids by description, the oldest first.
+    /// Token accessor IDs, keyed by token description and sorted oldest first.
     tokens: BTreeMap<String, Vec<String>>,
 }
 
@@ -96,7 +98,7 @@ impl NodeAccess {
         Ok(access)
     }
 
-    /// `nodes`: each with the names of its pods.
+    /// Reconciles the policy and token of each node. `nodes` maps each node to the service names of its pods.
     pub(super) async fn apply(
         &mut self,
         controller: &ClusterController,
@@ -123,7 +125,7 @@ impl NodeAccess {
                 };
                 let policy: ResponsePolicy = weft.put(&path, &request).await?;
                 if stored.is_none() {
-                    // The node's earlier tokens name a policy that was deleted.
+                    // Delete the node's old tokens, which link to a policy that no longer exists.
                     self.delete_tokens(weft, &description, 0).await?;
                 }
                 self.policies.insert(
@@ -192,12 +194,12 @@ fn description(cluster: &str, node: &str) -> String {
     format!("Pods of the Kubernetes cluster {cluster} on {node}")
 }
 
-/// The description that the servers give an agent's token.
+/// Returns the description that the servers set on an agent's token.
 fn agent_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
 }
 
-/// The rules of an ACL policy, or of a namespace in it.
+/// The rules of an ACL policy, or of a namespace block within a policy.
 #[derive(Default, Serialize)]
 struct NodeRules<'a> {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -250,7 +252,7 @@ fn rules(
         let block = if name.is_in_default() {
             &mut rules
         } else {
-            // The block of a namespace replaces that of the prefix, so it repeats the right to read.
+            // A `namespace` block overrides the `namespace_prefix` block, so it must repeat the read permission.
             rules
                 .namespace
                 .entry(name.namespace())
@@ -268,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_writes_only_the_names_of_its_pods_in_their_namespaces() {
+    fn node_policy_grants_write_only_for_services_of_its_pods() {
         let names = ["web".to_owned(), "staging/db".to_owned()].into();
         let written: Value =
             serde_json::from_str(&rules(ClusterKeys("k"), "n1", &names, true)).unwrap();

@@ -1,4 +1,5 @@
-//! The peerings that come from a PeeringAcceptor, whose token goes into a Secret, or a PeeringDialer, which reads one.
+//! Reconciles the peerings that are declared by PeeringAcceptor and PeeringDialer resources. An acceptor writes its
+//! peering token to a Secret, and a dialer reads the token from a Secret.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +17,11 @@ use crate::weft_api::catalog::ResponseRecord;
 use crate::weft_api::{RefusableResult, ServerRefusal, WeftApi};
 
 pub(super) struct StoredPeerings {
-    /// By name: the hash of the token that one was established with; `None`: it was made by other means.
+    /// Hash of the token that each peering was established with, keyed by peering name. The value is `None` for
+    /// peerings that this controller did not create.
     hashes: BTreeMap<String, Option<String>>,
-    /// By the uid of the resource. Each is looked at once, until the peerings are read again.
+    /// The result of reconciling each resource, keyed by UID. A resource is not retried until the peerings are read
+    /// again.
     outcomes: BTreeMap<String, Result<(), ServerRefusal>>,
 }
 
@@ -76,7 +79,7 @@ impl StoredPeerings {
         for (name, resource) in plan.peerings.clone() {
             let origin = ObjectReference::new(&resource.kind, &resource.metadata);
             if !self.outcomes.contains_key(&origin.uid) {
-                // A peer that cannot be reached must not hold up the pods.
+                // Record errors as rejections, so that an unreachable peer does not block pod updates.
                 let outcome = self
                     .connect(controller, &name, &resource)
                     .await

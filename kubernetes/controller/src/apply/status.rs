@@ -1,4 +1,4 @@
-//! Writes the Events of a plan, and the status of its resources.
+//! Writes a plan's Events and resource statuses to Kubernetes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::objects::custom::{CustomKind, ResourceStatus};
 use crate::plan::{ClusterPlan, ObjectWarning, PlannedStatus};
 
 const WRITES_AT_ONCE: usize = 4;
-/// The watch needs a moment to show a status that was written.
+/// Delay after writing statuses, which gives the watches time to observe the writes.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct StatusReporter<'a> {
@@ -33,7 +33,7 @@ impl<'a> StatusReporter<'a> {
         }
     }
 
-    /// What fails is tried again with the next plan.
+    /// Reports the warnings and statuses of each new plan. Failed writes are retried with the next plan.
     pub(crate) async fn follow(mut self, mut plans: watch::Receiver<ClusterPlan>) {
         while plans.changed().await.is_ok() {
             let warnings = plans.borrow_and_update().warnings.clone();
@@ -44,7 +44,7 @@ impl<'a> StatusReporter<'a> {
                     Err(error) => tracing::warn!(%error, "cannot create an Event"),
                 }
             }
-            // Many writes take a while, so each uses the newest plan.
+            // Writing many statuses takes time, so each status is taken from the latest plan just before it is written.
             let uids: Vec<_> = plans.borrow().statuses.keys().cloned().collect();
             let statuses = uids
                 .iter()
@@ -97,7 +97,7 @@ mod tests {
     use crate::plan::tests::TestCluster;
 
     #[tokio::test(start_paused = true)]
-    async fn a_status_is_written_until_it_is_stored() {
+    async fn status_write_is_retried_until_it_succeeds() {
         let (kube, mut api) = FakeKube::start();
         let clock = PausedTestClock(tokio::time::Instant::now());
         let (planned, plans) = watch::channel(ClusterPlan::default());

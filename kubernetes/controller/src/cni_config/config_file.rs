@@ -1,7 +1,7 @@
-//! The files of a node's CNI configuration.
+//! Reads and edits a node's CNI configuration files.
 //!
-//! Never: changes a file that it cannot parse, or drops a setting of another plugin.
-//! Source: CNI specification 1.1, "Network configuration format".
+//! Files that cannot be parsed are left unchanged, and the settings of other plugins are preserved. See "Network
+//! configuration format" in the CNI specification 1.1.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::PLUGIN;
 pub(super) struct CniConfigFile {
     path: PathBuf,
     list: PluginList,
-    /// The file has the settings of one plugin instead of a list.
+    /// Whether the file configures a single plugin instead of a plugin list.
     is_single: bool,
 }
 
@@ -42,7 +42,7 @@ struct PluginEntry {
 }
 
 impl CniConfigFile {
-    /// The one that the runtime uses.
+    /// Reads the first configuration file in lexical order, which is the file that the container runtime uses.
     pub(super) fn first(dir: &Path) -> anyhow::Result<Self> {
         let paths = config_files(dir)?;
         let path = paths.first().context(
@@ -68,7 +68,8 @@ impl CniConfigFile {
         })
     }
 
-    /// Errors: why new pods might not start if the plugin were added, with its program in `bin_dir`.
+    /// Checks that the plugin can be added to this configuration with its binary in `bin_dir`. Returns an error if
+    /// adding the plugin could prevent new pods from starting.
     pub(super) fn check_usable(&self, bin_dir: &Path) -> anyhow::Result<()> {
         let name = file_name(&self.path);
         let version = self.list.cni_version.as_deref().unwrap_or_default();
@@ -88,7 +89,7 @@ impl CniConfigFile {
             "{name} has the cniVersion {version:?}; weft needs one of {}",
             CNI_VERSIONS.join(", ")
         );
-        // The plugins of k3s are links whose target is not mounted here.
+        // Do not follow symlinks. On k3s, the plugins are symlinks whose targets are not mounted in this container.
         others.retain(|program| bin_dir.join(program).symlink_metadata().is_err());
         ensure!(
             others.is_empty(),
@@ -98,14 +99,16 @@ impl CniConfigFile {
         Ok(())
     }
 
-    /// `namespace`: weft's own.
+    /// Returns whether the file has an up-to-date entry for the plugin. `namespace` is the namespace in which weft is
+    /// installed.
     pub(super) fn has_plugin(&self, namespace: &str) -> bool {
         self.list.plugins.contains(&own_entry(namespace))
     }
 
     pub(super) fn add_plugin(mut self, namespace: &str) -> anyhow::Result<()> {
         let plugins = &mut self.list.plugins;
-        // It keeps its place: two plugins that both want to be last would take turns.
+        // Update an existing entry in place. Otherwise, two plugins that both move themselves to the end would keep
+        // reordering the list.
         match plugins.iter_mut().find(|plugin| plugin.program == PLUGIN) {
             Some(plugin) => *plugin = own_entry(namespace),
             None => plugins.push(own_entry(namespace)),
@@ -114,7 +117,7 @@ impl CniConfigFile {
     }
 
     fn write(&self) -> std::io::Result<()> {
-        // Only a list can have several plugins.
+        // Only a `.conflist` file can contain multiple plugins.
         let path = self.path.with_extension("conflist");
         let before = self.path.metadata()?;
         durable_file::write_with_mode(
@@ -133,7 +136,7 @@ impl CniConfigFile {
     }
 }
 
-/// Takes the plugin out of all files.
+/// Removes the plugin from all configuration files in `dir`.
 pub(super) fn remove_plugin(dir: &Path) -> anyhow::Result<()> {
     for mut file in config_files(dir)?
         .iter()
@@ -158,7 +161,7 @@ fn own_entry(namespace: &str) -> PluginEntry {
     }
 }
 
-/// The path in this container means nothing to a user.
+/// Returns the file name for use in messages. The full path is specific to this container and would not help a user.
 fn file_name(path: &Path) -> impl std::fmt::Display {
     path.file_name().unwrap_or_default().display()
 }

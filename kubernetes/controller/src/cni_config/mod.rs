@@ -1,7 +1,7 @@
-//! Puts the plugin into a node's CNI configuration, keeps it there, and takes it out again.
+//! Installs the plugin in a node's CNI configuration, keeps it installed, and uninstalls it.
 //!
-//! An entry whose program the runtime does not find stops all new pods of the node.
-//! Never: changes a node before it is checked, or removes anything because its own pod ends.
+//! If the container runtime cannot find the binary of a configured plugin, no new pod can start on the node. The
+//! installer therefore validates a node before changing it. The installer removes nothing when its own pod terminates.
 
 mod config_file;
 mod removal;
@@ -20,12 +20,13 @@ use weft_pod_records::node_files::{MESH_NAMESPACES, PLUGIN_CALLED, RUN_DIR};
 use self::config_file::CniConfigFile;
 pub(crate) use self::removal::remove;
 
-/// In the status directory: why the last attempt to install has failed; empty if it has not.
+/// Name of the status file that contains the error of the last installation attempt. The file is empty after a success.
 const LAST_ERROR: &str = "error";
-/// In the status directory: this pod has taken the plugin out, and must not try again when its container restarts.
+/// Name of the status file that records that this pod rolled back the installation. The file prevents another attempt
+/// after a container restart.
 const WITHDRAWN: &str = "withdrawn";
 const PLUGIN: &str = "weft-cni";
-/// Other plugins write the configuration again when they restart.
+/// Interval between checks of the configuration, which other plugins overwrite when they restart.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
@@ -87,7 +88,8 @@ pub(crate) async fn keep_installed(options: &CniOptions) -> anyhow::Result<()> {
     std::future::pending().await
 }
 
-/// Fails unless new pods of the mesh are held on this node. The kubelet puts the error into an Event.
+/// Checks that the plugin is installed and ready to intercept new mesh pods on this node. The kubelet reports the error
+/// in an Event.
 pub(crate) fn check(options: &CniOptions) -> anyhow::Result<()> {
     if let Some(error) = options
         .status(WITHDRAWN)
@@ -113,9 +115,9 @@ pub(crate) fn check(options: &CniOptions) -> anyhow::Result<()> {
 
 struct PluginInstaller<'a> {
     options: &'a CniOptions,
-    /// The program in the image.
+    /// Path of the plugin binary in the container image.
     source: PathBuf,
-    /// Until then, the node's program may be of another version.
+    /// Whether this process has copied the binary. Until it has, the node may have a different version of the binary.
     is_copied: bool,
 }
 
@@ -146,7 +148,8 @@ impl PluginInstaller<'_> {
             namespace,
             ..
         } = self.options;
-        // On failure an existing entry stays: an earlier installer may have had the right directory.
+        // If validation fails, keep any existing entry, because a previous installer may have used the correct
+        // directory.
         let config = CniConfigFile::first(conf_dir)?;
         config.check_usable(bin_dir)?;
         let program = bin_dir.join(PLUGIN);
@@ -157,7 +160,7 @@ impl PluginInstaller<'_> {
             }
             copied?;
             self.is_copied = true;
-            // Its owner may have written the configuration during the copy.
+            // Start over, because another plugin may have rewritten the configuration during the copy.
             return self.install();
         }
         if !config.has_plugin(namespace) {

@@ -1,4 +1,4 @@
-//! Takes the plugin and the agent's keys off a node.
+//! Removes the plugin and the agent's keys from a node.
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -14,12 +14,12 @@ use super::{CniOptions, LOOK_INTERVAL, PLUGIN, config_file, installer_lock};
 pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
     let lock = installer_lock()?;
     let run_dir = Path::new(RUN_DIR);
-    // Either would undo it.
+    // Wait until the installer and the agent have exited, because either would restore the removed files.
     while lock.try_lock().is_err() || UnixStream::connect(run_dir.join(AGENT_SOCKET)).is_ok() {
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
     config_file::remove_plugin(&options.conf_dir)?;
-    // The runtime may have read the configuration just before.
+    // Wait before deleting the binary, in case the runtime has just read the old configuration.
     tokio::time::sleep(LOOK_INTERVAL * 4).await;
     for file in [
         options.bin_dir.join(PLUGIN),
@@ -29,12 +29,13 @@ pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
     ] {
         remove_if_present(&file)?;
     }
-    // There is none if no pod has started.
+    // The directory does not exist if no pod has started.
     let _ = std::fs::remove_dir_all(run_dir.join(SANDBOXES));
     forget_cluster(Path::new(STATE_DIR)).context("cannot remove the agent's keys")
 }
 
-/// The agent may never have run on this node, and the uninstallation may be repeated.
+/// Removes a file and ignores "not found" errors, because the agent may never have run on this node and uninstalling
+/// may be repeated.
 pub(super) fn remove_if_present(file: &Path) -> std::io::Result<()> {
     match durable_file::remove(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -42,8 +43,9 @@ pub(super) fn remove_if_present(file: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Removes the agent's keys and data, with which it could not join other servers. Its id stays: the same servers would
-/// refuse its name with another one.
+/// Removes the agent's keys and data, which would prevent the agent from joining other servers.
+///
+/// The node ID is kept, because the current servers would reject the same node name with a different ID.
 fn forget_cluster(state_dir: &Path) -> std::io::Result<()> {
     remove_if_present(&state_dir.join("joined.json"))?;
     let data_dir = state_dir.join("agent");
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_id_of_an_agent_outlasts_the_uninstallation() {
+    fn uninstall_removes_all_agent_state_except_node_id() {
         let state = tempfile::tempdir().unwrap();
         forget_cluster(state.path()).unwrap();
         std::fs::create_dir_all(state.path().join("agent/identity")).unwrap();

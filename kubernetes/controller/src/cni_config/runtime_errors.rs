@@ -1,6 +1,8 @@
-//! Finds out that the container runtime looks for plugins elsewhere, although `cni.binDir` has copies of them all.
+//! Detects that the container runtime loads plugins from a directory other than `cni.binDir`, even though `cni.binDir`
+//! contains all the plugins.
 //!
-//! Only the kubelet's Events say so. Never: trusts an Event alone, which any user of the cluster may have written.
+//! Only the kubelet's Events reveal this misconfiguration. Any cluster user can create an Event, so an Event counts
+//! only while the runtime has never called the plugin.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,11 +16,13 @@ use super::PLUGIN;
 
 const PAUSE: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the Events are read after a pod's network has come or gone without a call of the plugin.
+/// Number of times that the Events are polled after a pod's network namespace was created or removed without a call to
+/// the plugin.
 const READS_MAX: u32 = 10;
 const PAGE_LENGTH: u32 = 500;
 
-/// Waits until the runtime has not found `program`, and returns its error. Never ends once the runtime has called the plugin.
+/// Waits until the runtime reports that it cannot find `program`, and returns the runtime's error. Never returns once
+/// the runtime has called the plugin.
 pub(super) async fn plugin_not_found(program: &Path, netns_dir: &Path, node: &str) -> String {
     let mut networks_changed = modified(netns_dir);
     let mut reads_left = 0;
@@ -65,7 +69,8 @@ async fn read_events(node: &str, copied: Timestamp) -> kube::Result<Option<Strin
     }
 }
 
-/// The end of the message, which names the runtime's directory. Both times are from the node's clock.
+/// Returns the "failed to find plugin" part of the Event's message, if the Event is from `node` and newer than
+/// `copied`. Both timestamps come from the node's clock.
 fn runtime_error<'a>(event: &'a Event, node: &str, copied: Timestamp) -> Option<&'a str> {
     let message = event.message.as_deref()?;
     let start = message.find(&format!("failed to find plugin \"{PLUGIN}\""))?;
@@ -78,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_error_of_this_node_about_this_plugin_counts() {
+    fn old_events_and_events_for_other_nodes_or_plugins_are_ignored() {
         let counts = |plugin: &str, node: &str, time: &str| {
             let event = serde_json::json!({
                 "source": {"host": node},

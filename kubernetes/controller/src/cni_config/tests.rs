@@ -7,7 +7,7 @@ use super::*;
 const LIST: &str = r#"{"cniVersion": "1.0.0", "name": "pods", "disableCheck": true, "plugins": [{"type": "bridge", "mtu": 1400}]}"#;
 const SINGLE: &str = r#"{"cniVersion": "1.0.0", "name": "pods", "type": "bridge"}"#;
 
-/// A node with the plugin `bridge`, on which one directory serves for everything.
+/// A test node that has the `bridge` plugin and uses a single directory for all paths.
 struct TestNode {
     dir: tempfile::TempDir,
     options: CniOptions,
@@ -63,7 +63,7 @@ impl TestNode {
 }
 
 #[test]
-fn a_single_plugin_becomes_a_list_once() {
+fn install_converts_single_plugin_config_to_list_idempotently() {
     let node = TestNode::new("10.conf", SINGLE);
     assert!(node.problem().contains("not installed yet"));
     node.install()
@@ -82,7 +82,7 @@ fn a_single_plugin_becomes_a_list_once() {
 }
 
 #[test]
-fn a_node_that_fails_the_check_is_not_changed() {
+fn install_changes_nothing_when_cni_config_is_unusable() {
     for (file, config, reason) in [
         ("10.conflist", r#"{"plugins": ["#, "cannot read 10.conflist"),
         ("10.conflist", "[]", "cannot read"),
@@ -114,7 +114,7 @@ fn a_node_that_fails_the_check_is_not_changed() {
 }
 
 #[test]
-fn a_lost_program_returns_or_its_entry_goes() {
+fn missing_binary_is_restored_or_plugin_is_removed_from_config() {
     let node = TestNode::installed();
     fs::remove_file(node.path(PLUGIN)).unwrap();
     node.install().and_then(|()| check(&node.options)).unwrap();
@@ -125,7 +125,7 @@ fn a_lost_program_returns_or_its_entry_goes() {
 }
 
 #[test]
-fn an_upgrade_to_a_wrong_directory_leaves_the_entry() {
+fn upgrade_with_wrong_bin_dir_keeps_existing_config() {
     let mut node = TestNode::installed();
     let before = node.config();
     node.options.bin_dir = node.path("unused");
@@ -134,7 +134,7 @@ fn an_upgrade_to_a_wrong_directory_leaves_the_entry() {
 }
 
 #[test]
-fn a_plugin_that_the_runtime_does_not_find_is_taken_out() {
+fn plugin_is_uninstalled_when_runtime_cannot_find_it() {
     let node = TestNode::installed();
     withdraw(&node.options, "failed in path [/bin]").unwrap();
     assert_eq!(node.config(), LIST.parse::<Value>().unwrap());
@@ -142,7 +142,7 @@ fn a_plugin_that_the_runtime_does_not_find_is_taken_out() {
 }
 
 #[test]
-fn a_node_is_not_ready_before_the_namespaces_are_known() {
+fn check_fails_while_mesh_namespaces_file_is_missing() {
     let node = TestNode::installed();
     fs::remove_file(node.path(MESH_NAMESPACES)).unwrap();
     assert!(node.problem().contains("weft-agent"));

@@ -9,13 +9,13 @@ use crate::fake_api::{FakeKube, PausedTestClock};
 
 const LONG: Duration = Duration::from_secs(40);
 
-/// A controller with its own connection to an API that stores one Lease.
+/// A controller replica with its own connection to a fake API that stores one Lease.
 struct TestCandidate {
     name: &'static str,
     kube: KubeApi,
     clock: PausedTestClock,
     stored: Arc<Mutex<Value>>,
-    /// Time between a write and its response; `None`: requests fail.
+    /// Delay between a write and its response. If `None`, all requests fail.
     latency: Arc<Mutex<Option<Duration>>>,
 }
 
@@ -70,7 +70,7 @@ async fn serve(
         let version = &lease["metadata"]["resourceVersion"];
         match request.line.split(' ').next().unwrap() {
             "GET" => {
-                // Lets both controllers read before one of them writes.
+                // Delay the response so that both controllers read the lease before either writes it.
                 sleep(Duration::from_millis(1)).await;
                 if lease.is_null() {
                     request.fail(404, "NotFound");
@@ -95,7 +95,7 @@ async fn serve(
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_two_controllers_gets_a_new_or_released_lease_at_once() {
+async fn exactly_one_controller_acquires_a_free_lease_immediately() {
     let [a, b] = TestCandidate::pair();
     for _ in 0..2 {
         let (first, second) = tokio::join!(
@@ -109,7 +109,7 @@ async fn one_of_two_controllers_gets_a_new_or_released_lease_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_holder_releases_the_lease_or_resumes_it_after_a_restart() {
+async fn only_holder_can_release_or_reacquire_unexpired_lease() {
     let [a, b] = TestCandidate::pair();
     a.lease().acquire().await;
     b.lease().release().await;
@@ -118,7 +118,7 @@ async fn only_the_holder_releases_the_lease_or_resumes_it_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_holder_keeps_the_lease_through_a_short_outage() {
+async fn leader_keeps_lease_during_short_api_outage() {
     let [a, b] = TestCandidate::pair();
     let renewed = a.lease().acquire().await;
     let outage = async {
@@ -135,7 +135,7 @@ async fn the_holder_keeps_the_lease_through_a_short_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_is_cut_off_stops_before_the_other_begins_also_after_a_slow_response() {
+async fn partitioned_leader_steps_down_before_another_replica_takes_over() {
     for latency in [0, 7] {
         let [a, b] = TestCandidate::pair();
         let renewed = a.lease().acquire().await;
@@ -152,7 +152,7 @@ async fn a_holder_that_is_cut_off_stops_before_the_other_begins_also_after_a_slo
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_stops_as_soon_as_it_sees_another() {
+async fn leader_steps_down_when_lease_has_another_holder() {
     let [a, _] = TestCandidate::pair();
     let renewed = a.lease().acquire().await;
     a.stored.lock()["spec"]["holderIdentity"] = "b".into();

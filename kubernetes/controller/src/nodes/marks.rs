@@ -1,6 +1,7 @@
-//! Decides the labels, annotations and taints that keep pods of the mesh off nodes without weft. Pure functions.
+//! Computes the labels, annotations and taints that keep mesh pods off nodes on which weft is not ready. This module
+//! performs no I/O.
 //!
-//! The admission policies in the chart's `hold-pods.yaml` read them.
+//! The admission policies in the chart's `hold-pods.yaml` read the labels and annotations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,23 +15,26 @@ use crate::plan::MeshMembership;
 pub(super) const READY_LABEL: &str = "weft/ready";
 pub(super) const HOLD_LABEL: &str = "weft/hold-pods";
 pub(super) const EXEMPT_ANNOTATION: &str = "weft/exempt-pods";
-/// Users set it. By its prefix, the Cluster Autoscaler knows that it will go.
+/// Taint that users set on new nodes, and that the controller removes once weft is ready. The prefix marks the taint as
+/// temporary for the Cluster Autoscaler.
 pub(super) const STARTUP_TAINT: &str = "startup-taint.cluster-autoscaler.kubernetes.io/weft";
-/// The scheduler does not learn from a refusal, and would choose the same empty node again.
+/// Taint that steers pods away from nodes on which weft is not ready. Without it, the scheduler would keep choosing the
+/// same empty node after each rejected binding.
 pub(super) const AVOID_TAINT: &str = "weft/not-ready";
-/// Keeps the annotation far below Kubernetes' limit. Further pods get their turn when these are scheduled.
+/// Maximum number of UIDs in the exemption annotation, which keeps it well below Kubernetes' size limit. Remaining pods
+/// are listed once these pods are scheduled.
 const EXEMPT_PODS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeMark {
     Ready,
-    /// Not ready, while a pod of the mesh looks for a node.
+    /// The node is not ready, and a mesh pod is waiting to be scheduled.
     Avoided,
     Unmarked,
 }
 
 impl NodeMark {
-    /// The taints that a node with this mark has in place of `taints`.
+    /// Returns `taints` with weft's taints added or removed to match this mark.
     pub(super) fn taints(self, taints: &[Taint]) -> Vec<Taint> {
         let mut taints = taints.to_vec();
         taints.retain(|taint| match taint.key.as_str() {
@@ -52,16 +56,17 @@ impl NodeMark {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct NamespaceMark {
     pub(super) holds_pods: bool,
-    /// The uids of the waiting pods that are outside the mesh, with commas.
+    /// Comma-separated UIDs of the unscheduled pods that are outside the mesh.
     pub(super) exempt_pods: Option<String>,
 }
 
-/// The objects whose mark has to change, by name.
+/// The nodes and namespaces whose marks must change, keyed by name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct MarkChanges<'a> {
     pub(super) nodes: BTreeMap<&'a str, NodeMark>,
     pub(super) namespaces: BTreeMap<&'a str, NamespaceMark>,
-    /// Pods of a deleted node whose name a new node has. Their status says nothing about it, so they are replaced.
+    /// Proxy pods left over from a deleted node whose name a new node has reused. Their status does not describe the
+    /// new node, so the controller deletes them.
     pub(super) stale_proxies: Vec<&'a str>,
 }
 
@@ -77,7 +82,7 @@ pub(super) fn changes<'a>(
         .iter()
         .map(|node| (&node.metadata.name, &node.metadata.creation_timestamp))
         .collect();
-    // A proxy's pod is ready when the plugin is installed and knows the namespaces of the mesh.
+    // A proxy pod becomes ready once the CNI plugin is installed and the list of mesh namespaces is available.
     for pod in objects.pods.iter().filter(|pod| {
         own_name(pod, &options.namespace) == Some(PROXY)
             && pod.is_ready()
@@ -124,7 +129,7 @@ fn namespace_changes<'a>(
 ) -> BTreeMap<&'a str, NamespaceMark> {
     let mut with_mesh_pods = BTreeSet::new();
     let mut waiting = BTreeMap::<_, Vec<&str>>::new();
-    // The newest first: old pods that fit on no node must not fill the list.
+    // List the newest pods first, so that old unschedulable pods cannot fill the exemption list.
     for pod in objects.pods.iter().rev() {
         if membership.has_pod(pod) {
             with_mesh_pods.insert(&pod.metadata.namespace);

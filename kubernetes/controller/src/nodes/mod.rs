@@ -1,6 +1,6 @@
-//! Looks after weft's own pods on the nodes, and keeps pods of the mesh off the nodes that lack them.
+//! Manages weft's own pods on the nodes, and keeps mesh pods off nodes on which those pods are not ready.
 //!
-//! Never: needs the servers for that, or sets a taint that stops a pod.
+//! This works without the weft servers, and never sets a taint that blocks or evicts a pod.
 
 mod marks;
 pub(crate) mod open_pods;
@@ -22,7 +22,7 @@ use crate::objects::{ClusterObjects, WatchedPod};
 const NAME_LABEL: &str = "app.kubernetes.io/name";
 const PROXY: &str = "weft-proxy";
 const DRAINING_PROXY: &str = "weft-proxy-draining";
-/// The watch needs a moment to show what was written.
+/// Delay after each pass, which gives the watches time to observe the writes.
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -40,7 +40,7 @@ pub(crate) async fn follow(controller: &ClusterController) {
     }
 }
 
-/// Takes away what [`follow`] has written on nodes and namespaces.
+/// Removes the labels, annotations and taints that [`follow`] has set on nodes and namespaces.
 pub(crate) async fn remove_marks(kube: &KubeApi) -> kube::Result<()> {
     for node in Api::<Node>::all(kube.client.clone())
         .list_metadata(&ListParams::default())
@@ -58,7 +58,8 @@ pub(crate) async fn remove_marks(kube: &KubeApi) -> kube::Result<()> {
     Ok(())
 }
 
-/// Only the kinds that are needed here: pods must not wait for the watch of another.
+/// Returns the namespaces, nodes and pods. Other kinds are omitted so that a slow watch of an unrelated kind does not
+/// delay pods.
 fn watched_objects(controller: &ClusterController) -> Option<ClusterObjects> {
     Some(ClusterObjects {
         namespaces: controller.namespaces.list()?,
@@ -68,13 +69,13 @@ fn watched_objects(controller: &ClusterController) -> Option<ClusterObjects> {
     })
 }
 
-/// Which of weft's pods this is.
+/// Returns the component name of a pod in weft's namespace, such as `weft-proxy`, or `None` for other pods.
 fn own_name<'a>(pod: &'a WatchedPod, own_namespace: &str) -> Option<&'a str> {
     let name = pod.metadata.labels.get(NAME_LABEL)?;
     (pod.metadata.namespace == own_namespace).then_some(name)
 }
 
-/// Goes on after an error, and returns the first.
+/// Updates proxy pods, nodes and namespaces. Continues after errors, and returns the first error.
 async fn apply(controller: &ClusterController) -> kube::Result<()> {
     let Some(objects) = watched_objects(controller) else {
         return Ok(());
@@ -88,7 +89,7 @@ async fn apply(controller: &ClusterController) -> kube::Result<()> {
             result = result.and(release_proxy(kube, &pod.metadata.name).await);
         }
     }
-    // Nodes come first: after an upgrade, the labels of namespaces put the policy into force.
+    // Label nodes before namespaces, because after an upgrade the namespace labels activate the admission policy.
     let changes = marks::changes(&objects, &controller.options);
     for (name, mark) in changes.nodes {
         result = result.and(mark_node(kube, name, mark).await);
@@ -106,7 +107,8 @@ async fn apply(controller: &ClusterController) -> kube::Result<()> {
     result
 }
 
-/// A proxy's pod ends with its last connection. Its DaemonSet must neither wait for that, nor hold back its successor.
+/// Relabels a terminating proxy pod to detach it from its DaemonSet. The DaemonSet can then start a replacement while
+/// the old pod drains its connections.
 async fn release_proxy(kube: &KubeApi, name: &str) -> kube::Result<()> {
     let patch = Patch::Merge(json!({"metadata": {"labels": {NAME_LABEL: DRAINING_PROXY}}}));
     unless_gone(
@@ -132,7 +134,8 @@ async fn mark_node(kube: &KubeApi, name: &str, mark: NodeMark) -> kube::Result<(
     if taints == before {
         return Ok(());
     }
-    // The list is replaced as a whole. The version keeps a taint that was added meanwhile from being lost.
+    // The patch replaces the whole list of taints. The resource version prevents it from overwriting a concurrently
+    // added taint.
     let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": taints}});
     unless_gone(
         nodes

@@ -1,4 +1,4 @@
-//! Events for the pods of the mesh that run, or have run, without being captured.
+//! Emits Events for mesh pods that are running, or have run, without traffic capture.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::plan::{MeshMembership, ObjectReference, ObjectWarning};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The uids that agents have reported, by node.
+/// UIDs of the pods that agents have reported as captured late, keyed by node name.
 pub(super) type LatePods<'a> = BTreeMap<&'a str, BTreeSet<String>>;
 
 pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
@@ -27,12 +27,13 @@ pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
         let Some(objects) = watched_objects(controller) else {
             continue;
         };
-        // A proxy's pod that is replaced is missing for a moment, so this must be seen twice.
+        // Report a pod only if two consecutive checks find it unprotected, because a node briefly has no proxy while
+        // the proxy pod is replaced.
         let before = std::mem::replace(&mut seen, unprotected(&objects, &controller.options));
         let mut warnings = &before & &seen;
         match read_late_pods(controller, &objects).await {
             Ok(late) => warnings.extend(captured_late(&objects, &late)),
-            // The controller's main loop warns when the servers do not answer.
+            // Log at debug level, because the controller's main loop already warns about unreachable servers.
             Err(error) => tracing::debug!(
                 error = format!("{error:#}"),
                 "cannot read the late captures"
@@ -48,7 +49,7 @@ pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
     }
 }
 
-/// Also deletes the keys of nodes that are gone.
+/// Reads the late captures that agents have reported, and deletes the reports of nodes that no longer exist.
 async fn read_late_pods<'a>(
     controller: &ClusterController,
     objects: &'a ClusterObjects,

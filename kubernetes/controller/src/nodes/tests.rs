@@ -6,7 +6,7 @@ use super::marks::{AVOID_TAINT, MarkChanges, STARTUP_TAINT, changes};
 use super::*;
 use crate::plan::tests::{TestCluster, object};
 
-/// weft is ready on `n1`, and not on `n2`.
+/// Returns a cluster in which weft is ready on node `n1` but not on `n2`.
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.options.hold_pods = true;
@@ -34,7 +34,7 @@ fn node_changes(cluster: &TestCluster) -> Vec<(&str, NodeMark)> {
 }
 
 #[test]
-fn only_a_ready_proxy_of_weft_makes_its_node_ready() {
+fn node_is_marked_ready_only_when_its_proxy_pod_is_ready() {
     assert_eq!(node_changes(&cluster()), [("n1", NodeMark::Ready)]);
     let faults: [fn(&mut WatchedPod); 3] = [
         |pod| pod.status.conditions.clear(),
@@ -52,7 +52,7 @@ fn only_a_ready_proxy_of_weft_makes_its_node_ready() {
 }
 
 #[test]
-fn the_proxy_of_an_earlier_node_with_the_name_does_not_count() {
+fn proxy_pod_older_than_its_node_is_stale() {
     let mut cluster = cluster();
     cluster.objects.nodes[0] = object(
         "n1",
@@ -66,7 +66,7 @@ fn the_proxy_of_an_earlier_node_with_the_name_does_not_count() {
 }
 
 #[test]
-fn a_node_is_avoided_only_while_a_pod_of_the_mesh_is_refused() {
+fn unready_node_is_tainted_only_while_mesh_pod_fails_scheduling() {
     let mut cluster = cluster();
     cluster.objects.pods.push(refused("plain/a", json!({})));
     assert_eq!(node_changes(&cluster).len(), 1);
@@ -81,7 +81,7 @@ fn a_node_is_avoided_only_while_a_pod_of_the_mesh_is_refused() {
 }
 
 #[test]
-fn the_taints_of_others_stay() {
+fn marking_a_node_preserves_unrelated_taints() {
     let given: Vec<_> =
         serde_json::from_value(json!([{"key": "gpu"}, {"key": STARTUP_TAINT}])).unwrap();
     let avoided = NodeMark::Avoided.taints(&given);
@@ -92,7 +92,7 @@ fn the_taints_of_others_stay() {
 }
 
 #[test]
-fn a_namespace_holds_its_pods_except_those_outside_the_mesh() {
+fn pending_non_mesh_pods_are_exempt_from_node_readiness_policy() {
     let mut cluster = cluster();
     cluster.objects.pods.extend([
         refused("shop/in", json!({})),
@@ -123,7 +123,7 @@ fn a_namespace_holds_its_pods_except_those_outside_the_mesh() {
 }
 
 #[test]
-fn a_running_pod_of_the_mesh_without_a_proxy_is_reported() {
+fn running_mesh_pod_without_node_proxy_is_reported() {
     let mut cluster = cluster();
     cluster.pod("plain/a", "a", json!({}));
     cluster.pod("shop/a", "a", json!({}));
@@ -139,7 +139,7 @@ fn a_running_pod_of_the_mesh_without_a_proxy_is_reported() {
 }
 
 #[test]
-fn an_agent_reports_late_captures_only_for_its_own_node() {
+fn late_capture_report_from_another_node_is_ignored() {
     let mut cluster = cluster();
     cluster.pod("shop/a", "a", json!({}));
     for (node, warnings) in [("n1", 1), ("n2", 0)] {

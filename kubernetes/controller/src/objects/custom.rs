@@ -1,4 +1,4 @@
-//! Custom resources: their kinds, and the status that the controller writes.
+//! The kinds of custom resources, and the status that the controller writes to them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{ApiResource, GroupVersionKind};
@@ -9,7 +9,7 @@ use weft_catalog::config_entry::Kind;
 use super::gateway_api::{GATEWAY_GROUP, ParentReference, RouteGroupKind};
 use super::{CONSUL_GROUP, ObjectMetadata};
 
-/// The resources of consul-k8s.
+/// The custom resource kinds of consul-k8s.
 pub(crate) const CONSUL_KINDS: [CustomKind; 14] = [
     consul("ProxyDefaults", "proxydefaults", Some(Kind::ProxyDefaults)),
     consul("Mesh", "meshes", Some(Kind::Mesh)),
@@ -61,14 +61,14 @@ pub(crate) const GRPC_ROUTE: CustomKind = gateway("v1", "GRPCRoute", "grpcroutes
 pub(crate) const REFERENCE_GRANT: CustomKind =
     gateway("v1beta1", "ReferenceGrant", "referencegrants");
 
-/// The names from a CustomResourceDefinition.
+/// Identifies a kind of custom resource by the names in its CustomResourceDefinition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CustomKind {
     group: &'static str,
     version: &'static str,
     pub(crate) name: &'static str,
     plural: &'static str,
-    /// The kind of config entry that its spec describes.
+    /// The kind of config entry that the resource's spec describes, if any.
     pub(crate) entry: Option<Kind>,
 }
 
@@ -113,7 +113,7 @@ const fn gateway(version: &'static str, name: &'static str, plural: &'static str
     }
 }
 
-/// A custom resource. Those of consul-k8s have no schema, so their spec is any JSON.
+/// A custom resource. The consul-k8s resources have no schema, so their spec is arbitrary JSON.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct CustomObject<S = Value> {
@@ -125,12 +125,13 @@ pub(crate) struct CustomObject<S = Value> {
     pub(crate) status: ResourceStatus,
 }
 
-/// A status that another program has written must not hide the spec. The controller replaces it.
+/// Deserializes a status, and falls back to the default if the status is invalid. A malformed status from another
+/// program must not make the spec unreadable.
 fn status_or_default<'de, D: Deserializer<'de>>(input: D) -> Result<ResourceStatus, D::Error> {
     Ok(ResourceStatus::deserialize(&Value::deserialize(input)?).unwrap_or_default())
 }
 
-/// The status of any custom resource. A field that its kind does not have is `None`.
+/// The status of any custom resource. Fields that do not apply to the resource's kind are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ResourceStatus {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,7 @@
-//! The fields of the Gateway API that the controller uses. `IgnoredAny` marks those that weft does not support, and refuses.
+//! The fields of the Gateway API that the controller uses. Fields of type `IgnoredAny` are unsupported, and are read
+//! only in order to reject them.
 //!
-//! Source: Gateway API 1.6, "API specification".
+//! See "API specification" in Gateway API 1.6.
 
 use std::sync::Arc;
 
@@ -81,7 +82,7 @@ fields!(ReferenceGrantTo {
     kind: String,
     name: Option<String>,
 });
-// A reference to a Secret, or with the last three fields to a Service.
+// A reference to a Secret or a Service. The last three fields apply only to Services.
 fields!(CoreReference {
     group: String,
     kind: Option<String>,
@@ -180,7 +181,7 @@ fields!(CorsSpec {
 });
 
 impl RouteSpec {
-    /// The backendRefs of all rules, including mirror targets.
+    /// Returns the backendRefs of all rules, including mirror targets.
     pub(crate) fn backends(&self) -> impl Iterator<Item = &CoreReference> {
         self.rules.iter().flat_map(|rule| {
             let mirrors = rule.filters.iter().flat_map(|one| &one.request_mirror);
@@ -204,7 +205,7 @@ pub(crate) struct RouteGroupKind {
     pub(crate) kind: String,
 }
 
-/// A route's status repeats it as it was written.
+/// A route's reference to its parent. The route's status repeats the reference exactly as it was written.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ParentReference {

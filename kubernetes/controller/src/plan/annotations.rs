@@ -1,6 +1,6 @@
-//! What the labels and annotations of a pod ask for.
+//! Parses the labels and annotations that configure a pod.
 //!
-//! Source: Consul docs, "Annotations and labels".
+//! See "Annotations and labels" in Consul's documentation.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,7 +34,7 @@ pub(super) enum MeshMode {
     Enabled,
 }
 
-/// `None`: the pod or namespace does not say.
+/// Returns the mesh mode that a pod or namespace requests, or `None` if it has neither the label nor the annotation.
 pub(super) fn mesh_mode(object: &ObjectMetadata) -> Result<Option<MeshMode>, ObjectProblem> {
     match (
         object.labels.get(MESH_LABEL).map(String::as_str),
@@ -55,14 +55,15 @@ pub(super) fn mesh_mode(object: &ObjectMetadata) -> Result<Option<MeshMode>, Obj
     }
 }
 
-/// Whether consul-k8s has given the pod a sidecar, and no label of weft asks for the mesh nevertheless.
+/// Returns whether consul-k8s has injected a sidecar into the pod, and neither the pod nor its namespace has weft's
+/// mesh label.
 pub(super) fn belongs_to_consul(pod: &ObjectMetadata, namespace: &ObjectMetadata) -> bool {
     pod.annotation("connect-inject-status").is_some()
         && !pod.labels.contains_key(MESH_LABEL)
         && !namespace.labels.contains_key(MESH_LABEL)
 }
 
-/// The annotations of consul-k8s that weft ignores.
+/// Returns the pod's consul-k8s annotations that weft ignores.
 pub(super) fn without_effect(pod: &ObjectMetadata) -> Vec<&str> {
     let names = pod
         .annotations
@@ -73,7 +74,7 @@ pub(super) fn without_effect(pod: &ObjectMetadata) -> Vec<&str> {
         .collect()
 }
 
-/// The items of an annotation with commas.
+/// Returns the items of a comma-separated annotation.
 pub(super) fn list<'a>(
     object: &'a ObjectMetadata,
     name: &str,
@@ -86,7 +87,7 @@ pub(super) fn list<'a>(
         .filter(|item| !item.is_empty())
 }
 
-/// `\,` is a comma within a tag.
+/// Parses the comma-separated `service-tags` annotation. `\,` escapes a comma within a tag.
 pub(super) fn tags(object: &ObjectMetadata) -> Vec<String> {
     let text = object
         .annotation("service-tags")
@@ -186,7 +187,8 @@ pub(super) fn upstreams(pod: &ObjectMetadata) -> Result<Vec<LoopbackUpstream>, O
     )
 }
 
-/// The name is `NAMESPACE/NAME` if a namespace is given, also for `default`.
+/// Parses one item of the `connect-service-upstreams` annotation. If the item has a namespace, even `default`, the
+/// destination name is `NAMESPACE/NAME`.
 fn upstream(text: &str) -> Option<LoopbackUpstream> {
     let (service, port, datacenter) = match text.split(':').collect::<Vec<_>>()[..] {
         [service, port] => (service, port, ""),

@@ -1,4 +1,4 @@
-//! A config entry that weft should have.
+//! The desired state of a config entry.
 
 use serde_json::{Map, Value};
 use weft_catalog::config_entry::Kind;
@@ -14,9 +14,10 @@ use super::{ClusterPlan, ObjectReference};
 #[derive(Clone, Debug)]
 pub(crate) struct WantedEntry {
     pub(crate) origin: ObjectReference,
-    /// JSON, because the spec of a resource is passed on as written: the servers validate it, and may be newer than the controller.
+    /// The entry as untyped JSON. A resource's spec is passed through unchanged, because the servers validate it and
+    /// may be newer than the controller.
     pub(crate) entry: Value,
-    /// Whether it may replace one that was written by other means.
+    /// Whether this entry may overwrite an entry that the controller does not own.
     pub(crate) takes_over: bool,
 }
 
@@ -38,7 +39,7 @@ impl WantedEntry {
         }
     }
 
-    /// The protocol of a `service-defaults`; empty if it has none.
+    /// Returns the protocol of a `service-defaults` entry, or an empty string if none is set.
     pub(super) fn protocol(&self) -> &str {
         self.entry
             .as_object()
@@ -66,7 +67,7 @@ impl ClusterPlan {
     }
 }
 
-/// A key of [`ClusterPlan::entries`].
+/// Returns the key of an entry in [`ClusterPlan::entries`].
 pub(super) fn entry_key(kind: Kind, name: &str) -> (String, String) {
     (kind.as_str().to_owned(), name.to_owned())
 }

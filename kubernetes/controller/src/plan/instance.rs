@@ -1,4 +1,4 @@
-//! An instance that the catalog should have.
+//! The desired state of a service instance in the catalog.
 
 use std::collections::BTreeMap;
 
@@ -13,26 +13,26 @@ pub(crate) struct PlannedInstance {
     pub(crate) origin: ObjectReference,
     pub(crate) node_address: String,
     pub(crate) service: PlannedService,
-    /// Why it is critical; `None`: it is passing.
+    /// The reason why the instance's health is critical, or `None` if it is passing.
     pub(crate) illness: Option<&'static str>,
 }
 
-/// The `Service` of a request to `/v1/catalog/register`.
+/// The `Service` field of a request to `/v1/catalog/register`.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PlannedService {
-    /// Empty for an application.
+    /// The service kind, such as `connect-proxy`. Empty for an ordinary service.
     pub(crate) kind: &'static str,
     #[serde(rename = "ID")]
     pub(crate) id: String,
     #[serde(rename = "Service")]
     pub(crate) name: String,
-    /// Empty: `default`.
+    /// The weft namespace. An empty string means `default`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) namespace: String,
     pub(crate) address: String,
     pub(crate) tagged_addresses: BTreeMap<String, PlannedAddress>,
-    /// Zero if it has `ports`.
+    /// The service's port, or zero if `ports` is set.
     pub(crate) port: u16,
     pub(crate) ports: Vec<PlannedServicePort>,
     pub(crate) tags: Vec<String>,
@@ -42,7 +42,8 @@ pub(crate) struct PlannedService {
 }
 
 impl PlannedService {
-    /// Makes this the instance `id` of the service `key`. Returns the id with its namespace.
+    /// Sets the instance ID, and takes the service name and namespace from `key`. Returns the namespace-qualified
+    /// instance ID.
     pub(super) fn set_name(&mut self, key: &str, id: &str) -> String {
         let name = ServiceName::parse(key);
         self.id = id.to_owned();
@@ -71,7 +72,7 @@ pub(crate) struct PlannedWeights {
     pub(crate) warning: u32,
 }
 
-/// The `Proxy` of a `connect-proxy`.
+/// The `Proxy` field of a `connect-proxy` registration.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PlannedSidecar {

@@ -1,4 +1,5 @@
-//! Which pods ask for the mesh, and since when. That is known before they have a node.
+//! Determines which pods have opted in to the mesh, and since when. This also works for pods that are not scheduled
+//! yet.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +8,9 @@ use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod};
 use crate::options::ControllerOptions;
 
 pub(crate) struct MeshMembership<'a> {
-    /// Without those that always stay outside.
+    /// All namespaces except weft's own namespace and `kube-system`, which are never in the mesh.
     namespaces: BTreeMap<&'a str, &'a ObjectMetadata>,
-    /// When the chart has created the controller's Service.
+    /// The time at which weft was installed, taken from the creation time of the controller's Service.
     installed_at: Option<&'a str>,
 }
 
@@ -38,7 +39,8 @@ impl<'a> MeshMembership<'a> {
         self.labelled_object(pod).is_some()
     }
 
-    /// Whether weft and the label were there before the pod. Times have whole seconds; in doubt it is not so.
+    /// Returns whether weft was installed and the mesh label was set before the pod was created. Timestamps have a
+    /// resolution of one second, and ambiguous cases return `false`.
     pub(super) fn is_labelled_from_start(&self, pod: &WatchedPod) -> bool {
         let created = pod.metadata.creation_timestamp.as_str();
         self.installed_at
@@ -50,7 +52,7 @@ impl<'a> MeshMembership<'a> {
             })
     }
 
-    /// The pod or its namespace, whichever puts the pod into the mesh.
+    /// Returns the metadata of the pod or namespace whose label puts the pod in the mesh.
     fn labelled_object<'b>(&'b self, pod: &'b WatchedPod) -> Option<&'b ObjectMetadata> {
         let namespace = *self.namespaces.get(pod.metadata.namespace.as_str())?;
         if pod.spec.host_network || belongs_to_consul(&pod.metadata, namespace) {
@@ -63,7 +65,8 @@ impl<'a> MeshMembership<'a> {
     }
 }
 
-/// Also with a bad label: its pods must not start outside the mesh.
+/// Returns whether the object opts in to the mesh. An invalid label counts as opting in, so that the affected pods do
+/// not start unprotected.
 fn asks_for_mesh(object: &ObjectMetadata) -> bool {
     !matches!(mesh_mode(object), Ok(None | Some(MeshMode::Disabled)))
 }
@@ -76,7 +79,7 @@ mod tests {
     use crate::plan::tests::{TestCluster, object};
 
     #[test]
-    fn a_pod_is_labelled_from_its_start_if_weft_and_the_label_are_older() {
+    fn pod_is_labelled_from_start_only_if_install_and_label_predate_it() {
         let time = |second: u8| format!("2026-01-01T00:00:0{second}Z");
         for (installed, labelled, wanted) in
             [(1, 2, true), (1, 5, false), (1, 6, false), (6, 2, false)]

@@ -1,6 +1,6 @@
-//! Decides what weft should have for the objects of a cluster. Pure functions.
+//! Computes weft's desired state from the objects of a Kubernetes cluster.
 //!
-//! Never: lets a bad object affect another one.
+//! This module performs no I/O. An invalid object never affects the plan for other objects.
 
 mod annotations;
 mod entry;
@@ -42,45 +42,48 @@ use crate::objects::custom::CONSUL_KINDS;
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
 
-/// Key in the metadata of what the controller has written for a hash of the content, by which the controller compares it.
+/// Metadata key for the content hash, which the controller uses to detect whether an object that it wrote is up to
+/// date.
 pub(crate) const HASH_META: &str = "weft-hash";
 
-/// Further ports of a Service, or of probes, are refused.
+/// Maximum number of ports of a Service, or of a pod's probes. Ports beyond this limit are ignored.
 const PORTS_MAX: usize = 256;
-/// Keeps a value of addresses far below the limit of the key/value store.
+/// Approximate number of ports in one address record, which keeps the record well below the value size limit of the
+/// key/value store.
 const PORTS_IN_A_KEY: usize = 512;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterPlan {
-    /// The values below [`ClusterKeys::all`].
+    /// The key/value pairs under [`ClusterKeys::all`].
     pub(crate) keys: BTreeMap<String, String>,
-    /// The owner of each name, also of those in other clusters.
+    /// The owner of each service name, including names owned by other clusters.
     pub(crate) names: BTreeMap<String, String>,
-    /// The key of its Service for each name that stands for a further port.
+    /// Maps the service name of each additional port to the name of the Service that the port belongs to.
     pub(crate) port_services: BTreeMap<String, String>,
     /// The weft namespaces that have to exist.
     pub(crate) namespaces: BTreeSet<String>,
-    /// Whether a reference gets another meaning when services outside Kubernetes come or go.
+    /// Whether a name reference could resolve differently when services outside Kubernetes are added or removed.
     pub(crate) depends_on_outside: bool,
-    /// The names whose certificates each node may have.
+    /// The service names for which each node may obtain certificates.
     pub(crate) node_names: BTreeMap<String, BTreeSet<String>>,
-    /// By node, and id with its namespace.
+    /// Service instances, keyed by node name and namespace-qualified instance ID.
     pub(crate) instances: BTreeMap<(String, String), PlannedInstance>,
-    /// The instances of Registrations with an invalid field. They stay as they were registered.
+    /// The instances of Registrations that have an invalid field. Their existing catalog registrations are left
+    /// unchanged.
     pub(crate) kept_instances: BTreeSet<(String, String)>,
-    /// By kind and key.
+    /// Config entries, keyed by kind and namespace-qualified name.
     pub(crate) entries: BTreeMap<(String, String), WantedEntry>,
-    /// By name.
+    /// PeeringAcceptor and PeeringDialer resources, keyed by peering name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
     pub(crate) warnings: BTreeSet<ObjectWarning>,
-    /// By the uid of the resource.
+    /// The desired status of each resource, keyed by UID.
     pub(crate) statuses: BTreeMap<String, PlannedStatus>,
-    /// The Deployment and the Service of each Gateway, by their namespace and name.
+    /// The Deployment and the Service of each Gateway, keyed by their namespace and name.
     pub(crate) gateway_pods: BTreeMap<(String, String), GatewayWorkload>,
     pub(crate) has_gateway_class: bool,
 }
 
-/// What an Event is about.
+/// Identifies the Kubernetes object that an Event or a status refers to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectReference {
     pub(crate) kind: String,
@@ -99,13 +102,13 @@ impl ObjectReference {
         }
     }
 
-    /// Whether it is a custom resource of consul-k8s.
+    /// Returns whether the object is a consul-k8s custom resource.
     pub(crate) fn is_resource(&self) -> bool {
         CONSUL_KINDS.iter().any(|kind| kind.name == self.kind)
     }
 }
 
-/// Becomes an Event.
+/// A warning about an object, which is reported as a Kubernetes Event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectWarning {
     pub(crate) object: ObjectReference,
@@ -113,7 +116,7 @@ pub(crate) struct ObjectWarning {
     pub(crate) message: String,
 }
 
-/// The reason of an Event, and its message.
+/// The reason and message of an Event or a status condition.
 pub(crate) type ObjectProblem = (&'static str, String);
 
 impl ClusterPlan {
@@ -134,24 +137,24 @@ struct ClusterPlanner<'a> {
     options: &'a ControllerOptions,
     namespaces: BTreeMap<&'a str, &'a ObjectMetadata>,
     owners: NameOwners,
-    /// The keys that the objects of each Kubernetes namespace have now.
+    /// The namespace-qualified service names that are in use in each Kubernetes namespace.
     used_names: BTreeMap<String, BTreeSet<String>>,
-    /// The names in `default` that resources in weft's namespace declare.
+    /// The service names in `default` that are declared by resources in weft's namespace.
     declared_outside: BTreeSet<String>,
-    /// Each with its key. Their upstreams are still as they were written.
+    /// The storage key, pod and record of each pod. The upstream names are not resolved yet.
     pod_records: Vec<(String, ObjectReference, PodRecord)>,
     settings: ClusterSettings,
-    /// By the part of the keys that they are stored in.
+    /// Address records, grouped by the key suffix under which they are stored.
     addresses: BTreeMap<String, ClusterAddresses>,
     routing: routing::PlannedRouting,
     gateways: GatewayApi<'a>,
-    /// The name in the mesh of each port that routes can lead to, by namespace, Service and port.
+    /// The mesh service name of each routable port, keyed by namespace, Service name and port.
     port_names: BTreeMap<(String, String, u16), String>,
     further_ports: port_names::FurtherPorts,
     plan: ClusterPlan,
 }
 
-/// `resolver`: the cluster's DNS server.
+/// Computes the plan for a cluster. `resolver` is the address of the cluster's DNS server.
 pub(crate) fn plan(
     objects: &ClusterObjects,
     options: &ControllerOptions,

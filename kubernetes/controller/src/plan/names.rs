@@ -1,7 +1,9 @@
-//! Where the names of a Kubernetes namespace are placed in weft: in `default`, or in a weft namespace of its own.
+//! Assigns the service names of each Kubernetes namespace to a weft namespace, which is either `default` or a dedicated
+//! namespace.
 //!
-//! Owns: the owner of each name and of each weft namespace. These are stored, so a name stays where it is.
-//! Never: gives two Kubernetes namespaces the same name, unless the chart lists it as shared.
+//! The owner of each name and of each weft namespace is persisted, so assignments are stable. Two Kubernetes namespaces
+//! never get the same name, unless the chart lists the name as shared. In the planner, the *key* of a service is its
+//! namespace-qualified name, such as `shop/db`, or just `db` in `default`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,30 +14,33 @@ use super::{ClusterPlanner, ObjectProblem, content_hash};
 
 const SUFFIX_ANNOTATION: &str = "weft/name-suffix";
 const NAME_BYTES_MAX: usize = 63;
-/// The weft namespace of Kubernetes' `default`; weft's `default` has the machines. Kubernetes reserves the prefix.
+/// The weft namespace for Kubernetes' `default` namespace. weft's own `default` holds the services on machines, and
+/// Kubernetes reserves the `kube-` prefix.
 const OF_DEFAULT: &str = "kube-default";
-/// How users get namespaces.
+/// Message that explains how to enable namespaces.
 pub(super) const FINALIZE_HINT: &str = "namespaces need cluster version 6: upgrade the servers, and run weft operator upgrade finalize";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NameOwners {
-    /// `CLUSTER/NAMESPACE` by key. `shop/*` stands for the weft namespace.
+    /// Maps each namespace-qualified service name to its owner, `CLUSTER/NAMESPACE`. A name such as `shop/*` represents
+    /// a whole weft namespace.
     pub(crate) namespaces: BTreeMap<String, String>,
     pub(crate) outside: OutsideServices,
-    /// Whether the servers have namespaces.
+    /// Whether the servers support namespaces.
     pub(crate) has_namespaces: bool,
 }
 
-/// The names in `default` that no controller has registered.
+/// The services in `default` that were not registered by a Kubernetes controller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutsideServices {
     pub(crate) all: BTreeSet<String>,
-    /// Those with containers of a Compose project. The others are services of machines.
+    /// The subset of `all` that has containers in a Compose project. The remaining services run directly on machines.
     pub(crate) of_projects: BTreeSet<String>,
 }
 
 impl ClusterPlanner<'_> {
-    /// A name stays with its namespace for as long as that exists, also without pods: its intentions are still there.
+    /// Releases the names owned by deleted Kubernetes namespaces. A namespace without pods keeps its names, because the
+    /// intentions for those names still exist.
     pub(super) fn release_names(&mut self) {
         let own = self.owner("");
         self.owners.namespaces.retain(|_, owner| {
@@ -49,7 +54,8 @@ impl ClusterPlanner<'_> {
         format!("{}/{namespace}", self.options.cluster)
     }
 
-    /// Marks an instance of the service `key`, so that the name does not lead other projects to it, unless it is shared.
+    /// Returns the ownership metadata for an instance of the service `key`. Unless the name is shared, the metadata
+    /// keeps other projects from resolving the name to this instance.
     pub(super) fn owner_meta(&self, namespace: &str, key: &str) -> Vec<(String, String)> {
         let mut meta = vec![(CLUSTER_META.to_owned(), self.options.cluster.clone())];
         meta.extend(
@@ -58,7 +64,8 @@ impl ClusterPlanner<'_> {
         meta
     }
 
-    /// Whether all names of a Kubernetes namespace are in its weft namespace. weft's own namespace stands for `default`.
+    /// Returns whether all service names of a Kubernetes namespace go into a dedicated weft namespace. The namespace in
+    /// which weft is installed always maps to `default`.
     pub(super) fn is_mirrored(&self, namespace: &str) -> bool {
         self.options.namespaces && self.owners.has_namespaces && namespace != self.options.namespace
     }
@@ -67,7 +74,8 @@ impl ClusterPlanner<'_> {
         self.options.shared_names.iter().any(|shared| shared == key)
     }
 
-    /// The weft namespace that a Kubernetes namespace has, or would get. Another cluster may have that of its name.
+    /// Returns the weft namespace that a Kubernetes namespace has or would get. The two names differ if, for example,
+    /// another cluster already owns the weft namespace of the same name.
     pub(super) fn weft_namespace(&self, namespace: &str) -> String {
         let own = self.owner(namespace);
         let first = match namespace {
@@ -88,7 +96,7 @@ impl ClusterPlanner<'_> {
             .map_or_else(last, Clone::clone)
     }
 
-    /// The weft namespace of a Kubernetes namespace, if it has one already.
+    /// Returns the weft namespace of a Kubernetes namespace, or `None` if none has been claimed yet.
     pub(super) fn existing_weft_namespace(&self, namespace: &str) -> Option<String> {
         let name = self.weft_namespace(namespace);
         (self.owners.namespaces)
@@ -96,7 +104,7 @@ impl ClusterPlanner<'_> {
             .then_some(name)
     }
 
-    /// As [`Self::weft_namespace`], and has it created.
+    /// Like [`Self::weft_namespace`], but also claims the namespace and adds it to the plan.
     pub(super) fn claim_weft_namespace(&mut self, namespace: &str) -> String {
         let name = self.weft_namespace(namespace);
         let own = self.owner(namespace);
@@ -106,7 +114,7 @@ impl ClusterPlanner<'_> {
         name
     }
 
-    /// Keeps the weft namespaces that this cluster owns, also while nothing is in them.
+    /// Adds all weft namespaces that this cluster owns to the plan, so that empty namespaces are not deleted.
     pub(super) fn keep_weft_namespaces(&mut self) {
         let own = self.owner("");
         let owned = (self.owners.namespaces.iter()).filter(|(_, owner)| owner.starts_with(&own));
@@ -132,7 +140,7 @@ impl ClusterPlanner<'_> {
         name.replace('.', "-")
     }
 
-    /// The key for a Service or a service account.
+    /// Claims and returns the namespace-qualified mesh name for a Service or a service account.
     pub(super) fn mesh_name(
         &mut self,
         namespace: &str,
@@ -141,7 +149,8 @@ impl ClusterPlanner<'_> {
         self.claim(namespace, &self.with_suffix(namespace, name))
     }
 
-    /// The key of a name that the Kubernetes namespace has already.
+    /// Returns the namespace-qualified form of `name` if the name is shared or the Kubernetes namespace already owns
+    /// it.
     pub(super) fn placed(&self, namespace: &str, name: &str) -> Option<String> {
         let has_in_default = self.owners.namespaces.get(name) == Some(&self.owner(namespace));
         if self.is_shared(name) || (has_in_default && !self.is_mirrored(namespace)) {
@@ -151,7 +160,7 @@ impl ClusterPlanner<'_> {
         (has_in_default || self.owners.namespaces.contains_key(&key)).then_some(key)
     }
 
-    /// The key for a name that an object of the Kubernetes namespace has.
+    /// Claims `name` for the Kubernetes namespace, and returns the namespace-qualified name.
     pub(super) fn claim(&mut self, namespace: &str, name: &str) -> Result<String, ObjectProblem> {
         let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name
@@ -187,7 +196,7 @@ impl ClusterPlanner<'_> {
         Ok(key)
     }
 
-    /// The owner of a name in `default`, for a message.
+    /// Describes the owner of a name in `default`, for use in messages.
     pub(super) fn holder(&self, name: &str) -> Option<String> {
         match self.owners.namespaces.get(name) {
             Some(owner) => Some(format!(

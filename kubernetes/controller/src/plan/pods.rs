@@ -1,4 +1,4 @@
-//! The names, instances and records of pods.
+//! Plans the service names, catalog instances and records of pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,14 +18,16 @@ use super::references::{DEFAULT_ACCOUNT_PREFIX, WrittenName};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
 
-/// Far below the limit of a value, which would hold up all other pods.
+/// Maximum size of a pod's mesh settings. It is well below the key/value store's size limit, because a rejected write
+/// would block all other pods.
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
-/// A pod that asks for the mesh.
+/// A pod that has opted in to the mesh.
 pub(super) struct PlannedPod<'a> {
     pub(super) pod: &'a WatchedPod,
     pub(super) mesh: MeshPod,
-    /// Its name in the mesh for each port of the Services that select it; port 0 for a Service without ports.
+    /// The pod's mesh service name for each port of the Services that select the pod. A Service without ports uses port
+    /// 0.
     pub(super) names: BTreeMap<(&'a str, u16), String>,
 }
 
@@ -58,7 +60,7 @@ impl ClusterPlanner<'_> {
         for pod in &objects.pods {
             let node = &pod.spec.node_name;
             let namespace = pod.metadata.namespace.as_str();
-            // A pod can be reported before its namespace.
+            // Skip unscheduled and finished pods, and pods whose namespace the watch has not delivered yet.
             if node.is_empty()
                 || matches!(pod.status.phase.as_str(), "Succeeded" | "Failed")
                 || !self.namespaces.contains_key(namespace)
@@ -131,7 +133,8 @@ impl ClusterPlanner<'_> {
         self.add_routing_keys(objects);
     }
 
-    /// Runs when all names are placed, which decides what the upstreams mean.
+    /// Resolves the upstreams of all pods and adds the pod records to the plan. This must run after all names are
+    /// assigned, because resolution depends on the assignments.
     pub(super) fn add_pod_records(&mut self) {
         let mut records = std::mem::take(&mut self.pod_records);
         for (_, origin, record) in &mut records {
@@ -155,7 +158,8 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Also with a bad label: its pods must not start outside the mesh.
+    /// Returns whether the namespace is in the mesh. An invalid label counts as opting in, so that the namespace's pods
+    /// do not start unprotected.
     pub(super) fn is_in_mesh(&self, namespace: &ObjectMetadata) -> bool {
         !self.is_excluded(&namespace.name)
             && !matches!(
@@ -168,7 +172,7 @@ impl ClusterPlanner<'_> {
         [&self.options.namespace, "kube-system"].contains(&namespace)
     }
 
-    /// `None`: it is outside the mesh.
+    /// Plans a pod's mesh settings. Returns `None` if the pod is outside the mesh.
     fn mesh_pod<'a>(
         &mut self,
         pod: &'a WatchedPod,
@@ -199,7 +203,8 @@ impl ClusterPlanner<'_> {
             self.plan.warn(&object, ("NotCaptured", why.to_owned()));
             return None;
         }
-        // New pods in these namespaces wait for the controller. A pod that is ending is no reason for that.
+        // New pods in a mesh namespace must wait for the controller, so a terminating pod does not keep its namespace
+        // in the list.
         if pod.metadata.deletion_timestamp.is_none() {
             self.settings.mesh_namespaces.insert(namespace.name.clone());
         }
@@ -257,7 +262,7 @@ impl ClusterPlanner<'_> {
         let mut called = PodNames::new(pod, &own.collect::<Result<Vec<_>, _>>()?);
         let mut names = BTreeMap::new();
         for service in services.iter().filter(|service| service.selects(pod)) {
-            // The Service gets the Event if its name is taken.
+            // Skip a Service whose name is taken. The warning is reported on the Service instead of the pod.
             let Ok(name) = self.mesh_name(
                 namespace,
                 if replaces_names {
@@ -302,7 +307,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// `of_services`: the names of all Services in the mesh.
+    /// Adds a pod's addresses and catalog instances to the plan. `of_services` contains the mesh names of all Services.
     fn add_mesh_pod(
         &mut self,
         planned: &PlannedPod<'_>,
@@ -314,7 +319,8 @@ impl ClusterPlanner<'_> {
         if let Some(allowed) = self.plan.node_names.get_mut(node) {
             allowed.extend(mesh.services.iter().map(|service| service.name.clone()));
         }
-        // A pod that only calls as the name of a Service is no instance of it.
+        // A pod whose identity equals the name of a Service is registered as an instance only if that Service selects
+        // the pod.
         let mut registered: Vec<_> = mesh
             .services
             .iter()
@@ -322,7 +328,8 @@ impl ClusterPlanner<'_> {
                 !of_services.contains(&one.name) || names.values().any(|name| *name == one.name)
             })
             .collect();
-        // Calls to the pod's address are counted under the first name with the port, whichever Service is older.
+        // Calls to the pod's address are attributed to the first service name that has the port. Sort by name so that
+        // the choice does not depend on the age of the Services.
         if self.routing.is_on {
             registered.sort_by_key(|one| &one.name);
         }
@@ -405,7 +412,7 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// The names that a pod has in place of that of its service account.
+/// Returns the service names from the `connect-service` annotation, which replace the service account's name.
 pub(super) fn annotated_names(pod: &WatchedPod) -> Vec<String> {
     annotations::list(&pod.metadata, "connect-service")
         .map(str::to_owned)
@@ -419,7 +426,7 @@ pub(super) fn account_name(pod: &WatchedPod) -> String {
     }
 }
 
-/// The registration of the proxy for a name of a pod.
+/// Returns the sidecar proxy registration for one of a pod's service names.
 fn sidecar(application: &PlannedService, called: &PodService, mesh: &MeshPod) -> PlannedService {
     let port = application.port;
     let mut proxy = PlannedService {
@@ -432,7 +439,7 @@ fn sidecar(application: &PlannedService, called: &PodService, mesh: &MeshPod) ->
         }),
         ..application.clone()
     };
-    // An excluded port bypasses the proxy.
+    // An excluded port bypasses the proxy, so advertise the proxy's own inbound port instead.
     let of_proxy = |port: u16| {
         if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
             CALLERS_PORT
@@ -453,7 +460,7 @@ fn sidecar(application: &PlannedService, called: &PodService, mesh: &MeshPod) ->
     proxy
 }
 
-/// The IPv4 address, if the pod has one.
+/// Returns the pod's primary address, preferring IPv4.
 fn main_address(pod: &WatchedPod) -> Option<IpAddr> {
     addresses(pod).min()
 }

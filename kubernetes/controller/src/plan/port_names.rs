@@ -1,8 +1,10 @@
-//! The names of a Service's further ports (ADR 66).
+//! Assigns service names to the additional ports of a Service (ADR 66).
 //!
-//! Routes and protocols belong to names, so once a route names a Service, each of its further ports gets a name. The Service's
-//! intentions apply to that name until it has its own. A port that cannot get a name stays a port of the Service, and never shares
-//! the name of another Service: its intentions and routes would reach the port.
+//! Routes and protocols are configured per service name. Once a route refers to a Service, each port after the first
+//! therefore gets its own name. The Service's intentions apply to that name until the name has intentions of its own.
+//!
+//! A port that cannot get a name remains a port of its Service. A port never shares the name of another Service,
+//! because that Service's intentions and routes would then apply to the port.
 
 use std::collections::BTreeMap;
 
@@ -14,29 +16,30 @@ use super::routing::records_version;
 use super::{ClusterPlanner, ObjectReference};
 use crate::objects::{ClusterObjects, OfferedPort, WatchedService};
 
-/// Agents with this version of the records apply the intentions of a Service to the names of its ports.
+/// The first record version in which agents apply a Service's intentions to the service names of its ports.
 const INHERITANCE_VERSION: u32 = 3;
 /// The reason of the Event for a port that does not get its usual name.
 const PORT_NAME_EVENT: &str = "PortName";
 
 #[derive(Default)]
 pub(super) struct FurtherPorts {
-    /// By namespace and name: the Service that may give this name to a port. `None`: a Service or a pod has the name.
+    /// Maps a namespace and service name to the Service that may use the name for a port. The value is `None` if a
+    /// Service or a pod already has the name.
     holders: BTreeMap<(String, String), Option<String>>,
-    /// An agent that gives the name of a port none of its Service's intentions.
+    /// An agent pod that is too old to apply a Service's intentions to the service names of its ports, if there is one.
     earlier_agent: Option<ObjectReference>,
-    /// Why a port has no name, by `NAMESPACE/SERVICE` and port.
+    /// The reason why a port could not get a service name, keyed by `NAMESPACE/SERVICE` and port.
     refusals: BTreeMap<(String, u16), String>,
 }
 
 impl FurtherPorts {
-    /// Why routes cannot lead to this port, although its Service is in the mesh.
+    /// Returns the reason why routes cannot target this port even though its Service is in the mesh.
     pub(super) fn refusal(&self, service: &WatchedService, port: u16) -> Option<&str> {
         let why = self.refusals.get(&(service.metadata.path(), port))?;
         Some(why)
     }
 
-    /// Whether a Service, a pod or a port has this name. Only namespaces with routes are tracked.
+    /// Returns whether a Service, a pod or a port has this name. Only namespaces with routes are tracked.
     pub(super) fn is_reserved(&self, namespace: &str, name: &str) -> bool {
         self.holders
             .contains_key(&(namespace.to_owned(), name.to_owned()))
@@ -49,7 +52,8 @@ impl FurtherPorts {
 }
 
 impl ClusterPlanner<'_> {
-    /// Decides who has each name that ports could get. The oldest Service wins, whichever pods it has at the moment.
+    /// Reserves the service names that additional ports may need. On a conflict, the oldest Service wins, regardless of
+    /// which pods it currently selects.
     pub(super) fn reserve_port_names(&mut self, objects: &ClusterObjects) {
         let mut routed = BTreeMap::<&str, Vec<&WatchedService>>::new();
         for service in &objects.services {
@@ -74,7 +78,8 @@ impl ClusterPlanner<'_> {
                 continue;
             };
             let mut names = annotated_names(pod);
-            // Other pods only call under the name of their account, and a Job that comes and goes must not rename a port.
+            // Reserve a service account's name only if a routed Service selects the pod. Other pods use that name only
+            // as a client identity, and a short-lived Job must not rename a port.
             if names.is_empty() && services.iter().any(|service| service.selects(pod)) {
                 names.push(account_name(pod));
             }
@@ -99,7 +104,7 @@ impl ClusterPlanner<'_> {
             earlier.map(|(pod, _)| ObjectReference::new("Pod", &pod.metadata));
     }
 
-    /// The key for a port of the Service with the key `own`.
+    /// Returns the namespace-qualified service name for a port. `own` is the qualified name of the port's Service.
     pub(super) fn port_service(
         &mut self,
         own: &str,
@@ -133,7 +138,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// `own`: the name of the Service, without its namespace.
+    /// Claims a service name for an additional port. `own` is the Service's name without the namespace.
     fn claim_port_name(
         &mut self,
         own: &str,
@@ -142,14 +147,15 @@ impl ClusterPlanner<'_> {
     ) -> Result<String, String> {
         let namespace = &service.metadata.namespace;
         let usual = format!("{own}-{port}");
-        // Kubernetes allows no underscore in the names of Services, accounts and ports.
+        // The fallback name uses an underscore, which Kubernetes does not allow in the names of Services, service
+        // accounts or ports.
         let name = [usual.clone(), format!("{own}_{port}")]
             .into_iter()
             .find(|name| self.further_ports.is_free(namespace, name, own))
             .ok_or_else(|| format!("{usual} is taken; rename the port"))?;
         if let Some(agent) = self.further_ports.earlier_agent.clone() {
-            // A port keeps a name that it has, so that the upgrade breaks no call. Without the routing records, it needs one
-            // for its protocol.
+            // While an old agent is running, assign no new names, but keep existing names so that the upgrade breaks no
+            // traffic. If routing records are disabled, the port always needs a name to carry its protocol.
             if self.routing.is_on && self.placed(namespace, &name).is_none() {
                 return Err("it gets one when weft-agent is upgraded on all nodes".to_owned());
             }

@@ -1,4 +1,4 @@
-//! Which of a pod's names has each of its ports, and with which protocol (ADR 66).
+//! Assigns each port of a pod to the pod's service names, and determines the port's protocol (ADR 66).
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,12 @@ use weft_proto::service_name::ServiceName;
 
 use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
-/// Collects the names of a pod. The first is its own.
+/// Collects the service names of a pod. The first name is the pod's own identity.
 pub(super) struct PodNames<'a> {
     pod: &'a WatchedPod,
     names: Vec<PodService>,
-    /// The ports behind a cluster IP or an annotation. The pod's own name does not open them.
+    /// The ports that are exposed through a cluster IP or selected by an annotation. They are excluded from the
+    /// catch-all of the pod's own name.
     reserved: BTreeSet<u16>,
 }
 
@@ -64,17 +65,17 @@ impl<'a> PodNames<'a> {
         }
     }
 
-    /// Records that the name `key` stands for a further port of the Service with the name `service`.
+    /// Records that the name `key` represents an additional port of the Service named `service`.
     pub(super) fn set_port_of(&mut self, key: &str, service: &str) {
         self.name(key).port_of = Some(service.to_owned());
     }
 
-    /// A headless Service without ports stands for the whole pod.
+    /// Makes the name `key` cover all ports of the pod, as a headless Service without ports does.
     pub(super) fn add_all_ports(&mut self, key: &str) {
         self.name(key).all_ports_except = Some(Vec::new());
     }
 
-    /// Makes a port the default one of the `nth` name, or of the first that has ports.
+    /// Makes `port` the default port of the `nth` name. If `nth` is `None`, uses the first name that has ports.
     pub(super) fn choose_default_port(&mut self, nth: Option<usize>, port: u16) {
         let at = nth.or(self.first_with_ports()).unwrap_or_default();
         if let Some(name) = self.names.get_mut(at) {
@@ -88,7 +89,8 @@ impl<'a> PodNames<'a> {
         self.names.iter().position(|one| !one.ports.is_empty())
     }
 
-    /// Gives the remaining ports to the pod's own name. Without `has_routing`, the ports stay as earlier versions have them.
+    /// Assigns the remaining ports to the pod's own name, and returns all names. If `has_routing` is false, ports are
+    /// assigned as in earlier versions.
     pub(super) fn finish(mut self, has_routing: bool) -> Vec<PodService> {
         let first = self.first_with_ports();
         for default in self
@@ -150,7 +152,7 @@ fn add_port(service: &mut PodService, port: u16, name: &str, protocol: PortProto
     }
 }
 
-/// Where a call to a port of a pod leads.
+/// Returns the destination for calls to a port of a pod.
 pub(super) fn destination(service: &PodService, port: u16) -> AddressPort {
     let named = service
         .ports
@@ -172,7 +174,7 @@ pub(super) fn port_name(port: &OfferedPort) -> String {
     }
 }
 
-/// Consul's name for the HTTP protocol that an `appProtocol` stands for.
+/// Maps an `appProtocol` to Consul's protocol name, or to `None` if the protocol is not based on HTTP.
 pub(super) fn http_protocol(app_protocol: &str) -> Option<&'static str> {
     match app_protocol.to_lowercase().as_str() {
         "http" | "kubernetes.io/ws" => Some("http"),
@@ -182,7 +184,8 @@ pub(super) fn http_protocol(app_protocol: &str) -> Option<&'static str> {
     }
 }
 
-/// The protocol of a port that is not the first of its Service. Without an `appProtocol`, a name such as `http-admin` has it.
+/// Returns the protocol of a Service's additional port. Without an `appProtocol`, the protocol is inferred from a port
+/// name such as `http-admin`.
 fn further_protocol(port: &OfferedPort) -> PortProtocol {
     let declared = match port.app_protocol.as_str() {
         "" if port.name.starts_with("grpc-web") => "http",

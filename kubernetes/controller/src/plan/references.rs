@@ -1,7 +1,8 @@
-//! What a name in a resource or an annotation means. This runs when all names are placed.
+//! Resolves the service names that resources and annotations refer to. This runs after all names are assigned.
 //!
-//! Owns: the rule that a name without a namespace is that of the own Kubernetes namespace, or else a machine's in `default`.
-//! Never: lets it mean a workload of another namespace, cluster or Compose project. A reference takes no name.
+//! An unqualified name refers to a service in the same Kubernetes namespace, and falls back to a service on a machine
+//! in `default`. It never resolves to a workload of another namespace, cluster or Compose project. Referring to a name
+//! does not claim the name.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,8 @@ use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_defa
 
 use super::{ClusterPlanner, ObjectReference, ObjectWarning, WantedEntry};
 
-/// The references in config entries: the kind, the path to the object, and its field with the name. A path passes through lists, and `*`
-/// is any key.
+/// The fields of config entries that refer to services, as (entry kind, path to the object, name field). Paths descend
+/// into lists, and `*` matches any key.
 const REFERENCES: [(&str, &str, &str); 17] = [
     ("service-intentions", "sources", "name"),
     ("service-router", "routes destination", "service"),
@@ -32,22 +33,22 @@ const REFERENCES: [(&str, &str, &str); 17] = [
     ("http-route", "rules filters requestmirrors", "service"),
 ];
 const AUTHORIZER: &str = "envoyextensions arguments config * target service";
-/// A pod without a service account of its own calls as this, followed by its namespace.
+/// Prefix of the identity of pods that use the default service account. The pod's namespace follows the prefix.
 pub(super) const DEFAULT_ACCOUNT_PREFIX: &str = "default-";
 
-/// A name as a user has written it.
+/// An unresolved service reference, as the user wrote it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct WrittenName<'a> {
-    /// `db`, `shop/db` or `*`.
+    /// The service name, such as `db`, `shop/db` or `*`.
     pub(super) name: &'a str,
-    /// Empty: it is not given.
+    /// The value of the separate namespace field, or an empty string if there is none.
     pub(super) namespace: &'a str,
     pub(super) peer: &'a str,
     pub(super) datacenter: &'a str,
 }
 
 impl<'a> WrittenName<'a> {
-    /// The namespace, which is empty if it is not given, and the name.
+    /// Returns the namespace and the name. The namespace is empty if none was specified.
     pub(super) fn parts(self) -> (&'a str, &'a str) {
         let parsed = ServiceName::parse(self.name);
         if parsed.name() == self.name {
@@ -59,7 +60,7 @@ impl<'a> WrittenName<'a> {
 }
 
 impl ClusterPlanner<'_> {
-    /// The key that a name in the object `origin` means.
+    /// Resolves a reference in the object `origin` to a namespace-qualified service name.
     pub(super) fn resolve(&mut self, origin: &ObjectReference, written: WrittenName<'_>) -> String {
         let own = origin.namespace.as_str();
         let (given, name) = written.parts();
@@ -75,7 +76,8 @@ impl ClusterPlanner<'_> {
             return name.to_owned();
         }
         if is_remote {
-            // The owners of names elsewhere are not known. A datacenter is expected to have the same placement.
+            // Name ownership in peers and other datacenters is unknown. Assume that another datacenter assigns names to
+            // namespaces as this datacenter does.
             let is_placed =
                 || written.peer.is_empty() && self.placed(own, name).is_some_and(|key| key != name);
             return if self.is_mirrored(own) || is_placed() {
@@ -96,7 +98,7 @@ impl ClusterPlanner<'_> {
         if self.owners.has_namespaces && name == "default" && !self.is_of_machine(name) {
             return self.resolve_in_own(origin, &account);
         }
-        // `default-shop` names its namespace.
+        // A name such as `default-shop` refers to the default service account of the namespace `shop`.
         if let Some(other) = name.strip_prefix(DEFAULT_ACCOUNT_PREFIX)
             && other != own
             && self.namespaces.contains_key(other)
@@ -129,7 +131,8 @@ impl ClusterPlanner<'_> {
         self.plan.depends_on_outside |= self.owners.has_namespaces;
     }
 
-    /// The Kubernetes namespace that a reference names. `default` is weft's.
+    /// Returns the Kubernetes namespace that the namespace in a reference denotes. Returns `None` for `default`, which
+    /// always means weft's `default`.
     pub(super) fn kubernetes_namespace(&self, given: &str) -> Option<String> {
         let name = if self.weft_namespace(DEFAULT_NAMESPACE) == given {
             DEFAULT_NAMESPACE
@@ -140,7 +143,8 @@ impl ClusterPlanner<'_> {
             .then(|| name.to_owned())
     }
 
-    /// The key of a name that the Kubernetes namespace has. It may be written with or without its suffix.
+    /// Returns the namespace-qualified form of a name that the Kubernetes namespace owns. `name` may include or omit
+    /// the namespace's name suffix.
     pub(super) fn own_key(&self, namespace: &str, name: &str) -> Option<String> {
         let as_written = self.placed(namespace, name);
         let used = self.used_names.get(namespace);
@@ -152,7 +156,8 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// A key that only the Kubernetes namespace can have, also if it does not use the name yet.
+    /// Returns the qualified name that `name` has in a Kubernetes namespace. A name that is not in use yet is qualified
+    /// with that namespace's dedicated weft namespace, so that no other owner can claim it.
     fn key_of(&mut self, namespace: &str, name: &str) -> String {
         if !self.owners.has_namespaces {
             return name.to_owned();
@@ -164,7 +169,7 @@ impl ClusterPlanner<'_> {
             .unwrap_or_else(|| key_in(&self.claim_weft_namespace(namespace), meant))
     }
 
-    /// Whether pods or containers of a project have this name in `default`.
+    /// Returns whether Kubernetes pods or Compose containers have this name in `default`.
     fn is_of_workload(&self, name: &str) -> bool {
         self.owners.namespaces.contains_key(name) || self.owners.outside.of_projects.contains(name)
     }
@@ -174,7 +179,8 @@ impl ClusterPlanner<'_> {
             && !self.is_of_workload(name)
     }
 
-    /// The keys for `*` in a Kubernetes namespace. Its names in `default` have to be listed.
+    /// Expands `*` to the service names of a Kubernetes namespace. Names in `default` are listed individually, because
+    /// `default` also contains other owners' services.
     fn all_of(&mut self, namespace: &str) -> Vec<String> {
         let own = self.owner(namespace);
         let owned = (self.owners.namespaces.iter())
@@ -191,7 +197,8 @@ impl ClusterPlanner<'_> {
         keys
     }
 
-    /// The keys for a `*` without a namespace. Unless the namespace is mirrored, it includes the machines in `default`.
+    /// Expands an unqualified `*` in the Kubernetes namespace `own`. Unless that namespace is mirrored, the result
+    /// includes the services on machines in `default`.
     fn all_of_own(&mut self, own: &str, is_denial: bool) -> Vec<String> {
         if self.is_mirrored(own) {
             return self.all_of(own);
@@ -216,7 +223,7 @@ impl ClusterPlanner<'_> {
         [self.all_of(own), machines].concat()
     }
 
-    /// Rewrites the references of all entries, so that the servers read them as they are meant.
+    /// Replaces the service references in all config entries with their resolved names.
     pub(super) fn resolve_entries(&mut self) {
         let mut entries = std::mem::take(&mut self.plan.entries);
         for ((kind, key), wanted) in &mut entries {
@@ -249,7 +256,8 @@ impl ClusterPlanner<'_> {
         self.plan.entries = entries;
     }
 
-    /// `None`: the object stays as it is, because it means the entry's own service.
+    /// Resolves the reference in one object of an entry. Returns `None` if the object needs no change, for example
+    /// because it refers to the entry's own service.
     fn resolve_object(
         &mut self,
         origin: &ObjectReference,
@@ -270,7 +278,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Replaces each `*` of a Kubernetes namespace in the entry's `list` by the names that it stands for.
+    /// Replaces each wildcard for a Kubernetes namespace in the entry's `list` with the service names that it matches.
     fn expand_wildcards(&mut self, wanted: &mut WantedEntry, entry: ServiceName<'_>, list: &str) {
         let origin = &wanted.origin;
         let mut fields = wanted.entry.as_object_mut().into_iter().flatten();
@@ -291,7 +299,8 @@ impl ClusterPlanner<'_> {
             let keys = match written.parts() {
                 _ if !written.peer.is_empty() => return true,
                 ("", WILDCARD) if origin.namespace != self.options.namespace => {
-                    // It must still refuse all other callers. The servers do that only for the `*` of the entry's namespace.
+                    // Add a wildcard deny so that all other callers are still rejected. The servers do that only for
+                    // the `*` of the entry's own namespace.
                     if action != "allow" {
                         let all = entry.sibling(WILDCARD).key().into_owned();
                         denial = Some((all, json!({"action": "deny"})));
@@ -316,7 +325,7 @@ impl ClusterPlanner<'_> {
             );
             false
         });
-        // A name that is listed by itself comes before a wildcard.
+        // An explicitly listed name takes precedence over a name expanded from a wildcard.
         for (key, mut item) in expanded.into_iter().chain(denial) {
             let name = ServiceName::parse(&key);
             item["name"] = format!("{}/{}", name.namespace(), name.name()).into();
@@ -325,7 +334,7 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// How an entry names the service with this key.
+/// Returns the string by which `entry` must refer to the service `key`.
 fn reference(entry: ServiceName<'_>, key: &str) -> String {
     if ServiceName::parse(key).is_in_default() && !entry.is_in_default() {
         format!("{DEFAULT_NAMESPACE}/{key}")
@@ -348,7 +357,7 @@ fn written_name<'a>(object: &'a Map<String, Value>, field: &str) -> WrittenName<
     }
 }
 
-/// The servers read the names of fields in any case, with or without underscores.
+/// Compares field names as the servers do, ignoring case and underscores.
 pub(super) fn is_field(written: &str, field: &str) -> bool {
     let letters = written.bytes().filter(|byte| *byte != b'_');
     letters
@@ -363,7 +372,7 @@ pub(super) fn field_text<'a>(object: &'a Map<String, Value>, field: &str) -> &'a
         .unwrap_or_default()
 }
 
-/// Calls `each` for the objects at `path`.
+/// Calls `each` for every object at `path`.
 fn visit(value: &mut Value, path: &[&str], each: &mut dyn FnMut(&mut Map<String, Value>)) {
     match (value, path) {
         (Value::Array(items), _) => items.iter_mut().for_each(|item| visit(item, path, each)),

@@ -1,6 +1,7 @@
-//! The custom resources of consul-k8s. Their fields are those of config entries, whose names the servers read in any case.
+//! Translates the custom resources of consul-k8s into config entries, peerings and registrations.
 //!
-//! Owns: which namespace may configure what. Never: validates a field of an entry; the servers do.
+//! This module enforces which Kubernetes namespace may configure which service. A resource's fields are passed through
+//! to the config entry. The servers validate the fields, and match field names case-insensitively.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ fields!(RegistrationSpec {
     check: RegistrationCheck
 });
 fields!(RegistrationCheck { status: String });
-// The two parts of a Registration's `service`.
+// A Registration's `service` is parsed in two parts, so that the instance can be identified even if its details are
+// invalid.
 fields!(RegistrationName {
     id: String,
     name: String,
@@ -62,12 +64,12 @@ impl ClusterPlanner<'_> {
                 &fields.remove("destination").unwrap_or_default(),
             )?,
             _ => ResourceSubject {
-                // The servers store a Mesh of any name as `mesh`.
+                // The servers store every Mesh entry under the name `mesh`.
                 name: if kind == "mesh" { kind } else { &origin.name }.to_owned(),
                 namespace: field_text(&fields, "namespace").to_owned(),
             },
         };
-        // The spec must not choose another entry.
+        // Remove the fields with which the spec could target a different entry.
         fields.retain(|name, _| {
             !["kind", "name", "namespace", "storednamespace"]
                 .iter()
@@ -115,7 +117,7 @@ impl ClusterPlanner<'_> {
         Ok(())
     }
 
-    /// The key of the entry for a resource in weft's namespace, which may configure any service.
+    /// Returns the qualified entry name for a resource in weft's namespace. Such resources may configure any service.
     fn any_subject(
         &mut self,
         kind: &str,
@@ -136,7 +138,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Validates the name of a weft namespace, and adds it to those that have to exist.
+    /// Validates the name of a weft namespace, and adds the namespace to the plan.
     fn wanted_namespace(&mut self, given: &str) -> Result<String, ObjectProblem> {
         let namespace = parse_namespace(given).map_err(|why| ("Invalid", why.to_string()))?;
         if !namespace.is_empty() {
@@ -148,7 +150,8 @@ impl ClusterPlanner<'_> {
         Ok(namespace)
     }
 
-    /// The key of the entry for a resource in the Kubernetes namespace `own`, which may configure only its own services.
+    /// Returns the qualified entry name for a resource in the Kubernetes namespace `own`. Such resources may configure
+    /// only that namespace's services.
     fn own_subject(
         &mut self,
         kind: &str,
@@ -159,7 +162,7 @@ impl ClusterPlanner<'_> {
             if !kind.starts_with("service-") || (name == WILDCARD && !self.is_mirrored(own)) {
                 "all services"
             } else if is_default(given) || given == own || given == self.weft_namespace(own) {
-                // Manifests for Consul without namespaces have `default` here.
+                // `default` is accepted because manifests written for Consul without namespaces use it.
                 return self.subject_in(own, name);
             } else {
                 "another namespace"
@@ -186,7 +189,8 @@ impl ClusterPlanner<'_> {
         }
         match self.own_key(namespace, name) {
             Some(key) => self.claim(namespace, ServiceName::parse(&key).name()),
-            // If the resource took the name, the calls of its namespace would no longer reach the machine.
+            // Do not claim the name of a service on a machine, because calls from this namespace would then no longer
+            // reach that service.
             None if self.owners.has_namespaces && self.is_of_machine(name) => Err((
                 "NameTaken",
                 format!(
@@ -265,7 +269,7 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// Reads a part of a spec. `path` names it in the error.
+/// Deserializes a part of a spec. `path` identifies the part in the error message.
 fn read<'a, T: Deserialize<'a> + Default>(path: &str, part: &'a Value) -> Result<T, ObjectProblem> {
     crate::objects::null_as_default(part).map_err(|why| ("Invalid", format!("{path}: {why}")))
 }
@@ -277,7 +281,7 @@ mod tests {
     use crate::plan::tests::TestCluster;
 
     #[test]
-    fn a_bad_registration_replaces_and_removes_no_instance() {
+    fn invalid_registration_leaves_existing_instances_unchanged() {
         let mut cluster = TestCluster::new();
         for (path, service) in [
             ("weft/a", json!({"name": "db", "port": 1, "tags": null})),

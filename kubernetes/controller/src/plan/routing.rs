@@ -1,4 +1,4 @@
-//! The records by which agents choose the pods for a call (ADR 66).
+//! Plans the routing records that agents use to select the pods for a call (ADR 66).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,24 +15,25 @@ use super::pods::{PlannedPod, addresses};
 use super::{ClusterPlanner, ObjectReference, PORTS_MAX};
 use crate::objects::{ClusterObjects, OfferedPort, WatchedNode, WatchedPod, WatchedService};
 
-/// The chart gives it to the agents and proxies that understand these records.
+/// Annotation that the chart sets on agent and proxy pods that support routing records.
 const VERSION_ANNOTATION: &str = "weft/records-version";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Keeps a value far below the limit of the key/value store.
+/// Approximate size of one stored value, which keeps it well below the size limit of the key/value store.
 const BYTES_IN_A_KEY: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct PlannedRouting {
-    /// Whether all nodes can use it.
+    /// Whether routing records are enabled, which requires that all nodes support them.
     pub(super) is_on: bool,
-    /// By uid.
+    /// The routing record of each pod, keyed by UID.
     pods: BTreeMap<String, RoutedPod>,
-    /// The single records, by the part of the keys that they are stored in.
+    /// Individual records, grouped by the key suffix under which they are stored.
     parts: BTreeMap<String, Vec<ClusterRouting>>,
 }
 
 impl ClusterPlanner<'_> {
-    /// Callers and called pods must agree on names and protocols, so all nodes change at once, at the end of an upgrade.
+    /// Enables routing records if all ready nodes support them. Calling and called pods must agree on names and
+    /// protocols, so all nodes switch together at the end of an upgrade.
     pub(super) fn check_node_versions(&mut self, objects: &ClusterObjects) {
         let earlier = self.node_pods(objects).find(|(pod, _)| {
             pod.metadata.deletion_timestamp.is_none() && records_version(pod).is_none()
@@ -47,7 +48,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// The agents and proxies on the nodes that are ready, and whether each is an agent.
+    /// Returns the agent and proxy pods on ready nodes, each with a flag that is `true` for an agent.
     pub(super) fn node_pods<'o>(
         &self,
         objects: &'o ClusterObjects,
@@ -87,7 +88,7 @@ impl ClusterPlanner<'_> {
                 .nodes
                 .insert(node.metadata.name.clone(), routed);
         }
-        // The newest pod comes last, and so has an address or a host port that two pods claim.
+        // Pods are added oldest first, so the newest pod wins if two pods have the same address or host port.
         for pod in &objects.pods {
             if let Some(routed) = routing
                 .pods
@@ -140,7 +141,7 @@ impl PlannedRouting {
     }
 
     pub(super) fn add_mesh_pod(&mut self, PlannedPod { pod, mesh, .. }: &PlannedPod<'_>) {
-        // A refused pod has no name, and nothing leads to it.
+        // A rejected pod has no service name and receives no traffic.
         let Some((own, others)) = mesh.services.split_first() else {
             return;
         };
@@ -169,7 +170,8 @@ impl PlannedRouting {
         }));
     }
 
-    /// `destinations`: where its ports lead. `in_mesh`, `outside`: the pods that it selects.
+    /// Adds the routing record of a Service. `destinations` contains the destination of each port. `in_mesh` and
+    /// `outside` are the selected pods inside and outside the mesh.
     pub(super) fn add_service(
         &mut self,
         service: &WatchedService,
@@ -222,7 +224,7 @@ impl PlannedRouting {
     }
 
     fn add_endpoint(&mut self, service: &WatchedService, port: &OfferedPort, pod: &WatchedPod) {
-        // Without a selector, the owner of the EndpointSlices decides what is ready.
+        // For a Service without a selector, readiness comes from its EndpointSlices.
         let listed = pod
             .status
             .pod_ips
@@ -242,7 +244,7 @@ impl PlannedRouting {
         }
     }
 
-    /// Adds the addresses in the EndpointSlices of a Service that are not those of its pods.
+    /// Adds the ready addresses in a Service's EndpointSlices that do not belong to its pods.
     fn add_listed_hosts(&mut self, service: &WatchedService, of_pods: &BTreeSet<IpAddr>) {
         let ready = service
             .spec
@@ -278,7 +280,7 @@ impl PlannedRouting {
     }
 }
 
-/// The version of the records that an agent or a proxy understands; `None`: it is older than the routing records.
+/// Returns the record version that an agent or proxy pod supports, or `None` if the pod predates routing records.
 pub(super) fn records_version(pod: &WatchedPod) -> Option<u32> {
     let version = pod.metadata.annotations.get(VERSION_ANNOTATION)?;
     version.parse().ok()
@@ -286,7 +288,7 @@ pub(super) fn records_version(pod: &WatchedPod) -> Option<u32> {
 
 fn routed_service(service: &WatchedService) -> RoutedService {
     let spec = &service.spec;
-    // With `Proxy`, calls have to pass the load balancer, which may end TLS or add a PROXY header.
+    // With `ipMode: Proxy`, traffic must pass through the load balancer, which may terminate TLS or add a PROXY header.
     let balancers = service
         .status
         .load_balancer
@@ -312,7 +314,7 @@ fn routed_service(service: &WatchedService) -> RoutedService {
     }
 }
 
-/// Leaves out host names.
+/// Parses IP addresses and skips host names.
 fn parsed<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
     addresses
         .filter_map(|address| address.parse().ok())

@@ -1,4 +1,4 @@
-//! Where the addresses of Services lead, and their protocols.
+//! Plans the destinations and protocols of each Service's ports.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,9 @@ use super::{ClusterPlanner, ObjectProblem, ObjectReference};
 use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
 impl ClusterPlanner<'_> {
-    /// `in_mesh`, `outside`: the pods of its namespace. A Service is in the mesh as soon as one of its pods is; without pods, if its namespace is.
+    /// Adds a Service to the plan. `in_mesh` and `outside` are the pods of its namespace inside and outside the mesh.
+    ///
+    /// A Service is in the mesh if any of its pods is. A Service without pods is in the mesh if its namespace is.
     pub(super) fn add_service(
         &mut self,
         service: &WatchedService,
@@ -78,14 +80,16 @@ impl ClusterPlanner<'_> {
                 .insert(address, ports.clone());
         }
         for (name, ports) in protocols {
-            // Machines of earlier versions apply the service's protocol to all its ports, so these must agree.
+            // Set a protocol only if all ports declare the same protocol, because older agents on machines apply a
+            // service's protocol to all of its ports.
             let declared = protocol(ports[0]).filter(|_| {
                 ports
                     .iter()
                     .all(|port| protocol(port) == protocol(ports[0]))
             });
             let of_routes = || {
-                // The route to a port that has got no name must not change the protocol of the Service's first port.
+                // Skip ports that could not get their own name. A route to such a port must not change the protocol of
+                // the Service's first port.
                 let mut named = (ports.iter())
                     .filter(|port| self.further_ports.refusal(service, port.port).is_none());
                 named.find_map(|port| {
@@ -109,7 +113,7 @@ impl ClusterPlanner<'_> {
         self.plan.add_entry(origin, name, &defaults);
     }
 
-    /// The newest pod decides.
+    /// Returns the destination of a Service's port. If the selected pods disagree, the newest pod takes precedence.
     fn port_destination(
         &mut self,
         service: &WatchedService,

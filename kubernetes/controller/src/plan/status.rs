@@ -1,4 +1,4 @@
-//! The status that a custom resource should have.
+//! The desired status of a custom resource.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -12,12 +12,12 @@ use crate::objects::custom::{ResourceStatus, RouteParentStatus};
 pub(crate) struct PlannedStatus {
     pub(crate) object: ObjectReference,
     stored: ResourceStatus,
-    /// Its conditions have no times yet.
+    /// The desired status. The transition times of its conditions are not set yet.
     pub(super) wanted: ResourceStatus,
 }
 
 impl PlannedStatus {
-    /// Sets the condition that shows whether the resource is in force to false.
+    /// Marks the resource as rejected by setting its `Programmed`, `Accepted` or `Synced` condition to false.
     pub(super) fn refuse(&mut self, (reason, message): ObjectProblem) {
         let (kind, reason) = match self.object.kind.as_str() {
             "Gateway" => ("Programmed", "Invalid"),
@@ -38,7 +38,7 @@ impl PlannedStatus {
         }
     }
 
-    /// The status to write; `None`: it is stored already.
+    /// Returns the status to write, or `None` if the stored status is up to date.
     pub(crate) fn change(self, now: &Time) -> Option<ResourceStatus> {
         let Self {
             stored, mut wanted, ..
@@ -83,7 +83,7 @@ impl ClusterPlan {
         self.statuses.insert(resource.metadata.uid.clone(), status);
     }
 
-    /// Gives a resource a status with only this condition.
+    /// Sets a resource's status to a single condition.
     pub(super) fn set_condition<S>(
         &mut self,
         resource: &CustomObject<S>,
@@ -98,7 +98,7 @@ impl ClusterPlan {
     }
 }
 
-/// A condition in the status of a resource. It is true unless there is a `problem`.
+/// Returns a status condition that is true unless there is a `problem`.
 pub(super) fn condition<S>(
     resource: &CustomObject<S>,
     kind: &str,
@@ -121,7 +121,7 @@ pub(super) fn condition<S>(
 fn set_false(condition: &mut Condition, reason: &str, message: &str) {
     condition.status = "False".to_owned();
     condition.reason = reason.to_owned();
-    // `kubectl get` shows only the first line.
+    // Collapse the message to one line, because `kubectl get` shows only the first line.
     condition.message = message.split_whitespace().collect::<Vec<_>>().join(" ");
 }
 
@@ -132,7 +132,7 @@ fn own_parents(
     parents.filter(|parent| parent.controller_name == CONTROLLER_NAME)
 }
 
-/// A condition keeps its time until it changes between true and false.
+/// Sets the transition time of each condition. A condition keeps its stored time unless its status has changed.
 fn set_times(conditions: &mut [Condition], stored: Option<&Vec<Condition>>, now: &Time) {
     for condition in conditions {
         let same = stored
@@ -143,7 +143,8 @@ fn set_times(conditions: &mut [Condition], stored: Option<&Vec<Condition>>, now:
     }
 }
 
-/// Kubernetes may leave out an empty list.
+/// Returns whether `stored` already matches `wanted`. A missing list counts as empty, because Kubernetes may omit empty
+/// lists.
 fn is_stored<T: PartialEq>(wanted: &Option<Vec<T>>, stored: &Option<Vec<T>>) -> bool {
     wanted
         .as_deref()
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_written_once_and_keeps_the_time_of_its_last_change() {
+    fn transition_time_changes_only_when_condition_status_changes() {
         let wanted = |status, message| json!({"addresses": [], "listeners": [{"conditions": conditions(status, message)}]});
         let mut stored = planned(&ResourceStatus::default(), wanted("True", ""))
             .change(&time(1))
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parents_of_other_controllers_stay_as_they_are() {
+    fn parent_statuses_of_other_controllers_are_preserved() {
         let parent = |controller| json!({"parentRef": {"name": "edge"}, "controllerName": controller, "conditions": conditions("True", "")});
         let mut status = planned(
             &ResourceStatus::default(),

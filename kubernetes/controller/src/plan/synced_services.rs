@@ -1,6 +1,6 @@
-//! Services outside the mesh that ask to be in the catalog.
+//! Registers Services outside the mesh in the catalog if they have the `service-sync` annotation.
 //!
-//! Source: Consul docs, "Service sync for Consul on Kubernetes".
+//! See "Service sync for Consul on Kubernetes" in Consul's documentation.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::objects::{WatchedPod, WatchedService};
 const NODE: &str = "k8s-sync";
 
 impl ClusterPlanner<'_> {
-    /// `pods`: those that it selects.
+    /// Adds the instances of a Service that has opted in to syncing. `pods` are the pods that the Service selects.
     pub(super) fn add_synced_service(&mut self, service: &WatchedService, pods: &[&WatchedPod]) {
         if self.options.sync_to_weft
             && service.metadata.annotation("service-sync") == Some("true")
@@ -58,7 +58,7 @@ impl ClusterPlanner<'_> {
         );
         meta.extend(self.owner_meta(&metadata.namespace, &key));
         let tags = [vec!["k8s".to_owned()], annotations::tags(metadata)].concat();
-        // Each cluster deletes what is on its own nodes.
+        // Each cluster needs its own catalog node, because a controller deletes unknown instances from its nodes.
         let node = if self.options.cluster == "kubernetes" {
             NODE.to_owned()
         } else {

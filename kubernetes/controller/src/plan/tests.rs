@@ -62,7 +62,7 @@ impl TestCluster {
         }
     }
 
-    /// A ready pod on `n1` with the label `app=ACCOUNT`.
+    /// Adds a ready pod on node `n1` with the label `app=ACCOUNT`.
     pub(crate) fn pod(&mut self, path: &str, account: &str, mut metadata: Value) {
         metadata["labels"]["app"] = account.into();
         let ports = json!([{"name": "http", "containerPort": 8080}, {"containerPort": 9090}, {"containerPort": 53, "protocol": "UDP"}]);
@@ -146,7 +146,7 @@ fn warnings(plan: &ClusterPlan) -> Vec<String> {
 }
 
 #[test]
-fn a_pod_calls_as_its_account_and_is_called_as_each_service() {
+fn pod_is_named_after_its_account_and_each_selecting_service() {
     let mut cluster = TestCluster::new();
     cluster.pod("shop/a", "web", json!({}));
     cluster.pod("shop/job", "default", json!({}));
@@ -178,7 +178,7 @@ fn a_pod_calls_as_its_account_and_is_called_as_each_service() {
 }
 
 #[test]
-fn a_name_belongs_to_one_namespace_until_that_is_deleted() {
+fn service_name_is_reserved_until_owning_namespace_is_deleted() {
     let mut cluster = TestCluster::new();
     cluster
         .owners
@@ -202,7 +202,7 @@ fn a_name_belongs_to_one_namespace_until_that_is_deleted() {
 }
 
 #[test]
-fn a_suffix_separates_the_names_of_a_namespace() {
+fn namespace_suffix_annotation_is_appended_to_service_names() {
     let mut cluster = TestCluster::new();
     Arc::make_mut(&mut cluster.objects.namespaces[1])
         .metadata
@@ -219,7 +219,7 @@ fn a_suffix_separates_the_names_of_a_namespace() {
 }
 
 #[test]
-fn bad_input_closes_only_its_own_pod() {
+fn invalid_label_or_annotation_rejects_only_that_pod() {
     let bad = [
         json!({"labels": {"weft/mesh": "on"}}),
         annotated("connect-inject", "yes"),
@@ -251,7 +251,7 @@ fn bad_input_closes_only_its_own_pod() {
 }
 
 #[test]
-fn a_terminating_pod_does_not_make_its_namespace_wait() {
+fn terminating_pod_does_not_add_its_namespace_to_the_mesh() {
     for (deleted, waits) in [(None, true), (Some("2027-01-01T00:00:00Z"), false)] {
         let mut cluster = TestCluster::new();
         cluster.pod(
@@ -265,7 +265,7 @@ fn a_terminating_pod_does_not_make_its_namespace_wait() {
 }
 
 #[test]
-fn some_pods_stay_outside() {
+fn unlabelled_opted_out_and_system_pods_are_not_in_the_mesh() {
     let mut cluster = TestCluster::new();
     cluster.pod("plain/a", "a", json!({}));
     cluster.pod("weft/b", "b", json!({}));
@@ -282,7 +282,7 @@ fn some_pods_stay_outside() {
 }
 
 #[test]
-fn a_terminating_pod_is_critical_and_keeps_its_proxy() {
+fn terminating_pod_is_critical_and_keeps_its_proxy() {
     let mut cluster = TestCluster::new();
     cluster.pod(
         "shop/a",
@@ -301,7 +301,7 @@ fn a_terminating_pod_is_critical_and_keeps_its_proxy() {
 }
 
 #[test]
-fn the_annotations_of_consul_k8s_name_service_port_and_upstreams() {
+fn consul_k8s_annotations_set_service_name_port_and_upstreams() {
     let mut cluster = TestCluster::new();
     let wanted = [
         ("connect-inject", "true"),
@@ -329,7 +329,7 @@ fn the_annotations_of_consul_k8s_name_service_port_and_upstreams() {
 }
 
 #[test]
-fn a_resource_configures_only_the_names_of_its_namespace() {
+fn resource_configures_only_services_in_its_own_namespace() {
     let mut cluster = TestCluster::new();
     cluster.service("shop/db", "db", json!({}));
     let to = |name: &str| json!({"destination": {"name": name}, "sources": []});
@@ -367,7 +367,7 @@ fn a_resource_configures_only_the_names_of_its_namespace() {
 }
 
 #[test]
-fn a_service_outside_the_mesh_is_synced_if_it_asks() {
+fn service_outside_mesh_is_synced_only_when_annotated() {
     let mut cluster = TestCluster::new();
     cluster.pod("plain/a", "web", json!({}));
     cluster.service("plain/web", "web", annotated("service-sync", "true"));

@@ -1,4 +1,5 @@
-//! Warns about pods that the Kubernetes API server calls. It has no certificate of the mesh, so the label cuts them off.
+//! Warns about mesh pods that the Kubernetes API server calls. The API server has no mesh certificate, so these pods
+//! reject its connections.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use crate::objects::{CONSUL_GROUP, ClusterObjects, ObjectMetadata, fields};
 
 const DEFAULT_PORT: u16 = 443;
 
-// A configuration of admission webhooks, a CustomResourceDefinition or an APIService.
+// An admission webhook configuration, a CustomResourceDefinition or an APIService.
 fields!(ApiExtension { metadata: ObjectMetadata, webhooks: Vec<CalledWebhook>, spec: ApiExtensionSpec });
 fields!(ApiExtensionSpec { service: Option<CalledService>, conversion: VersionConversion });
 fields!(VersionConversion {
@@ -20,7 +21,7 @@ fields!(WebhookClient { service: Option<CalledService> });
 fields!(CalledService { namespace: String, name: String, port: Option<u16> });
 
 impl ApiExtension {
-    /// Each Service that the API server calls, with what it is called as.
+    /// Returns each Service that the API server calls, with a description of the Service's role.
     fn called_services(&self) -> impl Iterator<Item = (&'static str, &CalledService)> {
         let admission = self
             .webhooks
@@ -40,7 +41,7 @@ impl ApiExtension {
 
 impl ClusterPlanner<'_> {
     pub(super) fn warn_about_webhooks(&mut self, objects: &ClusterObjects) {
-        // One Event for a port is enough: an operator may convert hundreds of kinds.
+        // Report each port only once, because an operator may serve conversion webhooks for hundreds of kinds.
         let mut called = BTreeMap::new();
         for extension in &objects.api_extensions {
             for (role, service) in extension
@@ -108,7 +109,7 @@ mod tests {
     use crate::plan::tests::{TestCluster, object};
 
     #[test]
-    fn only_a_pod_that_refuses_the_api_server_gets_an_event() {
+    fn webhook_warning_is_emitted_only_for_pods_that_require_mtls() {
         let client = json!({"service": {"namespace": "shop", "name": "hook", "port": 80}});
         for extension in [
             json!({"webhooks": [{"clientConfig": {"url": "https://example.com"}}, {"clientConfig": client}]}),

@@ -31,19 +31,20 @@ impl TestWatch {
         }
     }
 
-    /// `next`: the token of the next page; empty for the last.
+    /// Responds to a list request with one page. `next` is the continue token, which is empty for the last page.
     async fn page(&mut self, items: &[Value], next: &str) {
         let page = json!({"metadata": {"resourceVersion": "1", "continue": next}, "items": items});
         self.api.expect(LIST).await.reply(&page);
     }
 
-    /// Completes a list, and returns the watch that follows it.
+    /// Completes a list request, and returns the response body of the watch request that follows.
     async fn list(&mut self, items: &[Value]) -> FakeBody {
         self.page(items, "").await;
         self.api.expect(WATCH).await.stream(200)
     }
 
-    /// Checks the class of each Gateway, after `changed:` if a change was reported.
+    /// Asserts that the cached Gateways have the expected class names. `expected` starts with `changed:` if a change
+    /// should have been reported.
     async fn check(&mut self, expected: &str) {
         sleep(Duration::from_millis(1)).await;
         let mut words = Vec::new();
@@ -58,7 +59,7 @@ impl TestWatch {
     }
 }
 
-/// The Gateway that was created on this day.
+/// Returns a Gateway that was created on the given day of January 2026.
 fn gateway(day: u8, class: impl Into<Value>) -> Value {
     let metadata = json!({"uid": (9 - day).to_string(), "resourceVersion": "7", "creationTimestamp": format!("2026-01-0{day}T00:00:00Z")});
     json!({"metadata": metadata, "spec": {"gatewayClassName": class.into()}})
@@ -69,7 +70,7 @@ fn expire(events: &FakeBody) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_is_shown_when_it_is_complete_with_the_oldest_object_first() {
+async fn objects_are_listed_oldest_first_after_last_page_arrives() {
     let mut watch = TestWatch::start();
     watch.page(&[gateway(2, "b")], "more").await;
     watch.check("unknown").await;
@@ -78,7 +79,7 @@ async fn a_list_is_shown_when_it_is_complete_with_the_oldest_object_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_changes_of_used_fields_are_reported() {
+async fn changes_to_unused_fields_are_not_reported() {
     let mut watch = TestWatch::start();
     let events = watch.list(&[]).await;
     let mut object = gateway(1, "a");
@@ -92,7 +93,7 @@ async fn only_changes_of_used_fields_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_objects_stay_until_a_new_list_is_complete() {
+async fn cached_objects_are_kept_until_relist_completes() {
     let mut watch = TestWatch::start();
     expire(&watch.list(&[gateway(1, "a")]).await);
     watch.page(&[gateway(2, "b")], "more").await;
@@ -103,7 +104,7 @@ async fn the_old_objects_stay_until_a_new_list_is_complete() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreadable_object_keeps_its_last_version_and_affects_no_other() {
+async fn unparsable_object_keeps_its_last_valid_version() {
     let nested = (0..200).fold(json!(1), |inner, _| Value::Array(vec![inner]));
     for bad in [json!(5), nested] {
         let mut watch = TestWatch::start();
@@ -125,7 +126,7 @@ async fn an_unreadable_object_keeps_its_last_version_and_affects_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreadable_status_does_not_hide_the_spec() {
+async fn object_with_invalid_status_is_still_parsed() {
     let mut watch = TestWatch::start();
     let mut object = gateway(1, "a");
     object["status"] = json!({"conditions": "fine"});
@@ -134,7 +135,7 @@ async fn an_unreadable_status_does_not_hide_the_spec() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kind_has_no_objects_while_its_definition_is_missing() {
+async fn list_is_empty_while_crd_is_not_installed() {
     let mut watch = TestWatch::start();
     watch
         .api
@@ -150,7 +151,7 @@ async fn a_kind_has_no_objects_while_its_definition_is_missing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_are_no_empty_list_and_pauses_grow_until_the_watch_works() {
+async fn failed_list_is_retried_with_backoff_until_watch_recovers() {
     let mut watch = TestWatch::start();
     for pause_millis in [0, 500, 1_000, 2_000, 4_000, 4_000] {
         let start = Instant::now();

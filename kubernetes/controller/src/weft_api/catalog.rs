@@ -2,7 +2,7 @@
 
 use crate::objects::{TextMap, fields};
 
-// Each route fills in only some of these fields.
+// Each API endpoint returns only some of these fields.
 fields!("PascalCase" ResponseNode {
     node: String,
     address: String,
@@ -29,7 +29,7 @@ fields!("PascalCase" ResponseCheck {
     status: String,
     output: String,
 });
-// A namespace or a peering.
+// The name and metadata of a namespace or a peering.
 fields!("PascalCase" ResponseRecord {
     name: String,
     meta: TextMap,

@@ -10,7 +10,7 @@ use super::*;
 use crate::events::kubernetes_time;
 use crate::plan::tests::TestCluster;
 
-/// The config entries of the servers, read by their real parser.
+/// A fake config entry store that validates writes with the servers' real parser.
 #[derive(Default)]
 struct FakeEntries {
     by_path: BTreeMap<String, Value>,
@@ -89,7 +89,7 @@ impl TestEntries {
             .collect()
     }
 
-    /// The only entry; `Null` if there is none.
+    /// Returns the only stored entry, or `Null` if the store is empty.
     fn entry(&self) -> Value {
         let entries = &self.0.lock().by_path;
         assert!(entries.len() <= 1);
@@ -104,7 +104,7 @@ fn cluster(kind: &str, path: &str, spec: Value) -> TestCluster {
 }
 
 #[tokio::test]
-async fn a_resource_owns_its_entry_with_metadata_in_any_spelling() {
+async fn ownership_marker_is_kept_for_any_spelling_of_meta() {
     for spelling in ["meta", "Meta", "META", "me_ta"] {
         let servers = TestEntries::default();
         let meta = json!({"weft-mode": "audit", "floor": 3, CLUSTER_META: "other", HASH_META: "0"});
@@ -124,7 +124,7 @@ async fn a_resource_owns_its_entry_with_metadata_in_any_spelling() {
 }
 
 #[tokio::test]
-async fn an_entry_that_lost_its_mark_to_spec_meta_is_adopted() {
+async fn entry_is_adopted_when_spec_meta_overwrote_ownership_marker() {
     for (namespace, meta) in [
         ("default", json!({})),
         ("default", json!({"team": "a"})),
@@ -145,7 +145,7 @@ async fn an_entry_that_lost_its_mark_to_spec_meta_is_adopted() {
 }
 
 #[tokio::test]
-async fn an_entry_of_others_is_neither_replaced_nor_deleted_without_the_annotation() {
+async fn unowned_entry_is_unchanged_without_migrate_annotation() {
     for (meta, spec) in [
         (json!({}), json!({"protocol": "http"})),
         (
@@ -177,7 +177,7 @@ async fn an_entry_of_others_is_neither_replaced_nor_deleted_without_the_annotati
 }
 
 #[tokio::test]
-async fn invalid_metadata_is_refused_and_the_last_entry_stays() {
+async fn invalid_metadata_is_rejected_and_previous_entry_is_kept() {
     let servers = TestEntries::default();
     servers.sync(&cluster("Mesh", "weft/mesh", json!({}))).await;
     let invalid = cluster("Mesh", "weft/mesh", json!({"meta": "audit"}));
@@ -186,7 +186,7 @@ async fn invalid_metadata_is_refused_and_the_last_entry_stays() {
 }
 
 #[tokio::test]
-async fn the_oldest_mesh_resource_owns_the_entry_whatever_its_name() {
+async fn oldest_mesh_resource_wins_regardless_of_name() {
     let servers = TestEntries::default();
     let mut cluster = cluster("Mesh", "weft/first", json!({}));
     cluster.resource("Mesh", "weft/mesh", json!({}));
@@ -196,7 +196,7 @@ async fn the_oldest_mesh_resource_owns_the_entry_whatever_its_name() {
 }
 
 #[tokio::test]
-async fn a_spec_chooses_its_protocol_but_not_another_entry() {
+async fn spec_can_override_protocol_but_not_entry_kind_or_name() {
     let servers = TestEntries::default();
     let spec =
         json!({"Protocol": "grpc", "KIND": "mesh", "na_me": "web", "stored_namespace": "mail"});

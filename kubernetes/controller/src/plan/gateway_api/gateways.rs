@@ -1,4 +1,4 @@
-//! The config entries, instances and status of a Gateway.
+//! Plans the config entries, instances and status of a Gateway.
 
 use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::api_gateway::{ApiGateway, ApiListener, ConfigEntryReference};
@@ -17,7 +17,7 @@ use crate::plan::{
 };
 
 impl ClusterPlanner<'_> {
-    /// Errors: why the Gateway as a whole is not accepted.
+    /// Claims and returns the Gateway's service name. Returns an error if the Gateway as a whole is not accepted.
     pub(super) fn gateway_name(
         &mut self,
         gateway: &WatchedGateway,
@@ -42,7 +42,8 @@ impl ClusterPlanner<'_> {
         .map_err(|(_, why)| ("Invalid", why))
     }
 
-    /// `None`: it is no pod of a Gateway.
+    /// Plans the instance of a Gateway's pod and returns its mesh settings. Returns `None` if the pod does not belong
+    /// to a Gateway.
     pub(in crate::plan) fn gateway_pod(&mut self, pod: &WatchedPod) -> Option<MeshPod> {
         let uid = pod
             .metadata
@@ -63,7 +64,8 @@ impl ClusterPlanner<'_> {
             .node_names
             .get_mut(&pod.spec.node_name)?
             .insert(name.clone());
-        // Also before it has an address: the servers send the keys of its certificates only to a node that has an instance.
+        // Register the pod even before it has an address, because the servers send a gateway's private keys only to
+        // nodes that have an instance of the gateway.
         let address = pod.status.pod_ips.first().map(|address| &address.ip);
         let mut meta = TextMap::from([
             (POD_META.to_owned(), pod.metadata.name.clone()),
@@ -255,7 +257,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Counts the routes of a listener. Both arguments are positions.
+    /// Counts the routes that are attached to a listener. Both arguments are indices.
     fn attached_routes(&self, gateway: usize, listener: usize) -> usize {
         let attached = self.gateways.routes.iter().filter(|route| {
             route.parents.iter().any(|(_, parent)| match parent {
@@ -269,7 +271,7 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// The addresses of a Service's load balancer, or else its cluster IPs.
+/// Returns the addresses of a Service's load balancer, or its cluster IPs if there are none.
 fn addresses(service: &WatchedService) -> Vec<GatewayStatusAddress> {
     let address = |kind: &str, value: &str| GatewayStatusAddress {
         r#type: kind.to_owned(),

@@ -1,4 +1,4 @@
-//! The listeners of a Gateway: whether they are valid, and which routes they take.
+//! Validates the listeners of a Gateway, and determines which routes may attach to them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,10 +23,10 @@ pub(super) struct PlannedGateway<'a> {
 
 pub(super) struct PlannedListener<'a> {
     pub(super) spec: &'a GatewayListenerSpec,
-    /// The kinds of routes that it takes.
+    /// The route kinds that the listener accepts.
     pub(super) kinds: Vec<&'static str>,
     pub(super) refusal: Option<ObjectProblem>,
-    /// A kind that it names and cannot take.
+    /// The problem to report if `allowedRoutes` lists an unsupported route kind.
     pub(super) wrong_kind: Option<ObjectProblem>,
     pub(super) certificates: Result<Vec<GatewayCertificate>, ObjectProblem>,
 }
@@ -51,7 +51,7 @@ impl<'a> PlannedGateway<'a> {
                     "UnsupportedProtocol",
                     "weft supports only HTTP and HTTPS listeners".to_owned(),
                 )),
-                // Clients would get in without the certificate that it demands.
+                // Ignoring `tls.frontend` would admit clients without the required client certificate.
                 _ if spec.protocol == "HTTPS" && gateway.spec.tls.frontend.is_some() => Some((
                     "UnsupportedValue",
                     "tls.frontend is not supported".to_owned(),
@@ -153,12 +153,13 @@ fn certificate<'a>(
 }
 
 impl PlannedListener<'_> {
-    /// Why it does not listen.
+    /// Returns the problem that prevents the listener from accepting connections, if any.
     pub(super) fn fault(&self) -> Option<&ObjectProblem> {
         self.refusal.as_ref().or(self.certificates.as_ref().err())
     }
 
-    /// Whether the route may attach. `own`: the Gateway's namespace. `labels`: the labels of the route's namespace.
+    /// Returns whether the route may attach to this listener. `own` is the Gateway's namespace, and `labels` are the
+    /// labels of the route's namespace.
     pub(super) fn allows(&self, route: &WatchedRoute, own: &str, labels: &TextMap) -> bool {
         let namespaces = &self.spec.allowed_routes.namespaces;
         self.kinds.contains(&route.kind.as_str())

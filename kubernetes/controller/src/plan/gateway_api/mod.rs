@@ -1,7 +1,8 @@
-//! The Gateway API: a Gateway becomes an `api-gateway` with pods, and a route an `http-route`, or the router of its Service.
+//! Translates Gateway API resources. A Gateway becomes an `api-gateway` entry with pods. A route becomes an
+//! `http-route`, or a `service-router` if its parent is a Service.
 //!
-//! Owns: which references are valid and permitted. That is decided before the pods get their names, which depend on it.
-//! Source: Gateway API 1.6, "API specification".
+//! This module determines which references are valid and permitted. It runs before pods are assigned their service
+//! names, because the names depend on the routes. See "API specification" in Gateway API 1.6.
 
 mod gateways;
 mod listeners;
@@ -23,7 +24,7 @@ use crate::objects::gateway_api::{
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata, WatchedService};
 
 pub(crate) const CONTROLLER_NAME: &str = "mesh.weft/gateway-controller";
-/// On the pods and the Service of a Gateway; the value is its uid.
+/// Label on the pods and the Service of a Gateway. The value is the Gateway's UID.
 pub(crate) const GATEWAY_LABEL: &str = "weft/gateway";
 
 #[derive(Default)]
@@ -32,20 +33,20 @@ pub(super) struct GatewayApi<'a> {
     gateways: Vec<PlannedGateway<'a>>,
     routes: Vec<AttachedRoute<'a>>,
     grants: Vec<&'a WatchedGrant>,
-    /// By namespace and name.
+    /// All Services, keyed by namespace and name.
     services: BTreeMap<(&'a str, &'a str), &'a WatchedService>,
-    /// The ports that routes name, with the protocol that the kind of the route implies.
+    /// The ports of each Service that routes refer to, with the protocol that the route's kind implies.
     routed: BTreeMap<(&'a str, &'a str), BTreeMap<u16, &'static str>>,
 }
 
 struct AttachedRoute<'a> {
     route: &'a WatchedRoute,
-    /// The parentRefs that name a Service or a Gateway of weft, each with what it attaches to.
+    /// The parentRefs that refer to a Service or a weft Gateway, each with the result of attaching to that parent.
     parents: Vec<(&'a ParentReference, Result<RouteParent<'a>, ObjectProblem>)>,
 }
 
 enum RouteParent<'a> {
-    /// Positions of a gateway and of its listeners.
+    /// The index of a Gateway and the indices of the selected listeners.
     Listeners(usize, Vec<usize>),
     Service(&'a WatchedService, u16),
 }
@@ -124,7 +125,7 @@ impl<'a> GatewayApi<'a> {
         api
     }
 
-    /// `None`: no route names the Service.
+    /// Returns the Service's ports that routes refer to, or `None` if no route refers to the Service.
     pub(super) fn routed_ports<'b>(
         &'b self,
         service: &'b ObjectMetadata,
@@ -133,7 +134,8 @@ impl<'a> GatewayApi<'a> {
         routed.get(&(service.namespace.as_str(), service.name.as_str()))
     }
 
-    /// `None`: the parent is none of weft's.
+    /// Attaches a route to one of its parents. Returns `None` if the parent is neither a known Service nor a weft
+    /// Gateway.
     fn attach(
         &self,
         route: &'a WatchedRoute,
@@ -242,7 +244,8 @@ impl<'a> GatewayApi<'a> {
         })
     }
 
-    /// Namespace and name of a reference to a core object. `wrong_kind`: the reason if it refers to another kind.
+    /// Validates a reference to a core object, and returns the object's namespace and name. `wrong_kind` is the reason
+    /// to report if the reference has a different kind.
     fn resolve<S>(
         &self,
         from: &'a CustomObject<S>,

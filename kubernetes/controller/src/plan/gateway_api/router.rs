@@ -1,4 +1,4 @@
-//! The `service-router` and the splitters for the routes that have a Service as their parent.
+//! Generates the `service-router` and `service-splitter` entries for routes whose parent is a Service.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::rules::WEIGHT_UNITS;
 use crate::plan::entry::entry_key;
 use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry};
 
-/// A service without instances: the destination of a rule that has no valid backend.
+/// Name prefix of a service without instances, which is the destination of rules that have no valid backend.
 const NO_BACKEND: &str = "weft-no-backend";
 
 impl ClusterPlanner<'_> {
@@ -46,7 +46,8 @@ impl ClusterPlanner<'_> {
                     nowhere
                 }
                 [only] => only.name.clone(),
-                // A route leads to one service, so the weights need a service of their own.
+                // A router's route has a single destination, so weighted backends need a virtual service with a
+                // splitter.
                 several => {
                     let split = self.split_name(&origin.namespace, name, at);
                     let split = self.claim(&origin.namespace, &split)?;
@@ -70,12 +71,14 @@ impl ClusterPlanner<'_> {
         Ok(())
     }
 
-    /// The name of the splitter for one rule. A splitter with the name of a Service would divert the calls to that Service.
+    /// Returns the name of the splitter for one rule. The name must differ from all Service names, because a splitter
+    /// diverts the traffic of the service with the same name.
     fn split_name(&self, namespace: &str, service_key: &str, rule: usize) -> String {
         let service = ServiceName::parse(service_key).name();
         let usual = format!("{service}-rule-{rule}");
         if self.further_ports.is_reserved(namespace, &usual) {
-            // Kubernetes allows no underscore in its names, and the name of a port has at most one.
+            // This name cannot collide, because Kubernetes names contain no underscores and generated port names
+            // contain at most one.
             format!("{service}_rule_{rule}")
         } else {
             usual
@@ -83,7 +86,8 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// A router takes the first match, and the Gateway API the most specific one.
+/// Returns a sort key that ranks a match by specificity. A router uses the first match, whereas the Gateway API
+/// requires the most specific match.
 fn precedence(one: &HttpRuleMatch) -> impl Ord + use<> {
     (
         one.path.matching == "exact",
@@ -147,7 +151,7 @@ fn router_matches(one: &HttpRuleMatch) -> Vec<HttpMatch> {
     match one.path.matching.as_str() {
         "exact" => http.path_exact = path,
         "regex" => http.path_regex = path,
-        // A router's prefix `/v2` would also match `/v20`.
+        // Match whole path segments. A plain prefix `/v2` would also match `/v20`.
         _ => {
             let stem = path.trim_end_matches('/');
             if !stem.is_empty() {
@@ -178,7 +182,8 @@ fn route(http: HttpMatch, mut destination: RouteDestination) -> ServiceRoute {
     }
 }
 
-/// Rounds the running sums, so that the shares add up to 100. No weight is zero.
+/// Converts backend weights to a splitter. Cumulative sums are rounded, so that the shares add up to exactly 100%. The
+/// input weights must not be zero.
 fn splitter(services: &[HttpService]) -> ServiceSplitter {
     let mut weights = BTreeMap::<_, i64>::new();
     for service in services {

@@ -1,4 +1,4 @@
-//! The config entries and the status of routes.
+//! Plans the config entries and the status of HTTPRoutes and GRPCRoutes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::objects::gateway_api::{CoreReference, WatchedRoute};
 use crate::plan::status::condition;
 use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference};
 
-/// The rules of all routes for a service, and the oldest of these routes.
+/// Maps a service name to its oldest route and the combined rules of all its routes.
 type ServiceRules = BTreeMap<String, (ObjectReference, Vec<HttpRule>)>;
 
 impl<'a> ClusterPlanner<'a> {
@@ -70,7 +70,7 @@ impl<'a> ClusterPlanner<'a> {
                     }));
                 }
                 Ok(RouteParent::Service(service, port)) => {
-                    // It may belong to another mesh.
+                    // Skip a Service that is not in this mesh, because another mesh may handle the route.
                     let Some(name) = self.port_name(service, *port) else {
                         continue;
                     };
@@ -147,7 +147,8 @@ impl<'a> ClusterPlanner<'a> {
         if let Some(why) = self.further_ports.refusal(service, port) {
             return Err(("BackendNotInMesh", why.to_owned()));
         }
-        // A route that is not accepted gives further ports no names.
+        // Additional ports are named only for accepted routes. If no accepted route refers to the Service, fall back to
+        // the name of its first port.
         let name = self.port_name(service, port).or_else(|| {
             self.port_name(service, service.tcp_ports().next()?.port)
                 .filter(|_| gateways.routed_ports(&service.metadata).is_none())

@@ -13,13 +13,13 @@ use crate::objects::gateway_api::{
     MethodMatchSpec, MirrorSpec, PathModifierSpec, RuleSpec,
 };
 
-/// 100 % as a [`SplitWeight`].
+/// The value of 100% in the units of [`SplitWeight`].
 pub(super) const WEIGHT_UNITS: i64 = 10_000;
 
-/// Returns the name of a backend in the mesh; `None` if the reference is not valid.
+/// A function that returns the mesh service name of a backend, or `None` if the reference is invalid.
 type BackendNames<'a> = &'a dyn Fn(&CoreReference) -> Option<String>;
 
-/// Errors: the part of the rule that weft does not support.
+/// Converts a rule. The error describes the part of the rule that weft does not support.
 pub(super) fn convert(spec: &RuleSpec, name_of: BackendNames<'_>) -> Result<HttpRule, String> {
     let mut rule = without_backends(spec);
     for filter in &spec.filters {
@@ -51,7 +51,8 @@ pub(super) fn convert(spec: &RuleSpec, name_of: BackendNames<'_>) -> Result<Http
     Ok(rule)
 }
 
-/// A rule that answers the matching requests with an error, so that they do not reach another rule.
+/// Returns a rule with the same matches but no backends. Matching requests get an error instead of falling through to
+/// another rule.
 pub(super) fn without_backends(spec: &RuleSpec) -> HttpRule {
     let mut matches: Vec<_> = spec.matches.iter().map(request_match).collect();
     if matches.is_empty() {
@@ -123,7 +124,8 @@ fn add_filter(
     Ok(())
 }
 
-/// In a config entry, an empty prefix means no change.
+/// Returns the replacement for a matched prefix. An empty replacement becomes `/`, because an empty prefix in a config
+/// entry disables rewriting.
 fn new_prefix(path: &PathModifierSpec) -> String {
     match path.replace_prefix_match.as_deref() {
         Some("") => "/".to_owned(),
@@ -131,7 +133,7 @@ fn new_prefix(path: &PathModifierSpec) -> String {
     }
 }
 
-/// `None`: all requests.
+/// Returns the share of requests to mirror, or `None` to mirror all requests.
 fn mirrored_share(mirror: &MirrorSpec) -> Option<SplitWeight> {
     let hundredths = match &mirror.fraction {
         Some(fraction) => {

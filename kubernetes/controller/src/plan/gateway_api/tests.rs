@@ -4,7 +4,8 @@ use super::*;
 use crate::plan::ClusterPlan;
 use crate::plan::tests::{TestCluster, items, text};
 
-/// With the Gateway `shop/edge`, and the Services `shop/web`, `shop/next`, `mail/inbox` and, outside the mesh, `plain/old`.
+/// Returns a cluster with the Gateway `shop/edge`, the mesh Services `shop/web`, `shop/next` and `mail/inbox`, and the
+/// Service `plain/old` outside the mesh.
 fn cluster(listener: Value) -> TestCluster {
     let mut cluster = TestCluster::new();
     for (path, app) in [
@@ -48,7 +49,7 @@ fn entry<'p>(plan: &'p ClusterPlan, kind: &str) -> &'p Value {
 }
 
 #[test]
-fn a_route_says_why_it_is_not_accepted_or_resolved() {
+fn route_status_has_reason_for_invalid_parent_or_backend() {
     let edge = json!({"name": "edge", "namespace": "shop"});
     let web = json!({"name": "web", "port": 80});
     let cases = [
@@ -134,7 +135,7 @@ fn a_route_says_why_it_is_not_accepted_or_resolved() {
 }
 
 #[test]
-fn a_listener_that_is_not_valid_gets_no_port() {
+fn gateway_with_only_an_invalid_listener_is_not_deployed() {
     let https = |secret: Value| json!({"name": "tls", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [secret]}});
     let cases = [
         (
@@ -161,7 +162,7 @@ fn a_listener_that_is_not_valid_gets_no_port() {
 }
 
 #[test]
-fn a_filter_that_is_not_supported_is_not_skipped() {
+fn rule_with_unsupported_filter_gets_no_backends() {
     let mut cluster = cluster(http());
     let rule = json!({"filters": [{"type": "ExternalAuth"}], "backendRefs": [{"name": "web", "port": 80}]});
     cluster.gateway_object(
@@ -179,7 +180,7 @@ fn a_filter_that_is_not_supported_is_not_skipped() {
 }
 
 #[test]
-fn splitter_of_a_rule_does_not_take_the_name_of_a_service() {
+fn splitter_name_avoids_collision_with_existing_service() {
     let mut cluster = cluster(http());
     cluster.pod("shop/web-rule-0", "other", json!({}));
     cluster.service("shop/web-rule-0", "other", json!({}));
@@ -196,7 +197,7 @@ fn splitter_of_a_rule_does_not_take_the_name_of_a_service() {
 }
 
 #[test]
-fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
+fn service_route_becomes_router_with_most_specific_rule_first() {
     let mut cluster = cluster(http());
     let both = json!([{"name": "web", "port": 80, "weight": 2}, {"name": "next", "port": 80}]);
     let rules = json!([{"backendRefs": both}, {"matches": [{"path": {"value": "/v2"}}], "backendRefs": [{"name": "next", "port": 80}]}]);
@@ -229,7 +230,7 @@ fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
 }
 
 #[test]
-fn a_gateway_and_its_route_are_in_their_namespaces() {
+fn gateway_and_route_entries_use_their_mirrored_namespaces() {
     let mut listener = http();
     listener["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
     let mut cluster = cluster(listener);
@@ -262,7 +263,7 @@ fn a_gateway_and_its_route_are_in_their_namespaces() {
 }
 
 #[test]
-fn a_router_replaces_a_prefix_by_whole_segments_and_keeps_the_other_filters() {
+fn router_prefix_rewrite_matches_whole_segments_and_keeps_other_filters() {
     let mut cluster = cluster(http());
     let next = json!({"name": "next", "port": 80});
     let rule = json!({

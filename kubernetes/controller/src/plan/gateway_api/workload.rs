@@ -1,4 +1,5 @@
-//! The Deployment and the Service of a Gateway. Its pods only provide a network namespace, in which the node's proxy listens.
+//! Builds the Deployment and the Service of a Gateway. The Gateway's pods only provide a network namespace, in which
+//! the node's proxy listens.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::objects::gateway_api::WatchedGateway;
 use crate::plan::content_hash;
 
 const SERVICE_TYPE_ANNOTATION: &str = "weft/service-type";
-/// Room for a hash within the 63 bytes of a name.
+/// Length to which long names are truncated. This leaves room for a hash within Kubernetes' limit of 63 bytes.
 const NAME_BYTES_KEPT: usize = 40;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -104,7 +105,7 @@ fn pod(image: &str, probe_port: u16) -> PodSpec {
             timeout_seconds: Some(2),
             ..Default::default()
         }),
-        // The pod stays until the load balancers have stopped sending requests.
+        // Delay termination until load balancers have stopped sending requests to the pod.
         lifecycle: Some(Lifecycle {
             pre_stop: Some(LifecycleHandler {
                 sleep: Some(SleepAction { seconds: 10 }),
@@ -133,7 +134,7 @@ fn pod(image: &str, probe_port: u16) -> PodSpec {
                 type_: "RuntimeDefault".to_owned(),
                 ..Default::default()
             }),
-            // The proxy has no capability for low ports.
+            // Allow unprivileged binding of ports below 1024, because the proxy lacks `CAP_NET_BIND_SERVICE`.
             sysctls: Some(vec![Sysctl {
                 name: "net.ipv4.ip_unprivileged_port_start".to_owned(),
                 value: "0".to_owned(),
@@ -154,7 +155,7 @@ pub(super) fn short_name(name: &str) -> String {
     }
 }
 
-/// The name of a Gateway's Deployment and Service.
+/// Returns the name of a Gateway's Deployment and Service.
 pub(super) fn object_name(gateway: &WatchedGateway) -> String {
     format!(
         "weft-{}",

@@ -1,10 +1,11 @@
-//! Where names are placed, and what references mean.
+//! Tests for the assignment of names to weft namespaces and for the resolution of references.
 
 use weft_proto::service_name::ServiceName;
 
 use super::*;
 
-/// `shop` and `mail` have the same Service `db` and account `web`. `shop` was first.
+/// Returns a cluster in which both `shop` and `mail` have a Service `db` and a service account `web`. The objects in
+/// `shop` are older.
 fn twins(is_mirrored: bool) -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.options.namespaces = is_mirrored;
@@ -17,14 +18,14 @@ fn twins(is_mirrored: bool) -> TestCluster {
 }
 
 impl TestCluster {
-    /// Plans, and stores the owners as the controller does.
+    /// Computes a plan and persists its name owners, as the controller does.
     fn settle(&mut self) -> ClusterPlan {
         let plan = self.plan();
         self.owners.namespaces.clone_from(&plan.names);
         plan
     }
 
-    /// The sources as the servers get them, for intentions to `db` in `namespace`.
+    /// Plans intentions for `db` in `namespace`, and returns the source names that would be sent to the servers.
     fn sources(&mut self, namespace: &str, sources: &[Value]) -> Vec<String> {
         let spec = json!({"destination": {"name": "db"}, "sources": sources});
         self.resource("ServiceIntentions", &format!("{namespace}/db"), spec);
@@ -56,7 +57,7 @@ fn entry_keys(plan: &ClusterPlan, kind: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_taken_name_goes_into_the_namespace_and_stays_there() {
+fn conflicting_name_is_permanently_assigned_to_dedicated_namespace() {
     let mut cluster = twins(false);
     let plan = cluster.settle();
     assert_eq!(names(&plan, "shop-b"), ["default-shop", "db"]);
@@ -100,7 +101,7 @@ fn a_taken_name_goes_into_the_namespace_and_stays_there() {
 }
 
 #[test]
-fn a_cluster_without_a_taken_name_has_no_namespace() {
+fn no_namespace_is_created_without_name_conflicts() {
     let mut cluster = TestCluster::new();
     cluster.pod(
         "shop/a",
@@ -127,7 +128,7 @@ fn a_cluster_without_a_taken_name_has_no_namespace() {
 }
 
 #[test]
-fn mirroring_keeps_the_pods_of_default_apart_from_machines() {
+fn mirroring_maps_kubernetes_default_namespace_to_kube_default() {
     let mut cluster = twins(true);
     let labelled = json!({"metadata": {"labels": {"weft/mesh": "enabled"}}});
     for namespace in ["default", "empty"] {
@@ -165,7 +166,7 @@ fn mirroring_keeps_the_pods_of_default_apart_from_machines() {
 }
 
 #[test]
-fn names_return_when_mirroring_is_turned_off() {
+fn original_names_are_restored_when_mirroring_is_disabled() {
     let mut cluster = twins(false);
     let placed = [false, true, false].map(|is_mirrored| {
         cluster.options.namespaces = is_mirrored;
@@ -182,7 +183,7 @@ fn names_return_when_mirroring_is_turned_off() {
 }
 
 #[test]
-fn two_clusters_share_a_namespace_only_if_they_say_so() {
+fn clusters_share_a_namespace_only_when_it_is_listed_as_shared() {
     let mut cluster = twins(true);
     let owners = &mut cluster.owners.namespaces;
     owners.insert("shop/*".to_owned(), "east/shop".to_owned());
@@ -194,7 +195,7 @@ fn two_clusters_share_a_namespace_only_if_they_say_so() {
 }
 
 #[test]
-fn an_intention_never_admits_another_namespace_in_any_order_of_starts() {
+fn intention_never_allows_other_namespace_regardless_of_pod_start_order() {
     for is_mirrored in [false, true] {
         for order in [&["mail"][..], &["mail", "shop"], &["shop", "mail"]] {
             let mut cluster = twins(is_mirrored);
@@ -228,7 +229,7 @@ fn an_intention_never_admits_another_namespace_in_any_order_of_starts() {
 }
 
 #[test]
-fn a_name_leads_on_to_a_machine_and_not_to_a_project() {
+fn unqualified_name_falls_back_to_machines_but_not_compose_projects() {
     for (is_mirrored, expected) in [
         (
             false,
@@ -277,7 +278,7 @@ fn a_name_leads_on_to_a_machine_and_not_to_a_project() {
 }
 
 #[test]
-fn a_wildcard_stands_for_a_namespace_wherever_its_names_are() {
+fn wildcard_source_expands_to_all_services_of_the_kubernetes_namespace() {
     let mut cluster = twins(false);
     cluster.owners.outside.all.insert("ledger".to_owned());
     let deny = |name: &str| json!({"name": name, "action": "deny"});
@@ -305,7 +306,7 @@ fn a_wildcard_stands_for_a_namespace_wherever_its_names_are() {
 }
 
 #[test]
-fn a_name_is_found_with_and_without_its_suffix() {
+fn reference_resolves_with_or_without_namespace_suffix() {
     let mut cluster = twins(false);
     cluster.settle();
     let annotations = &mut Arc::make_mut(&mut cluster.objects.namespaces[1])
@@ -320,7 +321,7 @@ fn a_name_is_found_with_and_without_its_suffix() {
 }
 
 #[test]
-fn upstreams_and_routes_lead_to_the_own_service() {
+fn unqualified_upstreams_and_failover_targets_resolve_in_same_namespace() {
     let mut cluster = twins(false);
     cluster.pod("shop/c", "cart", json!({}));
     let upstreams = "db:1, cart:2, db.shop:3, db.svc.default.ns:4, shop/cart:5, db:6:dc2, db.svc.west.peer:7, db.svc.shop.ns.west.peer:8";
@@ -362,7 +363,7 @@ fn upstreams_and_routes_lead_to_the_own_service() {
 }
 
 #[test]
-fn only_a_resource_in_wefts_namespace_configures_another_namespace() {
+fn only_resources_in_weft_namespace_can_configure_other_namespaces() {
     let mut cluster = twins(true);
     cluster.owners.outside.all.insert("ledger".to_owned());
     let to = |name: &str, namespace: &str| json!({"destination": {"name": name, "namespace": namespace}, "sources": []});
@@ -441,7 +442,7 @@ fn only_a_resource_in_wefts_namespace_configures_another_namespace() {
 }
 
 #[test]
-fn an_agent_without_namespaces_sees_only_names_in_default() {
+fn record_for_older_agents_has_only_names_in_default_namespace() {
     let mut cluster = twins(false);
     cluster.pod(
         "mail/c",
@@ -466,7 +467,7 @@ fn an_agent_without_namespaces_sees_only_names_in_default() {
 }
 
 #[test]
-fn without_namespaces_on_the_servers_names_are_flat() {
+fn names_are_unqualified_when_servers_lack_namespace_support() {
     let mut cluster = twins(true);
     cluster.owners.has_namespaces = false;
     let sources = ["default-mail", "*", "backup"].map(allow);

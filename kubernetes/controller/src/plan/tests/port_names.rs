@@ -1,9 +1,10 @@
-//! The names that routes give to the further ports of a Service.
+//! Tests for the service names that the additional ports of a routed Service get.
 
 use super::*;
 use crate::plan::gateway_api::CONTROLLER_NAME;
 
-/// The pod `shop/a` with the account `app`, its Service `store` with the ports 80 and 7000, and the Gateway `edge`.
+/// Returns a cluster with the pod `shop/a` (account `app`), its Service `store` with ports 80 and 7000, and the Gateway
+/// `edge`.
 fn store(port_name: &str) -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.pod("shop/a", "app", json!({}));
@@ -30,7 +31,8 @@ fn publish(cluster: &mut TestCluster, service: &str, port: u16) {
     cluster.gateway_object("HTTPRoute", &format!("shop/{service}"), route);
 }
 
-/// The names that guard port 7000 of a pod, each with the Service whose intentions it inherits.
+/// Returns the service names whose intentions apply to port 7000 of a pod, each with the Service that it inherits
+/// intentions from.
 fn guards(plan: &ClusterPlan, uid: &str) -> String {
     let mesh = mesh(plan, uid).unwrap();
     let names = mesh.names_at(7000).map(|name| {
@@ -49,7 +51,7 @@ fn resolved_refs(plan: &ClusterPlan) -> String {
 }
 
 #[test]
-fn a_further_port_inherits_from_its_service_whichever_route_names_that() {
+fn additional_port_inherits_service_intentions_for_any_route_type() {
     assert_eq!(guards(&store("data").plan(), "shop-a"), "store");
     let of_service = |port: u16| json!({"parentRefs": [{"group": "", "kind": "Service", "name": "store", "port": port}]});
     let of_gateway = |port: u16| json!({"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": [{"name": "store", "port": port}]}]});
@@ -69,7 +71,7 @@ fn a_further_port_inherits_from_its_service_whichever_route_names_that() {
 }
 
 #[test]
-fn a_port_inherits_from_its_service_also_in_another_namespace() {
+fn port_inherits_intentions_from_service_in_non_default_namespace() {
     let mut cluster = store("data");
     publish(&mut cluster, "store", 80);
     cluster.owners.outside.all.insert("store".to_owned());
@@ -85,7 +87,7 @@ fn a_port_inherits_from_its_service_also_in_another_namespace() {
 }
 
 #[test]
-fn a_port_does_not_share_the_name_of_a_service_or_pod() {
+fn port_gets_fallback_name_when_service_or_pod_has_its_name() {
     let takers: [fn(&mut TestCluster); 3] = [
         |cluster| add_service(cluster, "store-data", "other", "data"),
         |cluster| cluster.pod("shop/b", "b", annotated("connect-service", "store-data")),
@@ -106,7 +108,7 @@ fn a_port_does_not_share_the_name_of_a_service_or_pod() {
 }
 
 #[test]
-fn the_older_service_keeps_a_name_that_the_ports_of_two_would_get() {
+fn older_service_wins_when_port_names_collide() {
     let mut cluster = store("a-b");
     cluster.pod("shop/b", "other", json!({}));
     cluster.objects.pods.reverse();
@@ -119,7 +121,7 @@ fn the_older_service_keeps_a_name_that_the_ports_of_two_would_get() {
 }
 
 #[test]
-fn a_port_without_a_valid_name_stays_with_its_service() {
+fn port_uses_service_name_when_generated_name_is_invalid() {
     for name in ["sidecar-proxy", &"x".repeat(60)] {
         let mut cluster = store(name);
         publish(&mut cluster, "store", 7000);
@@ -133,7 +135,7 @@ fn a_port_without_a_valid_name_stays_with_its_service() {
 }
 
 #[test]
-fn no_port_gets_a_new_name_while_an_agent_would_not_apply_the_intentions() {
+fn ports_get_no_new_names_while_an_old_agent_is_running() {
     let mut cluster = store("data");
     publish(&mut cluster, "store", 80);
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});

@@ -1,11 +1,11 @@
-//! The names and protocols of ports, and the routing of Services. Each pod declares the ports 8080 and 9090.
+//! Tests for port names, port protocols and Service routing. Each test pod declares the ports 8080 and 9090.
 
 use weft_pod_records::PortProtocol;
 use weft_pod_records::routing::{ClusterRouting, PodReadiness, TrafficDistribution};
 
 use super::*;
 
-/// The pod `shop/a` with the account `web`, and Services that select it.
+/// Returns a cluster with the pod `shop/a` (account `web`) and the given Services, which select that pod.
 fn with_services(services: &[(&str, Value)]) -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.pod("shop/a", "web", json!({}));
@@ -49,7 +49,7 @@ fn routing(plan: &ClusterPlan) -> ClusterRouting {
 }
 
 #[test]
-fn a_service_guards_only_its_own_ports() {
+fn service_intentions_apply_only_to_ports_of_that_service() {
     let cluster = with_services(&[
         ("metrics", spec("10.96.0.1", &[9090])),
         ("peers", spec("None", &[7000])),
@@ -61,7 +61,7 @@ fn a_service_guards_only_its_own_ports() {
 }
 
 #[test]
-fn a_headless_service_without_ports_guards_all() {
+fn intentions_of_portless_headless_service_apply_to_all_ports() {
     let cluster = with_services(&[
         ("front", spec("10.96.0.1", &[8080])),
         ("all", spec("None", &[])),
@@ -77,7 +77,7 @@ fn a_headless_service_without_ports_guards_all() {
 }
 
 #[test]
-fn the_age_of_services_does_not_change_the_names_at_a_pods_address() {
+fn pod_address_records_do_not_depend_on_service_creation_order() {
     let mut cluster = with_services(&[
         ("b", spec("10.96.0.1", &[8080])),
         ("a", spec("10.96.0.2", &[8080])),
@@ -88,7 +88,7 @@ fn the_age_of_services_does_not_change_the_names_at_a_pods_address() {
 }
 
 #[test]
-fn only_the_first_port_has_the_protocol_of_the_service() {
+fn only_first_port_inherits_the_service_protocol() {
     use PortProtocol::{Http1, Http2, OfService, Tcp};
     let ports = [
         ("main", ""),
@@ -120,7 +120,7 @@ fn only_the_first_port_has_the_protocol_of_the_service() {
 }
 
 #[test]
-fn a_service_has_its_pods_outside_the_mesh_and_no_refused_one() {
+fn endpoints_include_non_mesh_pods_but_not_rejected_pods() {
     let mut cluster = with_services(&[("front", spec("10.96.0.1", &[8080]))]);
     cluster.pod(
         "shop/old",
@@ -150,7 +150,7 @@ fn a_service_has_its_pods_outside_the_mesh_and_no_refused_one() {
 }
 
 #[test]
-fn a_service_keeps_its_policies_and_the_addresses_that_kube_proxy_serves() {
+fn routing_record_has_traffic_policies_and_addresses_of_service() {
     let mut cluster = with_services(&[]);
     let spec = json!({"selector": {"app": "web"}, "clusterIPs": ["10.96.0.1", "fd00::1"], "externalIPs": ["192.0.2.7"],
         "ports": [{"port": 80, "targetPort": "http", "nodePort": 30080}], "sessionAffinity": "ClientIP", "internalTrafficPolicy": "Local", "trafficDistribution": "PreferClose"});
@@ -171,7 +171,7 @@ fn a_service_keeps_its_policies_and_the_addresses_that_kube_proxy_serves() {
 }
 
 #[test]
-fn without_a_selector_the_slices_decide_which_addresses_are_ready() {
+fn service_without_selector_takes_readiness_from_endpoint_slices() {
     let mut cluster = with_services(&[]);
     cluster.pod("shop/b", "web", json!({}));
     let endpoints = json!([{"addresses": ["10.244.1.1"]}, {"addresses": ["10.244.1.2"], "conditions": {"ready": false}}, {"addresses": ["192.0.2.7"]}]);
@@ -194,7 +194,7 @@ fn without_a_selector_the_slices_decide_which_addresses_are_ready() {
 }
 
 #[test]
-fn the_ports_stay_as_they_were_while_a_ready_node_runs_an_earlier_version() {
+fn routing_records_are_disabled_while_ready_node_runs_old_version() {
     let mut cluster = with_services(&[("front", spec("10.96.0.1", &[8080]))]);
     cluster.pod(
         "weft/proxy",
@@ -216,7 +216,7 @@ fn the_ports_stay_as_they_were_while_a_ready_node_runs_an_earlier_version() {
 }
 
 #[test]
-fn a_large_cluster_is_split_over_small_values() {
+fn records_of_large_cluster_are_split_across_multiple_keys() {
     let mut cluster = with_services(&[]);
     let ports: Vec<_> = (1..200).collect();
     for number in 1..100 {
@@ -233,7 +233,7 @@ fn a_large_cluster_is_split_over_small_values() {
 }
 
 #[test]
-fn a_pod_with_only_ipv6_is_registered() {
+fn ipv6_only_pod_is_registered_with_its_address() {
     let mut cluster = with_services(&[]);
     Arc::make_mut(&mut cluster.objects.pods[0]).status.pod_ips[0].ip = "fd00::7".to_owned();
     let plan = cluster.plan();
@@ -246,7 +246,7 @@ fn a_pod_with_only_ipv6_is_registered() {
 }
 
 #[test]
-fn a_pod_with_a_sidecar_of_consul_is_captured_only_by_a_label() {
+fn pod_with_consul_sidecar_joins_mesh_only_with_weft_label() {
     let mut cluster = TestCluster::new();
     let injected = json!({"annotations": {"consul.hashicorp.com/connect-inject": "true", "consul.hashicorp.com/connect-inject-status": "injected"}});
     cluster.pod("plain/a", "a", injected.clone());
