@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use weft_proto::clock::{Clock, SystemClock};
 
 use crate::apply::{StatusReporter, StoredCluster, gateway_pods};
+use crate::context::ControllerContext;
 use crate::keys::{self, NodeTokenKey};
 use crate::kube_api::KubeApi;
 use crate::lease::ControllerLease;
@@ -26,18 +27,15 @@ use crate::objects::custom::{self, CONSUL_KINDS};
 use crate::objects::gateway_api::{
     GatewayObjects, WatchedClass, WatchedGateway, WatchedGrant, WatchedRoute,
 };
-use crate::objects::{
-    ClusterObjects, CustomObject, NamedObject, WatchedNode, WatchedPod, WatchedSecret,
-    WatchedService, WatchedSlice,
-};
+use crate::objects::{ApiExtension, ClusterObjects, CustomObject, WatchedSecret, WatchedSlice};
 use crate::options::ControllerOptions;
-use crate::plan::{ApiExtension, ClusterPlan};
+use crate::plan::ClusterPlan;
 use crate::watches::{ClusterWatches, WatchedKind};
 use crate::weft_api::WeftApi;
 use crate::{nodes, service_mirror};
 
 /// Interval between full reads of weft's state, which let the controller revert changes made by others.
-pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(30);
+const READ_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Delay before planning, so that a burst of changes results in a single plan.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
@@ -45,23 +43,14 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 const NOT_OF_SELECTORS: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
-pub(crate) struct ClusterController {
-    pub(crate) options: ControllerOptions,
-    pub(crate) kube: KubeApi,
-    pub(crate) weft: WeftApi,
-    pub(crate) key: NodeTokenKey,
-    /// The cluster's DNS server.
-    pub(crate) resolver: Option<Ipv4Addr>,
-    pub(crate) services: WatchedKind<WatchedService>,
-    pub(crate) namespaces: WatchedKind<NamedObject>,
-    pub(crate) nodes: WatchedKind<WatchedNode>,
-    pub(crate) pods: WatchedKind<WatchedPod>,
+/// The shared context, and the additional watches that only the planner reads.
+struct ClusterController {
+    context: ControllerContext,
     resources: Vec<WatchedKind<CustomObject>>,
     slices: WatchedKind<WatchedSlice>,
     gateway_api: Option<GatewayWatches>,
     api_extensions: Vec<WatchedKind<ApiExtension>>,
     tls_secrets: Option<WatchedKind<WatchedSecret>>,
-    pub(crate) changed: watch::Sender<()>,
 }
 
 pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
@@ -99,24 +88,26 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
         ],
         tls_secrets: has_gateways
             .then(|| watches.built_in::<Secret, _>(all().fields("type=kubernetes.io/tls"))),
-        resolver: ipv4_resolver(&settings),
-        namespaces: watches.built_in::<Namespace, _>(all()),
-        nodes: watches.built_in::<Node, _>(all()),
-        pods: watches.built_in::<Pod, _>(all()),
-        services: watches.built_in::<Service, _>(all()),
         resources: CONSUL_KINDS
             .into_iter()
             .map(|kind| watches.custom(kind))
             .collect(),
-        options,
-        kube,
-        weft,
-        key,
-        changed,
+        context: ControllerContext {
+            resolver: ipv4_resolver(&settings),
+            namespaces: watches.built_in::<Namespace, _>(all()),
+            nodes: watches.built_in::<Node, _>(all()),
+            pods: watches.built_in::<Pod, _>(all()),
+            services: watches.built_in::<Service, _>(all()),
+            options,
+            kube,
+            weft,
+            key,
+            changed,
+        },
     };
     let lease = ControllerLease {
-        kube: &controller.kube,
-        holder: &controller.options.pod,
+        kube: &controller.context.kube,
+        holder: &controller.context.options.pod,
         clock: &clock,
     };
     let leading = async {
@@ -141,17 +132,18 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
 
 impl ClusterController {
     async fn lead(&self, clock: &dyn Clock) {
+        let context = &self.context;
         let (planned, plans) = watch::channel(ClusterPlan::default());
         tokio::join!(
             self.follow(clock, planned),
-            StatusReporter::new(&self.kube, clock).follow(plans.clone()),
-            gateway_pods::follow(self, plans),
-            nodes::follow(self),
-            nodes::open_pods::follow(self, clock),
+            StatusReporter::new(&context.kube, clock).follow(plans.clone()),
+            gateway_pods::follow(context, plans),
+            nodes::follow(context),
+            nodes::open_pods::follow(context, clock),
             service_mirror::follow(
-                &self.kube,
-                self.options.sync_to_kubernetes.then_some(&self.weft),
-                &self.services
+                &context.kube,
+                context.options.sync_to_kubernetes.then_some(&context.weft),
+                &context.services
             )
         );
     }
@@ -160,10 +152,11 @@ impl ClusterController {
         let slices = self.slices.list()?;
         let resources: Option<Vec<_>> = self.resources.iter().map(WatchedKind::list).collect();
         Some(ClusterObjects {
-            namespaces: self.namespaces.list()?,
-            nodes: self.nodes.list()?,
-            pods: self.pods.list()?,
+            namespaces: self.context.namespaces.list()?,
+            nodes: self.context.nodes.list()?,
+            pods: self.context.pods.list()?,
             services: self
+                .context
                 .services
                 .list()?
                 .iter()
@@ -189,7 +182,7 @@ impl ClusterController {
     }
 
     async fn follow(&self, clock: &dyn Clock, planned: watch::Sender<ClusterPlan>) {
-        let mut changes = self.changed.subscribe();
+        let mut changes = self.context.changed.subscribe();
         let mut stored = None::<(StoredCluster, Duration)>;
         let mut logged = String::new();
         loop {
@@ -204,9 +197,9 @@ impl ClusterController {
                     .filter(|(_, at)| clock.monotonic() < *at + READ_INTERVAL)
                 {
                     Some(stored) => stored,
-                    None => (StoredCluster::read(self).await?, clock.monotonic()),
+                    None => (StoredCluster::read(&self.context).await?, clock.monotonic()),
                 };
-                planned.send_replace(known.apply(self, &objects).await?);
+                planned.send_replace(known.apply(&self.context, &objects).await?);
                 anyhow::Ok((known, read_at))
             };
             match round.await {
@@ -216,7 +209,7 @@ impl ClusterController {
                     }
                     tokio::select! {
                         () = tokio::time::sleep((read_at + READ_INTERVAL).saturating_sub(clock.monotonic())) => {}
-                        () = known.outside_change(&self.weft, clock) => {}
+                        () = known.outside_change(&self.context.weft, clock) => {}
                         _ = changes.changed() => {}
                     }
                     stored = Some((known, read_at));

@@ -7,6 +7,7 @@
 
 mod apply;
 mod cni_config;
+mod context;
 mod controller;
 mod events;
 #[cfg(test)]
@@ -14,7 +15,6 @@ mod fake_api;
 mod join;
 mod keys;
 mod kube_api;
-mod label_time;
 mod lease;
 mod login;
 mod nodes;

@@ -1,7 +1,9 @@
 //! The fields of Kubernetes objects that the controller uses. All other fields are dropped during deserialization.
 
+mod api_extensions;
 pub(crate) mod custom;
 pub(crate) mod gateway_api;
+mod label_time;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +12,10 @@ use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::{Deserialize, Deserializer};
 
+pub(crate) use self::api_extensions::ApiExtension;
 pub(crate) use self::custom::CustomObject;
 use self::gateway_api::GatewayObjects;
-use crate::label_time::MeshLabelTime;
-use crate::plan::ApiExtension;
+use self::label_time::MeshLabelTime;
 
 pub(crate) type TextMap = BTreeMap<String, String>;
 

@@ -9,23 +9,20 @@ use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::kube_api::{KubeApi, delete_if_present, unless_exists, unless_missing};
 use crate::objects::custom::GATEWAY_CLASS;
 use crate::plan::ClusterPlan;
 use crate::plan::gateway_api::{CONTROLLER_NAME, GATEWAY_LABEL, GatewayWorkload};
 
 /// Applies the Gateway workloads of each new plan. Failed writes are retried with the next plan.
-pub(crate) async fn follow(
-    controller: &ClusterController,
-    mut plans: watch::Receiver<ClusterPlan>,
-) {
-    let kube = &controller.kube;
+pub(crate) async fn follow(context: &ControllerContext, mut plans: watch::Receiver<ClusterPlan>) {
+    let kube = &context.kube;
     let mut applied = BTreeMap::new();
-    while controller.options.gateway_image.is_some() && plans.changed().await.is_ok() {
+    while context.options.gateway_image.is_some() && plans.changed().await.is_ok() {
         let wanted = plans.borrow_and_update().gateway_pods.clone();
         let has_class = plans.borrow().has_gateway_class;
-        let existing = controller.services.list().unwrap_or_default();
+        let existing = context.services.list().unwrap_or_default();
         let existing: BTreeMap<_, _> = existing
             .iter()
             .map(|one| {

@@ -30,7 +30,7 @@ use self::namespaces::StoredNamespaces;
 use self::node_access::NodeAccess;
 use self::peerings::StoredPeerings;
 pub(crate) use self::status::StatusReporter;
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::objects::{ClusterObjects, TextMap};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, NameOwners, OutsideServices, plan};
 use crate::weft_api::WeftApi;
@@ -57,9 +57,9 @@ pub(crate) struct StoredCluster {
 }
 
 impl StoredCluster {
-    pub(crate) async fn read(controller: &ClusterController) -> anyhow::Result<Self> {
-        let weft = &controller.weft;
-        let cluster = &controller.options.cluster;
+    pub(crate) async fn read(context: &ControllerContext) -> anyhow::Result<Self> {
+        let weft = &context.weft;
+        let cluster = &context.options.cluster;
         let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
         // A lagging server may report a cluster version without namespaces. If a namespace has already been claimed,
         // keep using namespaces so that names do not move back to `default`.
@@ -106,11 +106,11 @@ impl StoredCluster {
     /// Computes and applies a plan. Returns the plan, including any rejections from the servers.
     pub(crate) async fn apply(
         &mut self,
-        controller: &ClusterController,
+        context: &ControllerContext,
         objects: &ClusterObjects,
     ) -> anyhow::Result<ClusterPlan> {
-        let weft = &controller.weft;
-        let cluster = &controller.options.cluster;
+        let weft = &context.weft;
+        let cluster = &context.options.cluster;
         let namespaces: BTreeMap<_, _> = self
             .names
             .values()
@@ -125,13 +125,13 @@ impl StoredCluster {
         let make = |outside: &OutsideServices| {
             plan(
                 objects,
-                &controller.options,
+                &context.options,
                 NameOwners {
                     namespaces: namespaces.clone(),
                     outside: outside.clone(),
                     has_namespaces,
                 },
-                controller.resolver,
+                context.resolver,
             )
         };
         let mut planned = make(&self.outside);
@@ -162,7 +162,7 @@ impl StoredCluster {
         }
         (self
             .access
-            .apply(controller, &planned.node_names, has_namespaces))
+            .apply(context, &planned.node_names, has_namespaces))
         .await?;
         self.keys.apply(weft, &planned.keys).await?;
         let port_names = (planned.port_services.iter())
@@ -170,7 +170,7 @@ impl StoredCluster {
         self.port_names.apply(weft, &port_names.collect()).await?;
         self.catalog.apply(weft, cluster, &mut planned).await?;
         self.entries.apply(weft, cluster, &mut planned).await?;
-        self.peerings.apply(controller, &mut planned).await?;
+        self.peerings.apply(context, &mut planned).await?;
         if let Some(stored) = &mut self.namespaces {
             stored.delete_others(weft, &planned.namespaces).await?;
         }

@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use weft_pod_records::ClusterKeys;
 use weft_proto::service_name::ServiceName;
 
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::keys::NodePodsToken;
 use crate::objects::fields;
 use crate::plan::content_hash;
@@ -101,12 +101,12 @@ impl NodeAccess {
     /// Reconciles the policy and token of each node. `nodes` maps each node to the service names of its pods.
     pub(super) async fn apply(
         &mut self,
-        controller: &ClusterController,
+        context: &ControllerContext,
         nodes: &BTreeMap<String, BTreeSet<String>>,
         has_namespaces: bool,
     ) -> anyhow::Result<()> {
-        let weft = &controller.weft;
-        let cluster = &controller.options.cluster;
+        let weft = &context.weft;
+        let cluster = &context.options.cluster;
         for (node, names) in nodes {
             let rules = rules(ClusterKeys(cluster), node, names, has_namespaces);
             let description = description(cluster, node);
@@ -136,7 +136,7 @@ impl NodeAccess {
                     },
                 );
             }
-            let NodePodsToken { accessor, secret } = controller.key.token(node);
+            let NodePodsToken { accessor, secret } = context.key.token(node);
             if !self
                 .tokens
                 .get(&description)

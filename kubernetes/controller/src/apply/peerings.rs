@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
 
 use super::{is_marked, stored_hash};
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::kube_api::{create_or_merge, metadata};
 use crate::objects::{CustomObject, fields, null_as_default};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, ObjectReference, content_hash};
@@ -61,7 +61,7 @@ impl StoredPeerings {
 
     pub(super) async fn apply(
         &mut self,
-        controller: &ClusterController,
+        context: &ControllerContext,
         plan: &mut ClusterPlan,
     ) -> anyhow::Result<()> {
         for (name, _) in self
@@ -71,17 +71,14 @@ impl StoredPeerings {
             })
             .collect::<Vec<_>>()
         {
-            controller
-                .weft
-                .delete(&format!("/v1/peering/{name}"))
-                .await?;
+            context.weft.delete(&format!("/v1/peering/{name}")).await?;
         }
         for (name, resource) in plan.peerings.clone() {
             let origin = ObjectReference::new(&resource.kind, &resource.metadata);
             if !self.outcomes.contains_key(&origin.uid) {
                 // Record errors as rejections, so that an unreachable peer does not block pod updates.
                 let outcome = self
-                    .connect(controller, &name, &resource)
+                    .connect(context, &name, &resource)
                     .await
                     .unwrap_or_else(|error| Err(ServerRefusal(format!("{error:#}"))));
                 self.outcomes.insert(origin.uid.clone(), outcome);
@@ -95,16 +92,16 @@ impl StoredPeerings {
 
     async fn connect(
         &mut self,
-        controller: &ClusterController,
+        context: &ControllerContext,
         name: &str,
         resource: &CustomObject,
     ) -> RefusableResult<()> {
-        let ClusterController {
+        let ControllerContext {
             kube,
             weft,
             options,
             ..
-        } = controller;
+        } = context;
         let spec: PeeringSpec = null_as_default(&resource.spec).context("spec.peer")?;
         let PeerSecretSpec { name: secret, key } = &spec.peer.secret;
         let stored = self.hashes.get(name);

@@ -14,7 +14,7 @@ use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, ResourceExt a
 use serde_json::json;
 
 use self::marks::{EXEMPT_ANNOTATION, HOLD_LABEL, NamespaceMark, NodeMark, READY_LABEL};
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::kube_api::KubeApi;
 use crate::objects::{ClusterObjects, WatchedPod};
 
@@ -26,11 +26,11 @@ const DRAINING_PROXY: &str = "weft-proxy-draining";
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn follow(controller: &ClusterController) {
-    let mut changes = controller.changed.subscribe();
+pub(crate) async fn follow(context: &ControllerContext) {
+    let mut changes = context.changed.subscribe();
     loop {
         changes.mark_unchanged();
-        if let Err(error) = apply(controller).await {
+        if let Err(error) = apply(context).await {
             tracing::warn!(%error, "cannot update a node, a namespace or a proxy's pod; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
@@ -60,11 +60,11 @@ pub(crate) async fn remove_marks(kube: &KubeApi) -> kube::Result<()> {
 
 /// Returns the namespaces, nodes and pods. Other kinds are omitted so that a slow watch of an unrelated kind does not
 /// delay pods.
-fn watched_objects(controller: &ClusterController) -> Option<ClusterObjects> {
+fn watched_objects(context: &ControllerContext) -> Option<ClusterObjects> {
     Some(ClusterObjects {
-        namespaces: controller.namespaces.list()?,
-        nodes: controller.nodes.list()?,
-        pods: controller.pods.list()?,
+        namespaces: context.namespaces.list()?,
+        nodes: context.nodes.list()?,
+        pods: context.pods.list()?,
         ..ClusterObjects::default()
     })
 }
@@ -76,11 +76,11 @@ fn own_name<'a>(pod: &'a WatchedPod, own_namespace: &str) -> Option<&'a str> {
 }
 
 /// Updates proxy pods, nodes and namespaces. Continues after errors, and returns the first error.
-async fn apply(controller: &ClusterController) -> kube::Result<()> {
-    let Some(objects) = watched_objects(controller) else {
+async fn apply(context: &ControllerContext) -> kube::Result<()> {
+    let Some(objects) = watched_objects(context) else {
         return Ok(());
     };
-    let kube = &controller.kube;
+    let kube = &context.kube;
     let mut result = Ok(());
     for pod in &objects.pods {
         if pod.metadata.deletion_timestamp.is_some()
@@ -90,7 +90,7 @@ async fn apply(controller: &ClusterController) -> kube::Result<()> {
         }
     }
     // Label nodes before namespaces, because after an upgrade the namespace labels activate the admission policy.
-    let changes = marks::changes(&objects, &controller.options);
+    let changes = marks::changes(&objects, &context.options);
     for (name, mark) in changes.nodes {
         result = result.and(mark_node(kube, name, mark).await);
     }

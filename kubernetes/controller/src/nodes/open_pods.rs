@@ -8,7 +8,7 @@ use weft_proto::clock::Clock;
 
 use super::{DRAINING_PROXY, PROXY, own_name, watched_objects};
 use crate::apply::StoredKeys;
-use crate::controller::ClusterController;
+use crate::context::ControllerContext;
 use crate::events;
 use crate::objects::ClusterObjects;
 use crate::options::ControllerOptions;
@@ -19,19 +19,19 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// UIDs of the pods that agents have reported as captured late, keyed by node name.
 pub(super) type LatePods<'a> = BTreeMap<&'a str, BTreeSet<String>>;
 
-pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
+pub(crate) async fn follow(context: &ControllerContext, clock: &dyn Clock) {
     let mut seen = BTreeSet::new();
     let mut reported = BTreeSet::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let Some(objects) = watched_objects(controller) else {
+        let Some(objects) = watched_objects(context) else {
             continue;
         };
         // Report a pod only if two consecutive checks find it unprotected, because a node briefly has no proxy while
         // the proxy pod is replaced.
-        let before = std::mem::replace(&mut seen, unprotected(&objects, &controller.options));
+        let before = std::mem::replace(&mut seen, unprotected(&objects, &context.options));
         let mut warnings = &before & &seen;
-        match read_late_pods(controller, &objects).await {
+        match read_late_pods(context, &objects).await {
             Ok(late) => warnings.extend(captured_late(&objects, &late)),
             // Log at debug level, because the controller's main loop already warns about unreachable servers.
             Err(error) => tracing::debug!(
@@ -41,7 +41,7 @@ pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
         }
         reported.retain(|warning| warnings.contains(warning));
         for warning in &warnings - &reported {
-            match events::emit(&controller.kube, &warning, clock.wall()).await {
+            match events::emit(&context.kube, &warning, clock.wall()).await {
                 Ok(()) => _ = reported.insert(warning),
                 Err(error) => tracing::warn!(%error, "cannot create an Event"),
             }
@@ -51,10 +51,10 @@ pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
 
 /// Reads the late captures that agents have reported, and deletes the reports of nodes that no longer exist.
 async fn read_late_pods<'a>(
-    controller: &ClusterController,
+    context: &ControllerContext,
     objects: &'a ClusterObjects,
 ) -> anyhow::Result<LatePods<'a>> {
-    let keys = ClusterKeys(&controller.options.cluster);
+    let keys = ClusterKeys(&context.options.cluster);
     let nodes: BTreeMap<_, _> = objects
         .nodes
         .iter()
@@ -65,7 +65,7 @@ async fn read_late_pods<'a>(
             )
         })
         .collect();
-    let mut stored = StoredKeys::read(&controller.weft, &keys.late_pods("")).await?;
+    let mut stored = StoredKeys::read(&context.weft, &keys.late_pods("")).await?;
     let mut late = LatePods::new();
     let mut kept = BTreeMap::new();
     for (key, value) in stored.values() {
@@ -80,7 +80,7 @@ async fn read_late_pods<'a>(
             }
         }
     }
-    stored.apply(&controller.weft, &kept).await?;
+    stored.apply(&context.weft, &kept).await?;
     Ok(late)
 }
 

@@ -37,7 +37,6 @@ pub(crate) use self::instance::{PlannedInstance, PlannedService};
 pub(crate) use self::membership::MeshMembership;
 pub(crate) use self::names::{NameOwners, OutsideServices};
 pub(crate) use self::status::PlannedStatus;
-pub(crate) use self::webhooks::ApiExtension;
 use crate::objects::custom::CONSUL_KINDS;
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;

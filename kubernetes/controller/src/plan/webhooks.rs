@@ -4,40 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterPlanner, ObjectReference};
-use crate::objects::{CONSUL_GROUP, ClusterObjects, ObjectMetadata, fields};
+use crate::objects::{CONSUL_GROUP, ClusterObjects};
 
 const DEFAULT_PORT: u16 = 443;
-
-// An admission webhook configuration, a CustomResourceDefinition or an APIService.
-fields!(ApiExtension { metadata: ObjectMetadata, webhooks: Vec<CalledWebhook>, spec: ApiExtensionSpec });
-fields!(ApiExtensionSpec { service: Option<CalledService>, conversion: VersionConversion });
-fields!(VersionConversion {
-    webhook: CalledWebhook
-});
-fields!(CalledWebhook {
-    client_config: WebhookClient
-});
-fields!(WebhookClient { service: Option<CalledService> });
-fields!(CalledService { namespace: String, name: String, port: Option<u16> });
-
-impl ApiExtension {
-    /// Returns each Service that the API server calls, with a description of the Service's role.
-    fn called_services(&self) -> impl Iterator<Item = (&'static str, &CalledService)> {
-        let admission = self
-            .webhooks
-            .iter()
-            .map(|webhook| ("the admission webhook", &webhook.client_config.service));
-        admission
-            .chain([
-                (
-                    "the conversion webhook of",
-                    &self.spec.conversion.webhook.client_config.service,
-                ),
-                ("the APIService", &self.spec.service),
-            ])
-            .filter_map(|(role, service)| Some((role, service.as_ref()?)))
-    }
-}
 
 impl ClusterPlanner<'_> {
     pub(super) fn warn_about_webhooks(&mut self, objects: &ClusterObjects) {

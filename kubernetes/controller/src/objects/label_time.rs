@@ -5,7 +5,7 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::objects::fields;
+use super::fields;
 
 /// Time of the last write by the field manager that owns the mesh label. The label was set at or before this time.
 ///
