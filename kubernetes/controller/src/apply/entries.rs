@@ -93,7 +93,8 @@ impl ManagedEntries {
                 match write(
                     weft,
                     cluster,
-                    &name,
+                    &name.0,
+                    &name.1,
                     planned.map(|planned| (planned, hash.as_str())),
                 )
                 .await?
@@ -143,7 +144,8 @@ impl ManagedEntries {
 async fn write(
     weft: &WeftApi,
     cluster: &str,
-    (kind, name): &EntryKindAndName,
+    kind: &str,
+    name: &str,
     wanted: Option<(&WantedEntry, &str)>,
 ) -> RefusableResult<()> {
     // The namespace is passed as part of the name in the path, because `ns=*` in the query would request a list.

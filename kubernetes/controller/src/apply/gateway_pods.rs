@@ -38,13 +38,13 @@ pub(crate) async fn follow(context: &ControllerContext, mut plans: watch::Receiv
         applied.retain(|key, was| wanted.get(key) == Some(was) && existing.contains_key(key));
         for (key, is_ours) in &existing {
             if *is_ours && !wanted.contains_key(key) {
-                write(kube, key, None).await;
+                write(kube, &key.0, &key.1, None).await;
             }
         }
         for (key, workload) in wanted {
             if existing.get(&key) != Some(&false)
                 && !applied.contains_key(&key)
-                && write(kube, &key, Some(&workload)).await
+                && write(kube, &key.0, &key.1, Some(&workload)).await
             {
                 applied.insert(key, workload);
             }
@@ -66,7 +66,8 @@ async fn create_class(kube: &KubeApi) -> kube::Result<()> {
 /// succeeded.
 async fn write(
     kube: &KubeApi,
-    (namespace, name): &(String, String),
+    namespace: &str,
+    name: &str,
     wanted: Option<&GatewayWorkload>,
 ) -> bool {
     let deployments = Api::<Deployment>::namespaced(kube.client.clone(), namespace);

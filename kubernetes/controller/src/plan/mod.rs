@@ -119,9 +119,10 @@ pub(crate) struct ObjectWarning {
 pub(crate) type ObjectProblem = (&'static str, String);
 
 impl ClusterPlan {
-    pub(crate) fn warn(&mut self, object: &ObjectReference, (reason, message): ObjectProblem) {
+    pub(crate) fn warn(&mut self, object: &ObjectReference, problem: ObjectProblem) {
+        let (reason, message) = problem;
         if let Some(status) = self.statuses.get_mut(&object.uid) {
-            status.refuse((reason, message));
+            status.refuse(reason, &message);
         } else {
             self.warnings.insert(ObjectWarning {
                 object: object.clone(),

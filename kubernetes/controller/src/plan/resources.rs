@@ -81,9 +81,9 @@ impl ClusterPlanner<'_> {
             ..WrittenName::default()
         };
         let name = if origin.namespace == self.options.namespace {
-            self.any_subject(kind, written.parts())?
+            self.any_subject(kind, written)?
         } else {
-            self.own_subject(kind, &origin.namespace, written.parts())?
+            self.own_subject(kind, &origin.namespace, written)?
         };
         let kind = match entry_kind {
             Some(kind) => kind,
@@ -121,8 +121,9 @@ impl ClusterPlanner<'_> {
     fn any_subject(
         &mut self,
         kind: &str,
-        (given, name): (&str, &str),
+        written: WrittenName<'_>,
     ) -> Result<String, ObjectProblem> {
+        let (given, name) = written.parts();
         if is_default(given) {
             if kind == "service-defaults" || kind == "service-resolver" {
                 self.declared_outside.insert(name.to_owned());
@@ -156,8 +157,9 @@ impl ClusterPlanner<'_> {
         &mut self,
         kind: &str,
         own: &str,
-        (given, name): (&str, &str),
+        written: WrittenName<'_>,
     ) -> Result<String, ObjectProblem> {
+        let (given, name) = written.parts();
         let concerns =
             if !kind.starts_with("service-") || (name == WILDCARD && !self.is_mirrored(own)) {
                 "all services"

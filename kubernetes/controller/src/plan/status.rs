@@ -18,7 +18,7 @@ pub(crate) struct PlannedStatus {
 
 impl PlannedStatus {
     /// Marks the resource as rejected by setting its `Programmed`, `Accepted` or `Synced` condition to false.
-    pub(super) fn refuse(&mut self, (reason, message): ObjectProblem) {
+    pub(super) fn refuse(&mut self, reason: &str, message: &str) {
         let (kind, reason) = match self.object.kind.as_str() {
             "Gateway" => ("Programmed", "Invalid"),
             "HTTPRoute" | "GRPCRoute" => ("Accepted", "UnsupportedValue"),
@@ -33,7 +33,7 @@ impl PlannedStatus {
             .chain(of_parents)
         {
             if condition.type_ == kind {
-                set_false(condition, reason, &message);
+                set_false(condition, reason, message);
             }
         }
     }
@@ -200,7 +200,7 @@ mod tests {
             &ResourceStatus::default(),
             json!({"parents": [parent("other"), parent(CONTROLLER_NAME)]}),
         );
-        status.refuse(("Refused", "why".to_owned()));
+        status.refuse("Refused", "why");
         let parents = status.change(&time(1)).unwrap().parents.unwrap();
         assert_eq!(json!(parents[0]), parent("other"));
         assert_eq!(parents[1].conditions[0].status, "False");
