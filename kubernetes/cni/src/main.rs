@@ -219,8 +219,10 @@ mod tests {
 
     fn call(dir: &Path, namespace: &str, sandbox: &str) -> PluginCall {
         std::fs::write(dir.join(MESH_NAMESPACES), "shop\n").unwrap();
+        let ips = json!([{"address": "fd00::7/64"}, {"address": "10.244.1.7/24"}]);
+        let config = json!({"excludedNamespaces": ["weft"], "prevResult": {"ips": ips}});
         PluginCall {
-            config: serde_json::from_value(json!({"excludedNamespaces": ["weft"], "prevResult": {"ips": [{"address": "fd00::7/64"}, {"address": "10.244.1.7/24"}]}})).unwrap(),
+            config: serde_json::from_value(config).unwrap(),
             arguments: format!("IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_UID=u-1"),
             sandbox: sandbox.to_owned(),
             namespace: "/var/run/netns/cni-1".into(),

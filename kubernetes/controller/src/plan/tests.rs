@@ -313,7 +313,9 @@ fn consul_k8s_annotations_set_service_name_port_and_upstreams() {
         ),
         ("sidecar-proxy-cpu-limit", "1"),
     ];
-    cluster.pod("plain/a", "web", json!({"annotations": wanted.map(|(name, value)| (format!("consul.hashicorp.com/{name}"), value)).into_iter().collect::<BTreeMap<_, _>>()}));
+    let annotations =
+        BTreeMap::from(wanted.map(|(name, value)| (format!("consul.hashicorp.com/{name}"), value)));
+    cluster.pod("plain/a", "web", json!({"annotations": annotations}));
     cluster.service("plain/front", "web", json!({}));
     let plan = cluster.plan();
     assert_eq!(names(&plan, "plain-a"), ["api"]);

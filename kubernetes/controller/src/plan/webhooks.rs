@@ -101,7 +101,12 @@ mod tests {
                     json!({"labels": {"weft/mesh": mode}}),
                 );
             }
-            cluster.pod("shop/excluded", "hook", json!({"annotations": {"consul.hashicorp.com/transparent-proxy-exclude-inbound-ports": "8080"}}));
+            let exclude = "consul.hashicorp.com/transparent-proxy-exclude-inbound-ports";
+            cluster.pod(
+                "shop/excluded",
+                "hook",
+                json!({"annotations": {exclude: "8080"}}),
+            );
             let warnings = cluster.plan().warnings.into_iter();
             let warnings: Vec<_> = warnings
                 .filter(|one| one.reason == "WebhookUnreachable")

@@ -97,7 +97,17 @@ fn only_first_port_inherits_the_service_protocol() {
         ("rpc", "grpc"),
         ("http-tls", "https"),
     ];
-    let ports: Vec<_> = (8080..).zip(ports).map(|(port, (name, protocol))| json!({"name": name, "port": port, "targetPort": port, "appProtocol": protocol})).collect();
+    let ports: Vec<_> = (8080..)
+        .zip(ports)
+        .map(|(port, (name, protocol))| {
+            json!({
+                "name": name,
+                "port": port,
+                "targetPort": port,
+                "appProtocol": protocol,
+            })
+        })
+        .collect();
     let plan =
         with_services(&[("web", json!({"clusterIPs": ["10.96.0.1"], "ports": ports}))]).plan();
     let of_pod: Vec<_> = mesh(&plan, "shop-a").unwrap().services[0]
