@@ -28,10 +28,10 @@ const TRY_AGAIN: u32 = 11;
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for pods in namespaces outside the mesh. The plugin still queries the agent for these pods, in case the mesh
 /// label was just added.
-const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
+const NON_MESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of connection retries and the delay between them. Retries let a mesh pod wait for an agent that is
 /// restarting.
-const CONNECT_PAUSES: (u32, Duration) = (100, Duration::from_millis(100));
+const CONNECT_RETRIES: (u32, Duration) = (100, Duration::from_millis(100));
 
 /// The inputs of one plugin invocation.
 struct PluginCall {
@@ -118,7 +118,7 @@ impl PluginCall {
     /// Handles the `ADD` command. Returns an error with the reason if the pod must not start.
     fn add(&self) -> Result<(), String> {
         let namespace = self.argument("K8S_POD_NAMESPACE");
-        let noted = self.note_sandbox();
+        let recorded = self.record_sandbox();
         if self
             .config
             .excluded_namespaces
@@ -130,12 +130,13 @@ impl PluginCall {
         let listed =
             std::fs::read_to_string(self.state_dir.join(MESH_NAMESPACES)).unwrap_or_default();
         let is_listed = listed.lines().any(|line| line == namespace);
-        let (limit, pauses) = if is_listed {
-            (MESH_TIMEOUT, CONNECT_PAUSES.0)
+        let (limit, retries) = if is_listed {
+            (MESH_TIMEOUT, CONNECT_RETRIES.0)
         } else {
-            (OTHER_TIMEOUT, 0)
+            (NON_MESH_TIMEOUT, 0)
         };
-        match noted.and_then(|()| self.ask_agent(self.argument("K8S_POD_UID"), limit, pauses)) {
+        match recorded.and_then(|()| self.query_agent(self.argument("K8S_POD_UID"), limit, retries))
+        {
             Ok(answer) if answer == MAY_START => Ok(()),
             Ok(reason) => Err(reason),
             Err(error) if is_listed => {
@@ -153,7 +154,7 @@ impl PluginCall {
         }
     }
 
-    fn note_sandbox(&self) -> io::Result<()> {
+    fn record_sandbox(&self) -> io::Result<()> {
         let file = self
             .sandbox_file()
             .ok_or_else(|| io::Error::other("the container runtime does not pass K8S_POD_UID"))?;
@@ -168,13 +169,13 @@ impl PluginCall {
         weft_base::durable_file::write_unsynced(&file, &serde_json::to_vec(&sandbox)?)
     }
 
-    fn ask_agent(&self, uid: &str, limit: Duration, mut pauses: u32) -> io::Result<String> {
+    fn query_agent(&self, uid: &str, limit: Duration, mut retries: u32) -> io::Result<String> {
         let mut agent = loop {
             match UnixStream::connect(self.run_dir.join(AGENT_SOCKET)) {
-                Err(_) if pauses > 0 => pauses -= 1,
+                Err(_) if retries > 0 => retries -= 1,
                 connected => break connected?,
             }
-            std::thread::sleep(CONNECT_PAUSES.1);
+            std::thread::sleep(CONNECT_RETRIES.1);
         };
         agent.set_read_timeout(Some(limit))?;
         writeln!(agent, "{uid}")?;
@@ -197,16 +198,20 @@ impl PluginCall {
         let Some(file) = self.sandbox_file() else {
             return;
         };
-        let noted = std::fs::read(&file)
+        let recorded = std::fs::read(&file)
             .ok()
             .and_then(|json| serde_json::from_slice::<PodSandbox>(&json).ok());
         // Keep the file if it describes a newer sandbox of the same pod.
-        if noted.is_some_and(|noted| noted.id == self.sandbox) {
+        if recorded.is_some_and(|recorded| recorded.id == self.sandbox) {
             let _ = std::fs::remove_file(file);
         }
         // Notify the agent even if there is no sandbox file, because the pod may predate the plugin's installation. The
         // agent responds once the pod's proxy has closed its tunnels.
-        let _ = self.ask_agent(&self.namespace_path().to_string_lossy(), OTHER_TIMEOUT, 0);
+        let _ = self.query_agent(
+            &self.namespace_path().to_string_lossy(),
+            NON_MESH_TIMEOUT,
+            0,
+        );
     }
 }
 
@@ -271,9 +276,9 @@ mod tests {
         second.add().unwrap();
         first.delete();
         let file = second.sandbox_file().unwrap();
-        let noted: PodSandbox = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        let recorded: PodSandbox = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
         assert_eq!(
-            noted,
+            recorded,
             PodSandbox {
                 id: "b".to_owned(),
                 namespace: "/run/netns/cni-1".into(),

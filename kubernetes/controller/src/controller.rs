@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Delay before planning, so that a burst of changes results in a single plan.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Selects the EndpointSlices that Kubernetes does not derive from a selector.
-const NOT_OF_SELECTORS: &str =
+const MANUAL_SLICES_SELECTOR: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
 /// The shared context, and the additional watches that only the planner reads.
@@ -77,7 +77,7 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
         changed: &changed,
     };
     let controller = ClusterController {
-        slices: watches.built_in::<EndpointSlice, _>(all().labels(NOT_OF_SELECTORS)),
+        slices: watches.built_in::<EndpointSlice, _>(all().labels(MANUAL_SLICES_SELECTOR)),
         gateway_api: has_gateways.then(|| GatewayWatches::start(&watches)),
         api_extensions: vec![
             watches.built_in::<ValidatingWebhookConfiguration, _>(all()),
@@ -114,7 +114,7 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
         loop {
             let renewed = lease.acquire().await;
             tokio::select! {
-                () = lease.hold(renewed) => {}
+                () = lease.renew_until_lost(renewed) => {}
                 () = controller.lead(&clock) => {}
             }
         }
@@ -135,12 +135,12 @@ impl ClusterController {
         let context = &self.context;
         let (planned, plans) = watch::channel(ClusterPlan::default());
         tokio::join!(
-            self.follow(clock, planned),
-            StatusReporter::new(&context.kube, clock).follow(plans.clone()),
-            gateway_pods::follow(context, plans),
-            nodes::follow(context),
-            nodes::open_pods::follow(context, clock),
-            service_mirror::follow(
+            self.reconcile(clock, planned),
+            StatusReporter::new(&context.kube, clock).run(plans.clone()),
+            gateway_pods::run(context, plans),
+            nodes::run(context),
+            nodes::uncaptured_pods::run(context, clock),
+            service_mirror::run(
                 &context.kube,
                 context.options.sync_to_kubernetes.then_some(&context.weft),
                 &context.services
@@ -181,7 +181,7 @@ impl ClusterController {
         })
     }
 
-    async fn follow(&self, clock: &dyn Clock, planned: watch::Sender<ClusterPlan>) {
+    async fn reconcile(&self, clock: &dyn Clock, planned: watch::Sender<ClusterPlan>) {
         let mut changes = self.context.changed.subscribe();
         let mut stored = None::<(StoredCluster, Duration)>;
         let mut logged = String::new();
@@ -209,7 +209,7 @@ impl ClusterController {
                     }
                     tokio::select! {
                         () = tokio::time::sleep((read_at + READ_INTERVAL).saturating_sub(clock.monotonic())) => {}
-                        () = known.outside_change(&self.context.weft, clock) => {}
+                        () = known.wait_for_outside_change(&self.context.weft, clock) => {}
                         _ = changes.changed() => {}
                     }
                     stored = Some((known, read_at));

@@ -74,7 +74,7 @@ pub(crate) async fn for_logins(kube: &KubeApi, now: UnixMillis) -> anyhow::Resul
         data: Some(named([("ca.crt", ca.clone())])),
         ..ConfigMap::default()
     };
-    create_or_merge(&kube.own_api(), &public)
+    create_or_merge(&kube.namespaced_api(), &public)
         .await
         .context("cannot write the ConfigMap weft-login")?;
     Ok(keys)
@@ -93,7 +93,10 @@ async fn read_or_create(
         string_data: Some(create()?),
         ..Secret::default()
     };
-    let created = kube.own_api().create(&PostParams::default(), &secret).await;
+    let created = kube
+        .namespaced_api()
+        .create(&PostParams::default(), &secret)
+        .await;
     let created =
         unless_exists(created).with_context(|| format!("cannot create the Secret {name}"))?;
     if created.is_some() {

@@ -53,7 +53,7 @@ impl KubeApi {
     }
 
     /// Returns the API for objects of kind `K` in weft's namespace.
-    pub(crate) fn own_api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(
+    pub(crate) fn namespaced_api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(
         &self,
     ) -> Api<K> {
         Api::default_namespaced(self.client.clone())
@@ -62,7 +62,7 @@ impl KubeApi {
     /// Returns the data of a Secret in weft's namespace, or `None` if the Secret does not exist.
     pub(crate) async fn secret(&self, name: &str) -> anyhow::Result<Option<TextMap>> {
         let context = || format!("cannot read the Secret {name}");
-        let secret = self.own_api::<Secret>().get_opt(name).await;
+        let secret = self.namespaced_api::<Secret>().get_opt(name).await;
         let Some(secret) = secret.with_context(context)? else {
             return Ok(None);
         };
@@ -131,7 +131,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn create_and_delete_tolerate_only_already_exists_and_not_found() {
         let (kube, mut api) = FakeKube::start();
-        let secrets = kube.own_api();
+        let secrets = kube.namespaced_api();
         let secret = Secret {
             metadata: metadata("keys"),
             ..Secret::default()

@@ -42,7 +42,7 @@ impl ControllerLease<'_> {
         let mut seen = None;
         let mut seen_since = Duration::ZERO;
         loop {
-            let is_over = |lease: &Lease| {
+            let is_expired = |lease: &Lease| {
                 if seen.as_ref() != Some(lease) {
                     seen = Some(lease.clone());
                     seen_since = self.clock.monotonic();
@@ -50,7 +50,7 @@ impl ControllerLease<'_> {
                 holder_of(lease).is_empty() || self.clock.monotonic() >= seen_since + DURATION
             };
             let started = self.clock.monotonic();
-            match self.write(self.holder, is_over).await {
+            match self.write(self.holder, is_expired).await {
                 Ok(LeaseWrite::Written) => {
                     tracing::info!("this controller leads");
                     return started;
@@ -63,7 +63,7 @@ impl ControllerLease<'_> {
     }
 
     /// Renews the lease until it is lost. `renewed` is the time returned by [`Self::acquire`].
-    pub(crate) async fn hold(&self, mut renewed: Duration) {
+    pub(crate) async fn renew_until_lost(&self, mut renewed: Duration) {
         loop {
             let left = (renewed + RENEWAL_TIMEOUT).saturating_sub(self.clock.monotonic());
             match timeout(left, self.renew(renewed + RENEWAL_INTERVAL)).await {
@@ -98,13 +98,13 @@ impl ControllerLease<'_> {
     }
 
     /// Sets the lease's holder if the lease does not exist, belongs to this controller, or has expired according to
-    /// `is_over`.
+    /// `is_expired`.
     async fn write(
         &self,
         holder: &str,
-        is_over: impl FnOnce(&Lease) -> bool,
+        is_expired: impl FnOnce(&Lease) -> bool,
     ) -> kube::Result<LeaseWrite> {
-        let leases = self.kube.own_api::<Lease>();
+        let leases = self.kube.namespaced_api::<Lease>();
         let now = Timestamp::from_millisecond(self.clock.wall().get().cast_signed());
         let spec = Some(LeaseSpec {
             holder_identity: Some(holder.to_owned()),
@@ -118,7 +118,7 @@ impl ControllerLease<'_> {
                 let metadata = metadata(NAME);
                 leases.create(&params, &Lease { metadata, spec }).await
             }
-            Some(lease) if holder_of(&lease) == self.holder || is_over(&lease) => {
+            Some(lease) if holder_of(&lease) == self.holder || is_expired(&lease) => {
                 leases
                     .replace(NAME, &params, &Lease { spec, ..lease })
                     .await

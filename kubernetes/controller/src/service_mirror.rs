@@ -30,7 +30,7 @@ const ENDPOINTS_MAX: usize = 1_000;
 type MirroredEndpoints = BTreeMap<u16, BTreeSet<Ipv4Addr>>;
 
 /// Mirrors the services of `source` periodically. If `source` is `None`, deletes all mirrored Services.
-pub(crate) async fn follow(
+pub(crate) async fn run(
     kube: &KubeApi,
     source: Option<&WeftApi>,
     services: &WatchedKind<WatchedService>,
@@ -73,7 +73,7 @@ async fn mirror(
         .iter()
         .filter(|(name, is_mirror)| **is_mirror && !wanted.contains_key(**name))
     {
-        delete_if_present(&kube.own_api::<Service>(), name).await?;
+        delete_if_present(&kube.namespaced_api::<Service>(), name).await?;
     }
     for (name, endpoints) in wanted {
         if written.get(&name) == Some(&endpoints) || is_mirror.get(name.as_str()) == Some(&false) {
@@ -95,7 +95,7 @@ async fn write(
     endpoints: &MirroredEndpoints,
     before: &MirroredEndpoints,
 ) -> kube::Result<bool> {
-    let services = kube.own_api();
+    let services = kube.namespaced_api();
     let service = Service {
         metadata: ObjectMeta {
             labels: Some([(LABEL.to_owned(), "true".to_owned())].into()),
@@ -116,7 +116,7 @@ async fn write(
     {
         return Ok(false);
     }
-    let slices = kube.own_api::<EndpointSlice>();
+    let slices = kube.namespaced_api::<EndpointSlice>();
     let own = ListParams::default().labels(&format!("{LABEL},{SERVICE_LABEL}={name}"));
     let mut stale: BTreeSet<String> = slices
         .list_metadata(&own)

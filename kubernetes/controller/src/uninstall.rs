@@ -20,7 +20,7 @@ pub(crate) async fn run(options: &ControllerOptions) -> anyhow::Result<()> {
     let cleaning = async {
         loop {
             let cleaners = kube
-                .own_api::<DaemonSet>()
+                .namespaced_api::<DaemonSet>()
                 .get_opt("weft-uninstall")
                 .await?;
             if cleaners.and_then(|set| set.status).is_some_and(|status| {

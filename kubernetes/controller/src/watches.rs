@@ -77,7 +77,7 @@ impl ClusterWatches<'_> {
                 changed.send_replace(());
             }
         });
-        tokio::spawn(follow(api, selection, sink));
+        tokio::spawn(run_watch(api, selection, sink));
         objects
     }
 }
@@ -160,7 +160,7 @@ impl<T: WatchedFields> WatchWriter<T> {
 
 /// Runs a watch and passes its events to `sink`. This function is not generic, so that kube's watcher is compiled only
 /// once.
-async fn follow(
+async fn run_watch(
     api: Api<UnparsedObject>,
     selection: watcher::Config,
     mut sink: Box<dyn FnMut(Event<UnparsedObject>) + Send>,

@@ -16,7 +16,7 @@ use crate::plan::{
 use crate::weft_api::catalog::{ResponseCheck, ResponseNode, ResponseNodeServices};
 use crate::weft_api::{ServerRefusal, WeftApi, in_namespace};
 
-const REQUESTS_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS_MAX: usize = 16;
 const PASSING: &str = "Kubernetes health checks passing";
 
 pub(crate) struct StoredCatalog {
@@ -98,7 +98,7 @@ impl StoredCatalog {
             .map(|node| read_node(weft, node, namespaces))
             .collect::<Vec<_>>();
         let instances: Vec<_> = stream::iter(reads)
-            .buffer_unordered(REQUESTS_AT_ONCE)
+            .buffer_unordered(CONCURRENT_REQUESTS_MAX)
             .try_concat()
             .await?;
         stored.instances = instances.into_iter().collect();
@@ -116,7 +116,7 @@ impl StoredCatalog {
             let service = serde_json::to_string(&instance.service)?;
             let content = InstanceContent {
                 service_hash: content_hash(&format!("{} {service}", instance.node_address)),
-                check_output: instance.illness.unwrap_or(PASSING).to_owned(),
+                check_output: instance.critical_reason.unwrap_or(PASSING).to_owned(),
             };
             let namespace = instance.service.namespace.clone();
             if self.other_nodes.contains(&key.0.to_lowercase()) {
@@ -156,7 +156,7 @@ impl StoredCatalog {
         }
         self.instances.extend(
             stream::iter(writes)
-                .buffer_unordered(REQUESTS_AT_ONCE)
+                .buffer_unordered(CONCURRENT_REQUESTS_MAX)
                 .try_collect::<Vec<_>>()
                 .await?,
         );
@@ -173,7 +173,7 @@ impl StoredCatalog {
             })
             .collect::<Vec<_>>();
         stream::iter(removals)
-            .buffer_unordered(REQUESTS_AT_ONCE)
+            .buffer_unordered(CONCURRENT_REQUESTS_MAX)
             .try_collect::<()>()
             .await?;
         let used: BTreeSet<_> = plan
@@ -265,7 +265,7 @@ fn registration<'a>(
     service
         .meta
         .insert("managed-by".to_owned(), "weft-controller".to_owned());
-    let status = if instance.illness.is_some() {
+    let status = if instance.critical_reason.is_some() {
         "critical"
     } else {
         "passing"

@@ -166,7 +166,7 @@ async fn write(
             || planned.takes_over
             || stored
                 .as_ref()
-                .is_none_or(|stored| has_lost_mark(stored, name, planned))
+                .is_none_or(|stored| has_lost_ownership_marker(stored, name, planned))
     };
     let written = match wanted {
         None if !is_ours => return Ok(Ok(())),
@@ -180,7 +180,7 @@ async fn write(
             ))));
         }
         Some((planned, hash)) => {
-            let entry = match marked(name, planned, cluster, hash) {
+            let entry = match with_ownership_marker(name, planned, cluster, hash) {
                 Ok(entry) => entry,
                 Err(error) => return Ok(Err(ServerRefusal(error.to_string()))),
             };
@@ -204,7 +204,7 @@ fn request_fields(key: &str, wanted: &WantedEntry) -> Map<String, Value> {
 }
 
 /// Returns the entry with the ownership keys added to the user's metadata.
-fn marked(
+fn with_ownership_marker(
     key: &str,
     wanted: &WantedEntry,
     cluster: &str,
@@ -236,7 +236,7 @@ fn marked(
 ///
 /// Older versions let `spec.meta` overwrite those keys. Such an entry is recognized because the resource has a `meta`
 /// field and the entry's content matches the resource exactly.
-fn has_lost_mark(stored: &Value, key: &str, wanted: &WantedEntry) -> bool {
+fn has_lost_ownership_marker(stored: &Value, key: &str, wanted: &WantedEntry) -> bool {
     let fields = request_fields(key, wanted);
     if fields.keys().any(|name| same_name(name, "Meta"))
         && let Ok(wanted) = ParsedConfigEntry::parse(&fields.into())

@@ -16,7 +16,7 @@ use crate::plan::ClusterPlan;
 use crate::plan::gateway_api::{CONTROLLER_NAME, GATEWAY_LABEL, GatewayWorkload};
 
 /// Applies the Gateway workloads of each new plan. Failed writes are retried with the next plan.
-pub(crate) async fn follow(context: &ControllerContext, mut plans: watch::Receiver<ClusterPlan>) {
+pub(crate) async fn run(context: &ControllerContext, mut plans: watch::Receiver<ClusterPlan>) {
     let kube = &context.kube;
     let mut applied = BTreeMap::new();
     while context.options.gateway_image.is_some() && plans.changed().await.is_ok() {

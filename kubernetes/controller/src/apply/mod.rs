@@ -63,8 +63,9 @@ impl StoredCluster {
         let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
         // A lagging server may report a cluster version without namespaces. If a namespace has already been claimed,
         // keep using namespaces so that names do not move back to `default`.
-        let is_placed = |(key, _): (&String, _)| key.ends_with(WILDCARD);
-        let namespaces = if names.values().any(is_placed) || namespaces::are_available(weft).await?
+        let has_assigned_namespace = |(key, _): (&String, _)| key.ends_with(WILDCARD);
+        let namespaces = if names.values().any(has_assigned_namespace)
+            || namespaces::are_available(weft).await?
         {
             Some(StoredNamespaces::read(weft, cluster).await?)
         } else {
@@ -88,7 +89,7 @@ impl StoredCluster {
     }
 
     /// Waits until the services outside Kubernetes change. Never returns if the last plan does not depend on them.
-    pub(crate) async fn outside_change(&mut self, weft: &WeftApi, clock: &dyn Clock) {
+    pub(crate) async fn wait_for_outside_change(&mut self, weft: &WeftApi, clock: &dyn Clock) {
         loop {
             tokio::time::sleep(self.outside_due.saturating_sub(clock.monotonic())).await;
             self.outside_due = clock.monotonic() + OUTSIDE_INTERVAL;
@@ -211,7 +212,7 @@ async fn outside_services(weft: &WeftApi) -> anyhow::Result<OutsideServices> {
     let filter = format!("{HASH_META:?} not in ServiceMeta");
     Ok(OutsideServices {
         all: service_names(weft, &filter).await?,
-        of_projects: service_names(
+        compose_services: service_names(
             weft,
             &format!("{filter} and {PROJECT_META:?} in ServiceMeta"),
         )

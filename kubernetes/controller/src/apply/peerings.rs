@@ -155,7 +155,7 @@ impl StoredPeerings {
                 string_data: Some([(key.clone(), token)].into()),
                 ..Secret::default()
             };
-            create_or_merge(&kube.own_api(), &object)
+            create_or_merge(&kube.namespaced_api(), &object)
                 .await
                 .with_context(|| format!("cannot write the Secret {secret}"))?;
         }

@@ -14,7 +14,7 @@ use crate::kube_api::{KubeApi, unless_missing};
 use crate::objects::custom::{CustomKind, ResourceStatus};
 use crate::plan::{ClusterPlan, ObjectWarning, PlannedStatus};
 
-const WRITES_AT_ONCE: usize = 4;
+const CONCURRENT_WRITES_MAX: usize = 4;
 /// Delay after writing statuses, which gives the watches time to observe the writes.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -34,7 +34,7 @@ impl<'a> StatusReporter<'a> {
     }
 
     /// Reports the warnings and statuses of each new plan. Failed writes are retried with the next plan.
-    pub(crate) async fn follow(mut self, mut plans: watch::Receiver<ClusterPlan>) {
+    pub(crate) async fn run(mut self, mut plans: watch::Receiver<ClusterPlan>) {
         while plans.changed().await.is_ok() {
             let warnings = plans.borrow_and_update().warnings.clone();
             self.reported.retain(|warning| warnings.contains(warning));
@@ -50,7 +50,7 @@ impl<'a> StatusReporter<'a> {
                 .iter()
                 .filter_map(|uid| plans.borrow().statuses.get(uid).cloned());
             stream::iter(statuses)
-                .for_each_concurrent(WRITES_AT_ONCE, |status| self.write(status))
+                .for_each_concurrent(CONCURRENT_WRITES_MAX, |status| self.write(status))
                 .await;
             tokio::time::sleep(PAUSE).await;
         }
@@ -108,22 +108,19 @@ mod tests {
             json!({"controllerName": CONTROLLER_NAME}),
         );
         let class = "PATCH /apis/gateway.networking.k8s.io/v1/gatewayclasses/weft/status";
-        tokio::join!(
-            StatusReporter::new(&kube, &clock).follow(plans),
-            async move {
-                planned.send_replace(cluster.plan());
-                api.expect(class).await.fail(500, "InternalError");
-                planned.send_replace(cluster.plan());
-                let mut request = api.expect(class).await;
-                Arc::make_mut(&mut cluster.objects.gateway_api.classes[0]).status =
-                    serde_json::from_value(request.body["status"].take()).unwrap();
-                request.reply(&json!({}));
-                cluster.resource("Mesh", "weft/mesh", json!({}));
-                planned.send_replace(cluster.plan());
-                api.expect("/namespaces/weft/meshes/mesh/status")
-                    .await
-                    .reply(&json!({}));
-            }
-        );
+        tokio::join!(StatusReporter::new(&kube, &clock).run(plans), async move {
+            planned.send_replace(cluster.plan());
+            api.expect(class).await.fail(500, "InternalError");
+            planned.send_replace(cluster.plan());
+            let mut request = api.expect(class).await;
+            Arc::make_mut(&mut cluster.objects.gateway_api.classes[0]).status =
+                serde_json::from_value(request.body["status"].take()).unwrap();
+            request.reply(&json!({}));
+            cluster.resource("Mesh", "weft/mesh", json!({}));
+            planned.send_replace(cluster.plan());
+            api.expect("/namespaces/weft/meshes/mesh/status")
+                .await
+                .reply(&json!({}));
+        });
     }
 }

@@ -102,7 +102,7 @@ impl CniConfigFile {
     /// Returns whether the file has an up-to-date entry for the plugin. `namespace` is the namespace in which weft is
     /// installed.
     pub(super) fn has_plugin(&self, namespace: &str) -> bool {
-        self.list.plugins.contains(&own_entry(namespace))
+        self.list.plugins.contains(&weft_plugin_entry(namespace))
     }
 
     pub(super) fn add_plugin(mut self, namespace: &str) -> anyhow::Result<()> {
@@ -110,8 +110,8 @@ impl CniConfigFile {
         // Update an existing entry in place. Otherwise, two plugins that both move themselves to the end would keep
         // reordering the list.
         match plugins.iter_mut().find(|plugin| plugin.program == PLUGIN) {
-            Some(plugin) => *plugin = own_entry(namespace),
-            None => plugins.push(own_entry(namespace)),
+            Some(plugin) => *plugin = weft_plugin_entry(namespace),
+            None => plugins.push(weft_plugin_entry(namespace)),
         }
         self.write().context("cannot write to cni.confDir")
     }
@@ -151,7 +151,7 @@ pub(super) fn remove_plugin(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn own_entry(namespace: &str) -> PluginEntry {
+fn weft_plugin_entry(namespace: &str) -> PluginEntry {
     PluginEntry {
         program: PLUGIN.to_owned(),
         settings: Map::from_iter([(

@@ -24,10 +24,10 @@ pub(crate) use self::removal::remove;
 const LAST_ERROR: &str = "error";
 /// Name of the status file that records that this pod rolled back the installation. The file prevents another attempt
 /// after a container restart.
-const WITHDRAWN: &str = "withdrawn";
+const ROLLED_BACK: &str = "withdrawn";
 const PLUGIN: &str = "weft-cni";
 /// Interval between checks of the configuration, which other plugins overwrite when they restart.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
 pub(crate) struct CniOptions {
@@ -68,7 +68,7 @@ impl CniOptions {
 pub(crate) async fn keep_installed(options: &CniOptions) -> anyhow::Result<()> {
     let lock = installer_lock()?;
     lock.lock_shared()?;
-    if options.status(WITHDRAWN).is_none() {
+    if options.status(ROLLED_BACK).is_none() {
         removal::remove_if_present(&Path::new(RUN_DIR).join(PLUGIN_CALLED))?;
         let mut installer = PluginInstaller {
             options,
@@ -78,11 +78,11 @@ pub(crate) async fn keep_installed(options: &CniOptions) -> anyhow::Result<()> {
         let program = options.bin_dir.join(PLUGIN);
         tokio::select! {
             result = installer.repeat() => result?,
-            error = runtime_errors::plugin_not_found(&program, &options.netns_dir, &options.node) => withdraw(options, &error)?,
+            error = runtime_errors::plugin_not_found(&program, &options.netns_dir, &options.node) => roll_back(options, &error)?,
         }
     }
     tracing::error!(
-        error = options.status(WITHDRAWN),
+        error = options.status(ROLLED_BACK),
         "removed the plugin from the CNI configuration"
     );
     std::future::pending().await
@@ -92,7 +92,7 @@ pub(crate) async fn keep_installed(options: &CniOptions) -> anyhow::Result<()> {
 /// in an Event.
 pub(crate) fn check(options: &CniOptions) -> anyhow::Result<()> {
     if let Some(error) = options
-        .status(WITHDRAWN)
+        .status(ROLLED_BACK)
         .or_else(|| options.status(LAST_ERROR))
     {
         anyhow::bail!(error);
@@ -137,7 +137,7 @@ impl PluginInstaller<'_> {
                 self.options.set_status(LAST_ERROR, &error)?;
                 reported = Some(error);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -177,11 +177,11 @@ impl PluginInstaller<'_> {
     }
 }
 
-fn withdraw(options: &CniOptions, runtime_error: &str) -> anyhow::Result<()> {
+fn roll_back(options: &CniOptions, runtime_error: &str) -> anyhow::Result<()> {
     config_file::remove_plugin(&options.conf_dir)?;
     removal::remove_if_present(&options.bin_dir.join(PLUGIN))?;
     Ok(options.set_status(
-        WITHDRAWN,
+        ROLLED_BACK,
         &format!(
             "cni.binDir is not the directory of the container runtime, which has {runtime_error}"
         ),

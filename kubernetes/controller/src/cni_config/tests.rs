@@ -136,7 +136,7 @@ fn upgrade_with_wrong_bin_dir_keeps_existing_config() {
 #[test]
 fn plugin_is_uninstalled_when_runtime_cannot_find_it() {
     let node = TestNode::installed();
-    withdraw(&node.options, "failed in path [/bin]").unwrap();
+    roll_back(&node.options, "failed in path [/bin]").unwrap();
     assert_eq!(node.config(), LIST.parse::<Value>().unwrap());
     assert!(node.problem().ends_with("[/bin]"));
 }

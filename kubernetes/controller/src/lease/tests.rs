@@ -45,8 +45,8 @@ impl TestCandidate {
     }
 
     /// Returns the time at which the lease is lost.
-    async fn hold(&self, renewed: Duration) -> Duration {
-        self.lease().hold(renewed).await;
+    async fn renew_until_lost(&self, renewed: Duration) -> Duration {
+        self.lease().renew_until_lost(renewed).await;
         self.clock.monotonic()
     }
 
@@ -127,7 +127,7 @@ async fn leader_keeps_lease_during_short_api_outage() {
         *a.latency.lock() = latency;
     };
     let (lost, is_taken, ()) = tokio::join!(
-        timeout(LONG, a.hold(renewed)),
+        timeout(LONG, a.renew_until_lost(renewed)),
         b.acquires_within(LONG),
         outage
     );
@@ -145,8 +145,11 @@ async fn partitioned_leader_steps_down_before_another_replica_takes_over() {
             *a.latency.lock() = None;
         };
         let other = b.lease();
-        let (lost, taken, ()) =
-            tokio::join!(a.hold(renewed), timeout(LONG, other.acquire()), outage);
+        let (lost, taken, ()) = tokio::join!(
+            a.renew_until_lost(renewed),
+            timeout(LONG, other.acquire()),
+            outage
+        );
         assert!(lost + RENEWAL_INTERVAL < taken.unwrap(), "{latency}");
     }
 }
@@ -156,5 +159,5 @@ async fn leader_steps_down_when_lease_has_another_holder() {
     let [a, _] = TestCandidate::pair();
     let renewed = a.lease().acquire().await;
     a.stored.lock()["spec"]["holderIdentity"] = "b".into();
-    assert!(a.hold(renewed).await < RENEWAL_INTERVAL + RETRY_PAUSE);
+    assert!(a.renew_until_lost(renewed).await < RENEWAL_INTERVAL + RETRY_PAUSE);
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Taint;
 
-use super::{PROXY, own_name};
+use super::{PROXY, component_name};
 use crate::objects::{ClusterObjects, ObjectMetadata};
 use crate::options::ControllerOptions;
 use crate::plan::MeshMembership;
@@ -55,7 +55,7 @@ impl NodeMark {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct NamespaceMark {
-    pub(super) holds_pods: bool,
+    pub(super) requires_ready_node: bool,
     /// Comma-separated UIDs of the unscheduled pods that are outside the mesh.
     pub(super) exempt_pods: Option<String>,
 }
@@ -84,7 +84,7 @@ pub(super) fn changes<'a>(
         .collect();
     // A proxy pod becomes ready once the CNI plugin is installed and the list of mesh namespaces is available.
     for pod in objects.pods.iter().filter(|pod| {
-        own_name(pod, &options.namespace) == Some(PROXY)
+        component_name(pod, &options.namespace) == Some(PROXY)
             && pod.is_ready()
             && pod.metadata.deletion_timestamp.is_none()
     }) {
@@ -142,17 +142,17 @@ fn namespace_changes<'a>(
     }
     let mut changes = BTreeMap::new();
     for namespace in objects.namespaces.iter().map(|one| &one.metadata) {
-        let holds_pods =
+        let requires_ready_node =
             with_mesh_pods.contains(&namespace.name) || membership.has_namespace(namespace);
-        let uids = waiting.get(&namespace.name).filter(|_| holds_pods);
+        let uids = waiting.get(&namespace.name).filter(|_| requires_ready_node);
         let exempt_pods = uids.map(|uids| uids[..uids.len().min(EXEMPT_PODS_MAX)].join(","));
-        if has_label(namespace, HOLD_LABEL) != holds_pods
+        if has_label(namespace, HOLD_LABEL) != requires_ready_node
             || namespace.annotations.get(EXEMPT_ANNOTATION) != exempt_pods.as_ref()
         {
             changes.insert(
                 namespace.name.as_str(),
                 NamespaceMark {
-                    holds_pods,
+                    requires_ready_node,
                     exempt_pods,
                 },
             );

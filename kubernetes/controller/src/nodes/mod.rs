@@ -3,9 +3,9 @@
 //! This works without the weft servers, and never sets a taint that blocks or evicts a pod.
 
 mod marks;
-pub(crate) mod open_pods;
 #[cfg(test)]
 mod tests;
+pub(crate) mod uncaptured_pods;
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const DRAINING_PROXY: &str = "weft-proxy-draining";
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn follow(context: &ControllerContext) {
+pub(crate) async fn run(context: &ControllerContext) {
     let mut changes = context.changed.subscribe();
     loop {
         changes.mark_unchanged();
@@ -40,7 +40,7 @@ pub(crate) async fn follow(context: &ControllerContext) {
     }
 }
 
-/// Removes the labels, annotations and taints that [`follow`] has set on nodes and namespaces.
+/// Removes the labels, annotations and taints that [`run`] has set on nodes and namespaces.
 pub(crate) async fn remove_marks(kube: &KubeApi) -> kube::Result<()> {
     for node in Api::<Node>::all(kube.client.clone())
         .list_metadata(&ListParams::default())
@@ -70,7 +70,7 @@ fn watched_objects(context: &ControllerContext) -> Option<ClusterObjects> {
 }
 
 /// Returns the component name of a pod in weft's namespace, such as `weft-proxy`, or `None` for other pods.
-fn own_name<'a>(pod: &'a WatchedPod, own_namespace: &str) -> Option<&'a str> {
+fn component_name<'a>(pod: &'a WatchedPod, own_namespace: &str) -> Option<&'a str> {
     let name = pod.metadata.labels.get(NAME_LABEL)?;
     (pod.metadata.namespace == own_namespace).then_some(name)
 }
@@ -84,9 +84,9 @@ async fn apply(context: &ControllerContext) -> kube::Result<()> {
     let mut result = Ok(());
     for pod in &objects.pods {
         if pod.metadata.deletion_timestamp.is_some()
-            && own_name(pod, &kube.namespace) == Some(PROXY)
+            && component_name(pod, &kube.namespace) == Some(PROXY)
         {
-            result = result.and(release_proxy(kube, &pod.metadata.name).await);
+            result = result.and(detach_proxy_pod(kube, &pod.metadata.name).await);
         }
     }
     // Label nodes before namespaces, because after an upgrade the namespace labels activate the admission policy.
@@ -98,8 +98,8 @@ async fn apply(context: &ControllerContext) -> kube::Result<()> {
         result = result.and(mark_namespace(kube, name, mark).await);
     }
     for name in changes.stale_proxies {
-        result = result.and(unless_gone(
-            kube.own_api::<Pod>()
+        result = result.and(ignore_not_found(
+            kube.namespaced_api::<Pod>()
                 .delete(name, &DeleteParams::default())
                 .await,
         ));
@@ -109,10 +109,10 @@ async fn apply(context: &ControllerContext) -> kube::Result<()> {
 
 /// Relabels a terminating proxy pod to detach it from its DaemonSet. The DaemonSet can then start a replacement while
 /// the old pod drains its connections.
-async fn release_proxy(kube: &KubeApi, name: &str) -> kube::Result<()> {
+async fn detach_proxy_pod(kube: &KubeApi, name: &str) -> kube::Result<()> {
     let patch = Patch::Merge(json!({"metadata": {"labels": {NAME_LABEL: DRAINING_PROXY}}}));
-    unless_gone(
-        kube.own_api::<Pod>()
+    ignore_not_found(
+        kube.namespaced_api::<Pod>()
             .patch_metadata(name, &PatchParams::default(), &patch)
             .await,
     )
@@ -127,7 +127,7 @@ async fn mark_node(kube: &KubeApi, name: &str, mark: NodeMark) -> kube::Result<(
         .await
     {
         Ok(node) => node,
-        failed => return unless_gone(failed),
+        failed => return ignore_not_found(failed),
     };
     let before = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
     let taints = mark.taints(&before);
@@ -137,7 +137,7 @@ async fn mark_node(kube: &KubeApi, name: &str, mark: NodeMark) -> kube::Result<(
     // The patch replaces the whole list of taints. The resource version prevents it from overwriting a concurrently
     // added taint.
     let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": taints}});
-    unless_gone(
+    ignore_not_found(
         nodes
             .patch(name, &PatchParams::default(), &Patch::Merge(patch))
             .await,
@@ -146,17 +146,17 @@ async fn mark_node(kube: &KubeApi, name: &str, mark: NodeMark) -> kube::Result<(
 
 async fn mark_namespace(kube: &KubeApi, name: &str, mark: &NamespaceMark) -> kube::Result<()> {
     let patch = Patch::Merge(json!({"metadata": {
-        "labels": {HOLD_LABEL: mark.holds_pods.then_some("true")},
+        "labels": {HOLD_LABEL: mark.requires_ready_node.then_some("true")},
         "annotations": {EXEMPT_ANNOTATION: mark.exempt_pods},
     }}));
-    unless_gone(
+    ignore_not_found(
         Api::<Namespace>::all(kube.client.clone())
             .patch_metadata(name, &PatchParams::default(), &patch)
             .await,
     )
 }
 
-fn unless_gone<T>(result: kube::Result<T>) -> kube::Result<()> {
+fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
         result => result.map(drop),

@@ -100,7 +100,7 @@ fn pending_non_mesh_pods_are_exempt_from_node_readiness_policy() {
         refused("plain/out", json!({})),
     ]);
     let held = |uids: Option<&str>| NamespaceMark {
-        holds_pods: true,
+        requires_ready_node: true,
         exempt_pods: uids.map(str::to_owned),
     };
     assert_eq!(
@@ -132,7 +132,7 @@ fn running_mesh_pod_without_node_proxy_is_reported() {
             .status
             .phase = "Running".to_owned();
         assert_eq!(
-            open_pods::unprotected(&cluster.objects, &cluster.options).len(),
+            uncaptured_pods::unprotected(&cluster.objects, &cluster.options).len(),
             warnings
         );
     }
@@ -145,7 +145,7 @@ fn late_capture_report_from_another_node_is_ignored() {
     for (node, warnings) in [("n1", 1), ("n2", 0)] {
         let late = [(node, ["shop-a".to_owned()].into())].into();
         assert_eq!(
-            open_pods::captured_late(&cluster.objects, &late).len(),
+            uncaptured_pods::captured_late(&cluster.objects, &late).len(),
             warnings
         );
     }

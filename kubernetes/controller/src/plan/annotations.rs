@@ -64,7 +64,7 @@ pub(super) fn belongs_to_consul(pod: &ObjectMetadata, namespace: &ObjectMetadata
 }
 
 /// Returns the pod's consul-k8s annotations that weft ignores.
-pub(super) fn without_effect(pod: &ObjectMetadata) -> Vec<&str> {
+pub(super) fn ignored_annotations(pod: &ObjectMetadata) -> Vec<&str> {
     let names = pod
         .annotations
         .keys()

@@ -14,7 +14,7 @@ pub(crate) struct PlannedInstance {
     pub(crate) node_address: String,
     pub(crate) service: PlannedService,
     /// The reason why the instance's health is critical, or `None` if it is passing.
-    pub(crate) illness: Option<&'static str>,
+    pub(crate) critical_reason: Option<&'static str>,
 }
 
 /// The `Service` field of a request to `/v1/catalog/register`.

@@ -32,7 +32,7 @@ impl<'a> MeshMembership<'a> {
     }
 
     pub(crate) fn has_namespace(&self, namespace: &ObjectMetadata) -> bool {
-        self.namespaces.contains_key(namespace.name.as_str()) && asks_for_mesh(namespace)
+        self.namespaces.contains_key(namespace.name.as_str()) && opts_in_to_mesh(namespace)
     }
 
     pub(crate) fn has_pod(&self, pod: &WatchedPod) -> bool {
@@ -61,13 +61,13 @@ impl<'a> MeshMembership<'a> {
         [&pod.metadata, namespace]
             .into_iter()
             .find(|object| mesh_mode(object) != Ok(None))
-            .filter(|object| asks_for_mesh(object))
+            .filter(|object| opts_in_to_mesh(object))
     }
 }
 
 /// Returns whether the object opts in to the mesh. An invalid label counts as opting in, so that the affected pods do
 /// not start unprotected.
-fn asks_for_mesh(object: &ObjectMetadata) -> bool {
+fn opts_in_to_mesh(object: &ObjectMetadata) -> bool {
     !matches!(mesh_mode(object), Ok(None | Some(MeshMode::Disabled)))
 }
 

@@ -49,7 +49,7 @@ pub(crate) const HASH_META: &str = "weft-hash";
 const PORTS_MAX: usize = 256;
 /// Approximate number of ports in one address record, which keeps the record well below the value size limit of the
 /// key/value store.
-const PORTS_IN_A_KEY: usize = 512;
+const PORTS_PER_KEY: usize = 512;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterPlan {
@@ -150,7 +150,7 @@ struct ClusterPlanner<'a> {
     gateways: GatewayApi<'a>,
     /// The mesh service name of each routable port, keyed by namespace, Service name and port.
     port_names: BTreeMap<(String, String, u16), String>,
-    further_ports: port_names::FurtherPorts,
+    additional_ports: port_names::AdditionalPorts,
     plan: ClusterPlan,
 }
 
@@ -186,7 +186,7 @@ pub(crate) fn plan(
         routing: routing::PlannedRouting::default(),
         gateways: GatewayApi::read(objects),
         port_names: BTreeMap::new(),
-        further_ports: port_names::FurtherPorts::default(),
+        additional_ports: port_names::AdditionalPorts::default(),
         plan: ClusterPlan {
             node_names: objects
                 .nodes
@@ -219,7 +219,7 @@ pub(crate) fn plan(
         let mut values = BTreeMap::<usize, ClusterAddresses>::new();
         let mut ports = 0;
         for (address, own) in addresses {
-            let value = values.entry(ports / PORTS_IN_A_KEY).or_default();
+            let value = values.entry(ports / PORTS_PER_KEY).or_default();
             ports += own.len() + 1;
             value.insert(address, own);
         }

@@ -16,7 +16,7 @@ const SUFFIX_ANNOTATION: &str = "weft/name-suffix";
 const NAME_BYTES_MAX: usize = 63;
 /// The weft namespace for Kubernetes' `default` namespace. weft's own `default` holds the services on machines, and
 /// Kubernetes reserves the `kube-` prefix.
-const OF_DEFAULT: &str = "kube-default";
+const KUBE_DEFAULT_NAMESPACE: &str = "kube-default";
 /// Message that explains how to enable namespaces.
 pub(super) const FINALIZE_HINT: &str = "namespaces need cluster version 6: upgrade the servers, and run weft operator upgrade finalize";
 
@@ -35,7 +35,7 @@ pub(crate) struct NameOwners {
 pub(crate) struct OutsideServices {
     pub(crate) all: BTreeSet<String>,
     /// The subset of `all` that has containers in a Compose project. The remaining services run directly on machines.
-    pub(crate) of_projects: BTreeSet<String>,
+    pub(crate) compose_services: BTreeSet<String>,
 }
 
 impl ClusterPlanner<'_> {
@@ -79,7 +79,7 @@ impl ClusterPlanner<'_> {
     pub(super) fn weft_namespace(&self, namespace: &str) -> String {
         let own = self.owner(namespace);
         let first = match namespace {
-            DEFAULT_NAMESPACE => OF_DEFAULT,
+            DEFAULT_NAMESPACE => KUBE_DEFAULT_NAMESPACE,
             other => other,
         };
         let second = format!("{first}-{}", self.options.cluster.replace('_', "-"));
@@ -151,7 +151,7 @@ impl ClusterPlanner<'_> {
 
     /// Returns the namespace-qualified form of `name` if the name is shared or the Kubernetes namespace already owns
     /// it.
-    pub(super) fn placed(&self, namespace: &str, name: &str) -> Option<String> {
+    pub(super) fn assigned_key(&self, namespace: &str, name: &str) -> Option<String> {
         let has_in_default = self.owners.namespaces.get(name) == Some(&self.owner(namespace));
         if self.is_shared(name) || (has_in_default && !self.is_mirrored(namespace)) {
             return Some(name.to_owned());
@@ -174,7 +174,10 @@ impl ClusterPlanner<'_> {
                 ),
             ));
         }
-        let key = match (self.placed(namespace, name), self.holder(name)) {
+        let key = match (
+            self.assigned_key(namespace, name),
+            self.describe_owner(name),
+        ) {
             (Some(key), _) => key,
             (None, None) if !self.is_mirrored(namespace) => name.to_owned(),
             (None, Some(holder)) if !self.owners.has_namespaces => {
@@ -197,7 +200,7 @@ impl ClusterPlanner<'_> {
     }
 
     /// Describes the owner of a name in `default`, for use in messages.
-    pub(super) fn holder(&self, name: &str) -> Option<String> {
+    pub(super) fn describe_owner(&self, name: &str) -> Option<String> {
         match self.owners.namespaces.get(name) {
             Some(owner) => Some(format!(
                 "the namespace {}",

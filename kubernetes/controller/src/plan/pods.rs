@@ -208,7 +208,7 @@ impl ClusterPlanner<'_> {
         if pod.metadata.deletion_timestamp.is_none() {
             self.settings.mesh_namespaces.insert(namespace.name.clone());
         }
-        let ignored = annotations::without_effect(&pod.metadata);
+        let ignored = annotations::ignored_annotations(&pod.metadata);
         if !ignored.is_empty() {
             self.plan.warn(
                 &object,
@@ -358,7 +358,7 @@ impl ClusterPlanner<'_> {
                     .iter()
                     .any(|((own, _), name)| *own == service.metadata.name && *name == called.name)
             });
-            let illness = match pod.is_ready()
+            let critical_reason = match pod.is_ready()
                 || service.is_some_and(|service| service.spec.publish_not_ready_addresses)
             {
                 _ if pod.metadata.deletion_timestamp.is_some() => Some("the pod is terminating"),
@@ -402,7 +402,7 @@ impl ClusterPlanner<'_> {
                     origin: ObjectReference::new("Pod", &pod.metadata),
                     node_address: pod.status.host_ip.clone(),
                     service,
-                    illness,
+                    critical_reason,
                 };
                 self.plan
                     .instances

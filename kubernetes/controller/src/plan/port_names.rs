@@ -22,17 +22,17 @@ const INHERITANCE_VERSION: u32 = 3;
 const PORT_NAME_EVENT: &str = "PortName";
 
 #[derive(Default)]
-pub(super) struct FurtherPorts {
+pub(super) struct AdditionalPorts {
     /// Maps a namespace and service name to the Service that may use the name for a port. The value is `None` if a
     /// Service or a pod already has the name.
     holders: BTreeMap<(String, String), Option<String>>,
     /// An agent pod that is too old to apply a Service's intentions to the service names of its ports, if there is one.
-    earlier_agent: Option<ObjectReference>,
+    outdated_agent: Option<ObjectReference>,
     /// The reason why a port could not get a service name, keyed by `NAMESPACE/SERVICE` and port.
     refusals: BTreeMap<(String, u16), String>,
 }
 
-impl FurtherPorts {
+impl AdditionalPorts {
     /// Returns the reason why routes cannot target this port even though its Service is in the mesh.
     pub(super) fn refusal(&self, service: &WatchedService, port: u16) -> Option<&str> {
         let why = self.refusals.get(&(service.metadata.path(), port))?;
@@ -99,8 +99,8 @@ impl ClusterPlanner<'_> {
         let earlier = self.node_pods(objects).find(|(pod, is_agent)| {
             *is_agent && records_version(pod).is_none_or(|own| own < INHERITANCE_VERSION)
         });
-        self.further_ports.holders = holders;
-        self.further_ports.earlier_agent =
+        self.additional_ports.holders = holders;
+        self.additional_ports.outdated_agent =
             earlier.map(|(pod, _)| ObjectReference::new("Pod", &pod.metadata));
     }
 
@@ -132,7 +132,9 @@ impl ClusterPlanner<'_> {
                 );
                 let origin = ObjectReference::new("Service", &service.metadata);
                 self.plan.warn(&origin, (PORT_NAME_EVENT, why.clone()));
-                self.further_ports.refusals.insert((path, port.port), why);
+                self.additional_ports
+                    .refusals
+                    .insert((path, port.port), why);
                 own.to_owned()
             }
         }
@@ -151,12 +153,12 @@ impl ClusterPlanner<'_> {
         // accounts or ports.
         let name = [usual.clone(), format!("{own}_{port}")]
             .into_iter()
-            .find(|name| self.further_ports.is_free(namespace, name, own))
+            .find(|name| self.additional_ports.is_free(namespace, name, own))
             .ok_or_else(|| format!("{usual} is taken; rename the port"))?;
-        if let Some(agent) = self.further_ports.earlier_agent.clone() {
+        if let Some(agent) = self.additional_ports.outdated_agent.clone() {
             // While an old agent is running, assign no new names, but keep existing names so that the upgrade breaks no
             // traffic. If routing records are disabled, the port always needs a name to carry its protocol.
-            if self.routing.is_on && self.placed(namespace, &name).is_none() {
+            if self.routing.is_on && self.assigned_key(namespace, &name).is_none() {
                 return Err("it gets one when weft-agent is upgraded on all nodes".to_owned());
             }
             let why = "until this pod is upgraded, the additional ports of Services with routes have only their own intentions on its node";

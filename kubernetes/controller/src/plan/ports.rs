@@ -61,7 +61,12 @@ impl<'a> PodNames<'a> {
             .extend(target.filter(|_| !service.is_headless()));
         let name = self.name(key);
         if let Some(target) = target {
-            add_port(name, target, &port_name(port), further_protocol(port));
+            add_port(
+                name,
+                target,
+                &port_name(port),
+                additional_port_protocol(port),
+            );
         }
     }
 
@@ -186,7 +191,7 @@ pub(super) fn http_protocol(app_protocol: &str) -> Option<&'static str> {
 
 /// Returns the protocol of a Service's additional port. Without an `appProtocol`, the protocol is inferred from a port
 /// name such as `http-admin`.
-fn further_protocol(port: &OfferedPort) -> PortProtocol {
+fn additional_port_protocol(port: &OfferedPort) -> PortProtocol {
     let declared = match port.app_protocol.as_str() {
         "" if port.name.starts_with("grpc-web") => "http",
         "" => port.name.split('-').next().unwrap_or_default(),

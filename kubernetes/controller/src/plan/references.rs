@@ -78,25 +78,27 @@ impl ClusterPlanner<'_> {
         if is_remote {
             // Name ownership in peers and other datacenters is unknown. Assume that another datacenter assigns names to
             // namespaces as this datacenter does.
-            let is_placed =
-                || written.peer.is_empty() && self.placed(own, name).is_some_and(|key| key != name);
-            return if self.is_mirrored(own) || is_placed() {
+            let has_assigned_namespace = || {
+                written.peer.is_empty()
+                    && self.assigned_key(own, name).is_some_and(|key| key != name)
+            };
+            return if self.is_mirrored(own) || has_assigned_namespace() {
                 key_in(&self.claim_weft_namespace(own), name)
             } else {
                 name.to_owned()
             };
         }
-        self.resolve_in_own(origin, &name.to_lowercase())
+        self.resolve_unqualified(origin, &name.to_lowercase())
     }
 
-    fn resolve_in_own(&mut self, origin: &ObjectReference, name: &str) -> String {
+    fn resolve_unqualified(&mut self, origin: &ObjectReference, name: &str) -> String {
         let own = origin.namespace.as_str();
         let account = format!("{DEFAULT_ACCOUNT_PREFIX}{own}");
         if let Some(key) = self.own_key(own, name) {
             return key;
         }
-        if self.owners.has_namespaces && name == "default" && !self.is_of_machine(name) {
-            return self.resolve_in_own(origin, &account);
+        if self.owners.has_namespaces && name == "default" && !self.is_machine_service(name) {
+            return self.resolve_unqualified(origin, &account);
         }
         // A name such as `default-shop` refers to the default service account of the namespace `shop`.
         if let Some(other) = name.strip_prefix(DEFAULT_ACCOUNT_PREFIX)
@@ -106,10 +108,12 @@ impl ClusterPlanner<'_> {
             return self.key_of(other, name);
         }
         self.depends_on_outside();
-        if !self.is_of_workload(name) && (!self.is_mirrored(own) || self.is_of_machine(name)) {
+        if !self.is_workload_service(name)
+            && (!self.is_mirrored(own) || self.is_machine_service(name))
+        {
             return name.to_owned();
         }
-        if let Some(holder) = self.holder(name).filter(|_| !self.is_mirrored(own)) {
+        if let Some(holder) = self.describe_owner(name).filter(|_| !self.is_mirrored(own)) {
             let means = if self.owners.has_namespaces {
                 "means"
             } else {
@@ -146,13 +150,13 @@ impl ClusterPlanner<'_> {
     /// Returns the namespace-qualified form of a name that the Kubernetes namespace owns. `name` may include or omit
     /// the namespace's name suffix.
     pub(super) fn own_key(&self, namespace: &str, name: &str) -> Option<String> {
-        let as_written = self.placed(namespace, name);
+        let as_written = self.assigned_key(namespace, name);
         let used = self.used_names.get(namespace);
         let is_used = |key: &String| used.is_some_and(|used| used.contains(key));
         if !self.owners.has_namespaces || as_written.as_ref().is_some_and(is_used) {
             as_written
         } else {
-            (self.placed(namespace, &self.with_suffix(namespace, name))).or(as_written)
+            (self.assigned_key(namespace, &self.with_suffix(namespace, name))).or(as_written)
         }
     }
 
@@ -170,18 +174,19 @@ impl ClusterPlanner<'_> {
     }
 
     /// Returns whether Kubernetes pods or Compose containers have this name in `default`.
-    fn is_of_workload(&self, name: &str) -> bool {
-        self.owners.namespaces.contains_key(name) || self.owners.outside.of_projects.contains(name)
+    fn is_workload_service(&self, name: &str) -> bool {
+        self.owners.namespaces.contains_key(name)
+            || self.owners.outside.compose_services.contains(name)
     }
 
-    pub(super) fn is_of_machine(&self, name: &str) -> bool {
+    pub(super) fn is_machine_service(&self, name: &str) -> bool {
         (self.owners.outside.all.contains(name) || self.declared_outside.contains(name))
-            && !self.is_of_workload(name)
+            && !self.is_workload_service(name)
     }
 
     /// Expands `*` to the service names of a Kubernetes namespace. Names in `default` are listed individually, because
     /// `default` also contains other owners' services.
-    fn all_of(&mut self, namespace: &str) -> Vec<String> {
+    fn expand_namespace_wildcard(&mut self, namespace: &str) -> Vec<String> {
         let own = self.owner(namespace);
         let owned = (self.owners.namespaces.iter())
             .filter(|(_, owner)| **owner == own && !self.is_mirrored(namespace))
@@ -199,14 +204,14 @@ impl ClusterPlanner<'_> {
 
     /// Expands an unqualified `*` in the Kubernetes namespace `own`. Unless that namespace is mirrored, the result
     /// includes the services on machines in `default`.
-    fn all_of_own(&mut self, own: &str, is_denial: bool) -> Vec<String> {
+    fn expand_unqualified_wildcard(&mut self, own: &str, is_denial: bool) -> Vec<String> {
         if self.is_mirrored(own) {
-            return self.all_of(own);
+            return self.expand_namespace_wildcard(own);
         }
         self.depends_on_outside();
         let owner = self.owner(own);
         let owners = &self.owners;
-        let is_alone = owners.outside.of_projects.is_empty()
+        let is_alone = owners.outside.compose_services.is_empty()
             && (owners.namespaces.iter())
                 .all(|(key, other)| *other == owner || !ServiceName::parse(key).is_in_default());
         if is_alone || is_denial {
@@ -215,12 +220,12 @@ impl ClusterPlanner<'_> {
             return keys;
         }
         let machines = owners.outside.all.iter().filter(|name| {
-            self.is_of_machine(name)
+            self.is_machine_service(name)
                 && !name.ends_with("-sidecar-proxy")
                 && !name.contains(['/', '*'])
         });
         let machines: Vec<_> = machines.cloned().collect();
-        [self.all_of(own), machines].concat()
+        [self.expand_namespace_wildcard(own), machines].concat()
     }
 
     /// Replaces the service references in all config entries with their resolved names.
@@ -305,12 +310,11 @@ impl ClusterPlanner<'_> {
                         let all = entry.sibling(WILDCARD).key().into_owned();
                         denial = Some((all, json!({"action": "deny"})));
                     }
-                    Some(self.all_of_own(&origin.namespace, action == "deny"))
+                    Some(self.expand_unqualified_wildcard(&origin.namespace, action == "deny"))
                 }
                 ("", WILDCARD) => None,
-                (given, WILDCARD) => {
-                    (self.kubernetes_namespace(given)).map(|own| self.all_of(&own))
-                }
+                (given, WILDCARD) => (self.kubernetes_namespace(given))
+                    .map(|own| self.expand_namespace_wildcard(&own)),
                 _ => None,
             };
             let Some(keys) = keys else {

@@ -81,9 +81,9 @@ impl ClusterPlanner<'_> {
             ..WrittenName::default()
         };
         let name = if origin.namespace == self.options.namespace {
-            self.any_subject(kind, written)?
+            self.unrestricted_subject(kind, written)?
         } else {
-            self.own_subject(kind, &origin.namespace, written)?
+            self.restricted_subject(kind, &origin.namespace, written)?
         };
         let kind = match entry_kind {
             Some(kind) => kind,
@@ -118,7 +118,7 @@ impl ClusterPlanner<'_> {
     }
 
     /// Returns the qualified entry name for a resource in weft's namespace. Such resources may configure any service.
-    fn any_subject(
+    fn unrestricted_subject(
         &mut self,
         kind: &str,
         written: WrittenName<'_>,
@@ -153,7 +153,7 @@ impl ClusterPlanner<'_> {
 
     /// Returns the qualified entry name for a resource in the Kubernetes namespace `own`. Such resources may configure
     /// only that namespace's services.
-    fn own_subject(
+    fn restricted_subject(
         &mut self,
         kind: &str,
         own: &str,
@@ -193,7 +193,7 @@ impl ClusterPlanner<'_> {
             Some(key) => self.claim(namespace, ServiceName::parse(&key).name()),
             // Do not claim the name of a service on a machine, because calls from this namespace would then no longer
             // reach that service.
-            None if self.owners.has_namespaces && self.is_of_machine(name) => Err((
+            None if self.owners.has_namespaces && self.is_machine_service(name) => Err((
                 "NameTaken",
                 format!(
                     "the name {name} belongs to a service outside Kubernetes, and no Service or pod of {namespace} has it: configure that one in the namespace {}",
@@ -264,7 +264,8 @@ impl ClusterPlanner<'_> {
             origin: origin.clone(),
             node_address: spec.address,
             service,
-            illness: (spec.check.status == "critical").then_some("as set in its Registration"),
+            critical_reason: (spec.check.status == "critical")
+                .then_some("as set in its Registration"),
         };
         self.plan.instances.insert(key, instance);
         Ok(())

@@ -19,7 +19,7 @@ use crate::objects::{ClusterObjects, OfferedPort, WatchedNode, WatchedPod, Watch
 const VERSION_ANNOTATION: &str = "weft/records-version";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Approximate size of one stored value, which keeps it well below the size limit of the key/value store.
-const BYTES_IN_A_KEY: usize = 64 << 10;
+const BYTES_PER_KEY: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct PlannedRouting {
@@ -105,7 +105,7 @@ impl ClusterPlanner<'_> {
             let mut values = BTreeMap::<usize, ClusterRouting>::new();
             let mut bytes = 0;
             for record in records {
-                let value = values.entry(bytes / BYTES_IN_A_KEY).or_default();
+                let value = values.entry(bytes / BYTES_PER_KEY).or_default();
                 bytes += json!(record).to_string().len();
                 value.append(record);
             }

@@ -91,7 +91,7 @@ impl ClusterPlanner<'_> {
                 // Skip ports that could not get their own name. A route to such a port must not change the protocol of
                 // the Service's first port.
                 let mut named = (ports.iter())
-                    .filter(|port| self.further_ports.refusal(service, port.port).is_none());
+                    .filter(|port| self.additional_ports.refusal(service, port.port).is_none());
                 named.find_map(|port| {
                     self.gateways
                         .routed_ports(metadata)?
@@ -134,14 +134,14 @@ impl ClusterPlanner<'_> {
         }
         let own = self.mesh_name(&service.metadata.namespace, &service.metadata.name)?;
         let name = self.port_service(&own, service, port);
-        let is_further = name == own
+        let is_additional = name == own
             && service
                 .tcp_ports()
                 .next()
                 .is_some_and(|first| first.target_port != port.target_port);
         Ok(AddressPort {
             service: name,
-            named_port: if is_further {
+            named_port: if is_additional {
                 port_name(port)
             } else {
                 String::new()

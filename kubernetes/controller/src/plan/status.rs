@@ -24,7 +24,8 @@ impl PlannedStatus {
             "HTTPRoute" | "GRPCRoute" => ("Accepted", "UnsupportedValue"),
             _ => ("Synced", reason),
         };
-        let of_parents = own_parents(&mut self.wanted.parents).flat_map(|one| &mut one.conditions);
+        let of_parents =
+            managed_parents(&mut self.wanted.parents).flat_map(|one| &mut one.conditions);
         for condition in self
             .wanted
             .conditions
@@ -55,7 +56,7 @@ impl PlannedStatus {
                 now,
             );
         }
-        for parent in own_parents(&mut wanted.parents) {
+        for parent in managed_parents(&mut wanted.parents) {
             let before = stored.parents.iter().flatten().find(|one| {
                 one.controller_name == CONTROLLER_NAME && one.parent_ref == parent.parent_ref
             });
@@ -125,7 +126,7 @@ fn set_false(condition: &mut Condition, reason: &str, message: &str) {
     condition.message = message.split_whitespace().collect::<Vec<_>>().join(" ");
 }
 
-fn own_parents(
+fn managed_parents(
     parents: &mut Option<Vec<RouteParentStatus>>,
 ) -> impl Iterator<Item = &mut RouteParentStatus> {
     let parents = parents.iter_mut().flatten();

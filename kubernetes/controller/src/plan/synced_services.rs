@@ -87,7 +87,7 @@ impl ClusterPlanner<'_> {
                     origin: ObjectReference::new("Service", metadata),
                     node_address: "127.0.0.1".to_owned(),
                     service,
-                    illness: None,
+                    critical_reason: None,
                 },
             );
         }

@@ -293,7 +293,7 @@ fn terminating_pod_is_critical_and_keeps_its_proxy() {
     assert_eq!(
         plan.instances
             .values()
-            .filter(|instance| instance.illness.is_some())
+            .filter(|instance| instance.critical_reason.is_some())
             .count(),
         2
     );

@@ -80,12 +80,12 @@ impl ClusterPlanner<'_> {
             ..PlannedService::default()
         };
         let key = service.set_name(&name, &id);
-        let illness = (!is_serving(pod)).then_some("the pod is not ready");
+        let critical_reason = (!is_serving(pod)).then_some("the pod is not ready");
         let instance = PlannedInstance {
             origin: ObjectReference::new("Pod", &pod.metadata),
             node_address: pod.status.host_ip.clone(),
             service,
-            illness,
+            critical_reason,
         };
         self.plan.instances.insert(
             (format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name), key),
@@ -124,7 +124,7 @@ impl ClusterPlanner<'_> {
             let listening: Vec<_> = planned
                 .listeners
                 .iter()
-                .filter(|listener| name.is_ok() && listener.fault().is_none())
+                .filter(|listener| name.is_ok() && listener.problem().is_none())
                 .collect();
             if let Ok(name) = &name
                 && !listening.is_empty()
@@ -195,7 +195,7 @@ impl ClusterPlanner<'_> {
         let faulty = planned
             .listeners
             .iter()
-            .filter(|listener| listener.fault().is_some())
+            .filter(|listener| listener.problem().is_some())
             .count();
         let not_valid = (
             "ListenersNotValid",
@@ -223,7 +223,7 @@ impl ClusterPlanner<'_> {
         });
         let not_programmed = refusal.map(|(_, why)| ("Invalid", why)).or(pending);
         let listeners = planned.listeners.iter().enumerate().map(|(own, listener)| {
-            let fault = listener.fault().map(|(_, why)| ("Invalid", why.clone()));
+            let fault = listener.problem().map(|(_, why)| ("Invalid", why.clone()));
             let unresolved = listener
                 .certificates
                 .as_ref()

@@ -41,12 +41,12 @@ impl<'a> PlannedGateway<'a> {
         for spec in &gateway.spec.listeners {
             let is_supported = matches!(spec.protocol.as_str(), "HTTP" | "HTTPS")
                 && spec.tls.mode != "Passthrough";
-            let rival = listeners.iter().find(|other| {
+            let conflicting = listeners.iter().find(|other| {
                 other.refusal.is_none()
                     && other.spec.port == spec.port
                     && other.spec.protocol != spec.protocol
             });
-            let refusal = match rival {
+            let refusal = match conflicting {
                 _ if !is_supported => Some((
                     "UnsupportedProtocol",
                     "weft supports only HTTP and HTTPS listeners".to_owned(),
@@ -56,12 +56,12 @@ impl<'a> PlannedGateway<'a> {
                     "UnsupportedValue",
                     "tls.frontend is not supported".to_owned(),
                 )),
-                rival => rival.map(|rival| {
+                conflicting => conflicting.map(|conflicting| {
                     (
                         "PortUnavailable",
                         format!(
                             "the listener {} has this port, with another protocol",
-                            rival.spec.name
+                            conflicting.spec.name
                         ),
                     )
                 }),
@@ -154,7 +154,7 @@ fn certificate<'a>(
 
 impl PlannedListener<'_> {
     /// Returns the problem that prevents the listener from accepting connections, if any.
-    pub(super) fn fault(&self) -> Option<&ObjectProblem> {
+    pub(super) fn problem(&self) -> Option<&ObjectProblem> {
         self.refusal.as_ref().or(self.certificates.as_ref().err())
     }
 

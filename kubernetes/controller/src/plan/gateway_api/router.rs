@@ -76,7 +76,7 @@ impl ClusterPlanner<'_> {
     fn split_name(&self, namespace: &str, service_key: &str, rule: usize) -> String {
         let service = ServiceName::parse(service_key).name();
         let usual = format!("{service}-rule-{rule}");
-        if self.further_ports.is_reserved(namespace, &usual) {
+        if self.additional_ports.is_reserved(namespace, &usual) {
             // This name cannot collide, because Kubernetes names contain no underscores and generated port names
             // contain at most one.
             format!("{service}_rule_{rule}")

@@ -60,7 +60,7 @@ impl<'a> ClusterPlanner<'a> {
                     let listening = chosen
                         .iter()
                         .map(|at| &self.gateways.gateways[*gateway].listeners[*at])
-                        .filter(|listener| listener.fault().is_none());
+                        .filter(|listener| listener.problem().is_none());
                     listeners.extend(listening.filter_map(|listener| {
                         Some(ConfigEntryReference {
                             kind: Kind::ApiGateway.to_string(),
@@ -144,7 +144,7 @@ impl<'a> ClusterPlanner<'a> {
     ) -> Result<String, ObjectProblem> {
         let gateways: &super::GatewayApi<'_> = &self.gateways;
         let (service, port) = gateways.backend(route, backend)?;
-        if let Some(why) = self.further_ports.refusal(service, port) {
+        if let Some(why) = self.additional_ports.refusal(service, port) {
             return Err(("BackendNotInMesh", why.to_owned()));
         }
         // Additional ports are named only for accepted routes. If no accepted route refers to the Service, fall back to

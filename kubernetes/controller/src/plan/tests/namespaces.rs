@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns a cluster in which both `shop` and `mail` have a Service `db` and a service account `web`. The objects in
 /// `shop` are older.
-fn twins(is_mirrored: bool) -> TestCluster {
+fn cluster_with_duplicate_names(is_mirrored: bool) -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.options.namespaces = is_mirrored;
     for namespace in ["shop", "mail"] {
@@ -19,7 +19,7 @@ fn twins(is_mirrored: bool) -> TestCluster {
 
 impl TestCluster {
     /// Computes a plan and persists its name owners, as the controller does.
-    fn settle(&mut self) -> ClusterPlan {
+    fn plan_and_store_owners(&mut self) -> ClusterPlan {
         let plan = self.plan();
         self.owners.namespaces.clone_from(&plan.names);
         plan
@@ -58,8 +58,8 @@ fn entry_keys(plan: &ClusterPlan, kind: &str) -> Vec<String> {
 
 #[test]
 fn conflicting_name_is_permanently_assigned_to_dedicated_namespace() {
-    let mut cluster = twins(false);
-    let plan = cluster.settle();
+    let mut cluster = cluster_with_duplicate_names(false);
+    let plan = cluster.plan_and_store_owners();
     assert_eq!(names(&plan, "shop-b"), ["default-shop", "db"]);
     assert_eq!(names(&plan, "mail-b"), ["default-mail", "mail/db"]);
     assert_eq!(names(&plan, "mail-a"), ["mail/web"]);
@@ -91,13 +91,16 @@ fn conflicting_name_is_permanently_assigned_to_dedicated_namespace() {
         ]
     );
     cluster.objects.pods.reverse();
-    assert_eq!(names(&cluster.settle(), "shop-a"), ["web"]);
+    assert_eq!(names(&cluster.plan_and_store_owners(), "shop-a"), ["web"]);
     cluster.objects.namespaces.remove(0);
     cluster.objects.services.remove(0);
-    assert_eq!(names(&cluster.settle(), "mail-a"), ["mail/web"]);
+    assert_eq!(
+        names(&cluster.plan_and_store_owners(), "mail-a"),
+        ["mail/web"]
+    );
     cluster.objects.namespaces.remove(0);
     cluster.objects.services.remove(0);
-    assert!(cluster.settle().namespaces.is_empty());
+    assert!(cluster.plan_and_store_owners().namespaces.is_empty());
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn no_namespace_is_created_without_name_conflicts() {
 
 #[test]
 fn mirroring_maps_kubernetes_default_namespace_to_kube_default() {
-    let mut cluster = twins(true);
+    let mut cluster = cluster_with_duplicate_names(true);
     let labelled = json!({"metadata": {"labels": {"weft/mesh": "enabled"}}});
     for namespace in ["default", "empty"] {
         cluster
@@ -167,45 +170,54 @@ fn mirroring_maps_kubernetes_default_namespace_to_kube_default() {
 
 #[test]
 fn original_names_are_restored_when_mirroring_is_disabled() {
-    let mut cluster = twins(false);
-    let placed = [false, true, false].map(|is_mirrored| {
+    let mut cluster = cluster_with_duplicate_names(false);
+    let assigned_key = [false, true, false].map(|is_mirrored| {
         cluster.options.namespaces = is_mirrored;
-        let plan = cluster.settle();
+        let plan = cluster.plan_and_store_owners();
         cluster.objects.pods.reverse();
         [names(&plan, "shop-a"), names(&plan, "mail-a")]
             .concat()
             .join(" ")
     });
     assert_eq!(
-        placed,
+        assigned_key,
         ["web mail/web", "shop/web mail/web", "web mail/web"]
     );
 }
 
 #[test]
 fn clusters_share_a_namespace_only_when_it_is_listed_as_shared() {
-    let mut cluster = twins(true);
+    let mut cluster = cluster_with_duplicate_names(true);
     let owners = &mut cluster.owners.namespaces;
     owners.insert("shop/*".to_owned(), "east/shop".to_owned());
-    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop-kubernetes/web"]);
+    assert_eq!(
+        names(&cluster.plan_and_store_owners(), "shop-a"),
+        ["shop-kubernetes/web"]
+    );
     cluster.owners.namespaces.remove("shop/*");
-    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop-kubernetes/web"]);
+    assert_eq!(
+        names(&cluster.plan_and_store_owners(), "shop-a"),
+        ["shop-kubernetes/web"]
+    );
     cluster.options.shared_names = vec!["shop/*".to_owned()];
-    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop/web"]);
+    assert_eq!(
+        names(&cluster.plan_and_store_owners(), "shop-a"),
+        ["shop/web"]
+    );
 }
 
 #[test]
 fn intention_never_allows_other_namespace_regardless_of_pod_start_order() {
     for is_mirrored in [false, true] {
         for order in [&["mail"][..], &["mail", "shop"], &["shop", "mail"]] {
-            let mut cluster = twins(is_mirrored);
+            let mut cluster = cluster_with_duplicate_names(is_mirrored);
             let spec =
                 json!({"destination": {"name": "db"}, "sources": [allow("backup"), allow("*")]});
             cluster.resource("ServiceIntentions", "shop/db", spec);
-            cluster.settle();
+            cluster.plan_and_store_owners();
             for namespace in order {
                 cluster.pod(&format!("{namespace}/backup"), "backup", json!({}));
-                cluster.settle();
+                cluster.plan_and_store_owners();
             }
             let plan = cluster.plan();
             let db = if is_mirrored { "shop/db" } else { "db" };
@@ -256,11 +268,11 @@ fn unqualified_name_falls_back_to_machines_but_not_compose_projects() {
             ],
         ),
     ] {
-        let mut cluster = twins(is_mirrored);
+        let mut cluster = cluster_with_duplicate_names(is_mirrored);
         cluster.pod("mail/c", "inbox", json!({}));
         cluster.owners.outside = OutsideServices {
             all: ["ledger", "cache"].map(str::to_owned).into(),
-            of_projects: ["cache".to_owned()].into(),
+            compose_services: ["cache".to_owned()].into(),
         };
         let mut sources = [
             "ledger",
@@ -279,7 +291,7 @@ fn unqualified_name_falls_back_to_machines_but_not_compose_projects() {
 
 #[test]
 fn wildcard_source_expands_to_all_services_of_the_kubernetes_namespace() {
-    let mut cluster = twins(false);
+    let mut cluster = cluster_with_duplicate_names(false);
     cluster.owners.outside.all.insert("ledger".to_owned());
     let deny = |name: &str| json!({"name": name, "action": "deny"});
     let rules = json!({"name": "*", "permissions": [{"action": "allow"}]});
@@ -300,15 +312,15 @@ fn wildcard_source_expands_to_all_services_of_the_kubernetes_namespace() {
         assert_eq!(cluster.sources(namespace, &sources).join(" "), expected);
     }
     assert_eq!(
-        twins(true).sources("shop", &[allow("*"), allow("mail/*")]),
+        cluster_with_duplicate_names(true).sources("shop", &[allow("*"), allow("mail/*")]),
         ["shop/*", "mail/*"]
     );
 }
 
 #[test]
 fn reference_resolves_with_or_without_namespace_suffix() {
-    let mut cluster = twins(false);
-    cluster.settle();
+    let mut cluster = cluster_with_duplicate_names(false);
+    cluster.plan_and_store_owners();
     let annotations = &mut Arc::make_mut(&mut cluster.objects.namespaces[1])
         .metadata
         .annotations;
@@ -322,7 +334,7 @@ fn reference_resolves_with_or_without_namespace_suffix() {
 
 #[test]
 fn unqualified_upstreams_and_failover_targets_resolve_in_same_namespace() {
-    let mut cluster = twins(false);
+    let mut cluster = cluster_with_duplicate_names(false);
     cluster.pod("shop/c", "cart", json!({}));
     let upstreams = "db:1, cart:2, db.shop:3, db.svc.default.ns:4, shop/cart:5, db:6:dc2, db.svc.west.peer:7, db.svc.shop.ns.west.peer:8";
     cluster.pod(
@@ -364,7 +376,7 @@ fn unqualified_upstreams_and_failover_targets_resolve_in_same_namespace() {
 
 #[test]
 fn only_resources_in_weft_namespace_can_configure_other_namespaces() {
-    let mut cluster = twins(true);
+    let mut cluster = cluster_with_duplicate_names(true);
     cluster.owners.outside.all.insert("ledger".to_owned());
     let to = |name: &str, namespace: &str| json!({"destination": {"name": name, "namespace": namespace}, "sources": []});
     for (kind, path, spec, reason) in [
@@ -443,7 +455,7 @@ fn only_resources_in_weft_namespace_can_configure_other_namespaces() {
 
 #[test]
 fn record_for_older_agents_has_only_names_in_default_namespace() {
-    let mut cluster = twins(false);
+    let mut cluster = cluster_with_duplicate_names(false);
     cluster.pod(
         "mail/c",
         "caller",
@@ -468,7 +480,7 @@ fn record_for_older_agents_has_only_names_in_default_namespace() {
 
 #[test]
 fn names_are_unqualified_when_servers_lack_namespace_support() {
-    let mut cluster = twins(true);
+    let mut cluster = cluster_with_duplicate_names(true);
     cluster.owners.has_namespaces = false;
     let sources = ["default-mail", "*", "backup"].map(allow);
     assert_eq!(

@@ -33,7 +33,7 @@ fn publish(cluster: &mut TestCluster, service: &str, port: u16) {
 
 /// Returns the service names whose intentions apply to port 7000 of a pod, each with the Service that it inherits
 /// intentions from.
-fn guards(plan: &ClusterPlan, uid: &str) -> String {
+fn names_at_port_7000(plan: &ClusterPlan, uid: &str) -> String {
     let mesh = mesh(plan, uid).unwrap();
     let names = mesh.names_at(7000).map(|name| {
         assert_eq!(plan.port_services.get(&name.name), name.port_of.as_ref());
@@ -52,7 +52,7 @@ fn resolved_refs(plan: &ClusterPlan) -> String {
 
 #[test]
 fn additional_port_inherits_service_intentions_for_any_route_type() {
-    assert_eq!(guards(&store("data").plan(), "shop-a"), "store");
+    assert_eq!(names_at_port_7000(&store("data").plan(), "shop-a"), "store");
     let of_service = |port: u16| json!({"parentRefs": [{"group": "", "kind": "Service", "name": "store", "port": port}]});
     let of_gateway = |port: u16| json!({"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": [{"name": "store", "port": port}]}]});
     for kind in ["HTTPRoute", "GRPCRoute"] {
@@ -64,8 +64,8 @@ fn additional_port_inherits_service_intentions_for_any_route_type() {
         ] {
             let mut cluster = store("data");
             cluster.gateway_object(kind, "shop/r", route.clone());
-            let guards = guards(&cluster.plan(), "shop-a");
-            assert_eq!(guards, "store-data of store", "{kind} {route}");
+            let names_at_port_7000 = names_at_port_7000(&cluster.plan(), "shop-a");
+            assert_eq!(names_at_port_7000, "store-data of store", "{kind} {route}");
         }
     }
 }
@@ -76,19 +76,19 @@ fn port_inherits_intentions_from_service_in_non_default_namespace() {
     publish(&mut cluster, "store", 80);
     cluster.owners.outside.all.insert("store".to_owned());
     assert_eq!(
-        guards(&cluster.plan(), "shop-a"),
+        names_at_port_7000(&cluster.plan(), "shop-a"),
         "store-data of shop/store"
     );
     cluster.options.namespaces = true;
     assert_eq!(
-        guards(&cluster.plan(), "shop-a"),
+        names_at_port_7000(&cluster.plan(), "shop-a"),
         "shop/store-data of shop/store"
     );
 }
 
 #[test]
 fn port_gets_fallback_name_when_service_or_pod_has_its_name() {
-    let takers: [fn(&mut TestCluster); 3] = [
+    let conflicts: [fn(&mut TestCluster); 3] = [
         |cluster| add_service(cluster, "store-data", "other", "data"),
         |cluster| cluster.pod("shop/b", "b", annotated("connect-service", "store-data")),
         |cluster| {
@@ -96,12 +96,12 @@ fn port_gets_fallback_name_when_service_or_pod_has_its_name() {
             pod.spec.service_account_name = "store-data".to_owned();
         },
     ];
-    for take in takers {
+    for add_conflict in conflicts {
         let mut cluster = store("data");
         publish(&mut cluster, "store", 7000);
-        take(&mut cluster);
+        add_conflict(&mut cluster);
         let plan = cluster.plan();
-        assert_eq!(guards(&plan, "shop-a"), "store_data of store");
+        assert_eq!(names_at_port_7000(&plan, "shop-a"), "store_data of store");
         assert_eq!(warnings(&plan), ["Service shop-store PortName"]);
         assert_eq!(resolved_refs(&plan), "ResolvedRefs");
     }
@@ -116,8 +116,8 @@ fn older_service_wins_when_port_names_collide() {
     publish(&mut cluster, "store-a", 80);
     publish(&mut cluster, "store", 80);
     let plan = cluster.plan();
-    assert_eq!(guards(&plan, "shop-a"), "store-a-b of store");
-    assert_eq!(guards(&plan, "shop-b"), "store-a_b of store-a");
+    assert_eq!(names_at_port_7000(&plan, "shop-a"), "store-a-b of store");
+    assert_eq!(names_at_port_7000(&plan, "shop-b"), "store-a_b of store-a");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn port_uses_service_name_when_generated_name_is_invalid() {
         let mut cluster = store(name);
         publish(&mut cluster, "store", 7000);
         let plan = cluster.plan();
-        assert_eq!(guards(&plan, "shop-a"), "store");
+        assert_eq!(names_at_port_7000(&plan, "shop-a"), "store");
         assert_eq!(warnings(&plan), ["Service shop-store PortName"]);
         assert_eq!(resolved_refs(&plan), "BackendNotInMesh");
         let protocol = ("service-defaults".to_owned(), "store".to_owned());
@@ -149,17 +149,20 @@ fn ports_get_no_new_names_while_an_old_agent_is_running() {
     };
     cluster.objects.pods.push(agent("2"));
     let plan = cluster.plan();
-    assert_eq!(guards(&plan, "shop-a"), "store");
+    assert_eq!(names_at_port_7000(&plan, "shop-a"), "store");
     assert_eq!(resolved_refs(&plan), "ResolvedRefs");
 
     let name = "store-data".to_owned();
     let owner = "kubernetes/shop".to_owned();
     cluster.owners.namespaces.insert(name, owner);
     let plan = cluster.plan();
-    assert_eq!(guards(&plan, "shop-a"), "store-data of store");
+    assert_eq!(names_at_port_7000(&plan, "shop-a"), "store-data of store");
     assert!(warnings(&plan).contains(&"Pod weft-agent EarlierVersion".to_owned()));
 
     cluster.owners.namespaces.clear();
     cluster.objects.pods[1] = agent("3");
-    assert_eq!(guards(&cluster.plan(), "shop-a"), "store-data of store");
+    assert_eq!(
+        names_at_port_7000(&cluster.plan(), "shop-a"),
+        "store-data of store"
+    );
 }

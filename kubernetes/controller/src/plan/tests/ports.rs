@@ -28,7 +28,7 @@ fn spec(address: &str, ports: &[u16]) -> Value {
     json!({"clusterIPs": [address], "ports": ports})
 }
 
-fn guards(cluster: &TestCluster, port: u16) -> String {
+fn names_at_port(cluster: &TestCluster, port: u16) -> String {
     let mesh = mesh(&cluster.plan(), "shop-a").unwrap();
     mesh.names_at(port)
         .map(|one| one.name.as_str())
@@ -55,7 +55,7 @@ fn service_intentions_apply_only_to_ports_of_that_service() {
         ("peers", spec("None", &[7000])),
     ]);
     assert_eq!(
-        [9090, 8080, 22, 7000].map(|port| guards(&cluster, port)),
+        [9090, 8080, 22, 7000].map(|port| names_at_port(&cluster, port)),
         ["metrics", "web", "web", "web peers"]
     );
 }
@@ -67,7 +67,7 @@ fn intentions_of_portless_headless_service_apply_to_all_ports() {
         ("all", spec("None", &[])),
     ]);
     assert_eq!(
-        [8080, 22].map(|port| guards(&cluster, port)),
+        [8080, 22].map(|port| names_at_port(&cluster, port)),
         ["front all", "web all"]
     );
     assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_pod_records::ClusterKeys;
 use weft_proto::clock::Clock;
 
-use super::{DRAINING_PROXY, PROXY, own_name, watched_objects};
+use super::{DRAINING_PROXY, PROXY, component_name, watched_objects};
 use crate::apply::StoredKeys;
 use crate::context::ControllerContext;
 use crate::events;
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// UIDs of the pods that agents have reported as captured late, keyed by node name.
 pub(super) type LatePods<'a> = BTreeMap<&'a str, BTreeSet<String>>;
 
-pub(crate) async fn follow(context: &ControllerContext, clock: &dyn Clock) {
+pub(crate) async fn run(context: &ControllerContext, clock: &dyn Clock) {
     let mut seen = BTreeSet::new();
     let mut reported = BTreeSet::new();
     loop {
@@ -114,7 +114,7 @@ pub(super) fn unprotected(
         .clone()
         .filter(|pod| {
             matches!(
-                own_name(pod, &options.namespace),
+                component_name(pod, &options.namespace),
                 Some(PROXY | DRAINING_PROXY)
             )
         })
